@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `session` | connects the stream to its queue, and limits its memory |
 //! | `requests` | decodes and checks requests |
+//! | `accepts` | takes accepts in transactions past their coordinators |
 //! | `grant` | permissions, and the topics that the stream reads |
 //! | `outbox` | collects the queue's notices for the next response |
 //! | `body` | sends responses as HTTP/2 frames |
 
+mod accepts;
 mod body;
 mod grant;
 mod outbox;
@@ -31,6 +33,8 @@ pub(crate) const CALLS: &[Call] = unary_calls! {
     ListQueuesRequest => admin::list,
     DescribeQueueRequest => admin::describe,
     GetQueueProgressRequest => admin::progress,
+    ChangeJobRequest => admin::change_job,
+    RetryDeadLettersRequest => admin::retry_dead_letters,
 };
 
 /// The call of the service `Mirrors` that a queue answers.

@@ -2,10 +2,11 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `changes`, `seek`, `copy`, `describe`, `progress` | the calls of the gRPC services |
+//! | `changes`, `seek`, `copy`, `describe`, `progress`, `jobs`, `retry` | the calls of the gRPC services |
 //! | [`share`] | the same for Kafka's share groups |
 //! | `controller` | checks a change, and has the controller commit it |
 //! | `offsets` | asks the leaders for start offsets |
+//! | `leader` | calls the leader of one partition |
 //! | `partition_progress` | has a partition's leader read or replace a queue's exact progress |
 //! | `gather`, `measure` | asks the leaders for a queue's state; a leader's answer |
 //! | `watch`, `stalls`, `hold_notes` | keep the gauges and the notes in the cluster's health current |
@@ -21,10 +22,13 @@ mod copy;
 mod describe;
 mod gather;
 mod hold_notes;
+mod jobs;
+mod leader;
 mod measure;
 mod offsets;
 mod partition_progress;
 mod progress;
+mod retry;
 mod seek;
 pub mod share;
 mod stalls;
@@ -38,7 +42,9 @@ use futures::future::BoxFuture;
 pub use self::changes::{alter, create, delete};
 pub use self::copy::copy;
 pub use self::describe::{describe, list};
+pub use self::jobs::change_job;
 pub use self::progress::progress;
+pub use self::retry::retry_dead_letters;
 pub use self::seek::seek;
 use crate::Queues;
 use crate::metrics::Collected;

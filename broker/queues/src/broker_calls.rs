@@ -20,6 +20,14 @@ flowstone_broker_node::broker_calls! {
     ReadProgress(ProgressRequest) -> pb::StoredProgress, Harmless, "queues.progress";
     /// Has a leader store a part of a queue's progress at a mirror's source.
     CopyProgress(ProgressRequest) -> (), Harmless, "queues.copy";
+    /// Has a leader change one job.
+    ChangeJob(JobRequest) -> pb::ChangeJobResponse, Harmless, "queues.job";
+    /// Has the leader of a partition of a dead-letter topic read letters, and have their jobs opened again.
+    RetryLetters(LettersRequest) -> pb::RetryDeadLettersResponse, Harmless, "queues.letters";
+    /// Has a leader open the jobs of dead letters again.
+    ReopenJobs(ReopenRequest) -> pb::RetryDeadLettersResponse, Harmless, "queues.reopen";
+    /// Has a coordinator abort a transaction whose accept was refused.
+    AbortAccepting(pb::TransactionRef) -> (), Harmless, "queues.abort";
     /// Tells the controller which partitions are stalled.
     ReportStalls(StallReport) -> (), Harmless, "queues.stalls";
     /// Has a leader append a batch to a partition of a dead-letter topic.
@@ -109,6 +117,63 @@ pub(crate) struct ProgressRequest {
     pub(crate) part: pb::CopiedProgress,
     #[prost(int64, tag = "4")]
     pub(crate) read_at_ms: i64,
+}
+
+/// A queue, and the partition whose leader is called.
+#[derive(Clone, Message)]
+pub(crate) struct Address {
+    /// Offset of the sender's last metadata record. A receiver that is behind waits briefly, and then refuses.
+    #[prost(int64, tag = "1")]
+    pub(crate) applied: i64,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) queue: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(crate) topic_id: Bytes,
+    #[prost(int32, tag = "4")]
+    pub(crate) partition: i32,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct JobRequest {
+    #[prost(message, required, tag = "1")]
+    pub(crate) at: Address,
+    #[prost(message, required, tag = "2")]
+    pub(crate) change: pb::ChangeJobRequest,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct LettersRequest {
+    #[prost(message, required, tag = "1")]
+    pub(crate) at: Address,
+    /// Ascending.
+    #[prost(int64, repeated, tag = "2")]
+    pub(crate) offsets: Vec<i64>,
+    #[prost(bool, tag = "3")]
+    pub(crate) is_dry_run: bool,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct ReopenRequest {
+    #[prost(message, required, tag = "1")]
+    pub(crate) at: Address,
+    /// By offset, each once.
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) jobs: Vec<DeadJob>,
+    #[prost(bool, tag = "3")]
+    pub(crate) is_dry_run: bool,
+}
+
+/// The job that a dead letter stands for.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct DeadJob {
+    #[prost(int64, tag = "1")]
+    pub(crate) offset: i64,
+    /// The murmur2 of the letter's value, if it has one.
+    #[prost(fixed32, optional, tag = "2")]
+    pub(crate) fingerprint: Option<u32>,
+    /// The letter's offset in the dead-letter topic.
+    #[prost(int64, tag = "3")]
+    pub(crate) letter: i64,
 }
 
 /// One queue at one broker.

@@ -1,6 +1,6 @@
 //! The channel to a queue's task.
 //!
-//! Its length is limited by its senders. A worker waits for answers, or for its [`Backlog`]. A call for the state waits
+//! Its length is limited by its senders. A worker waits for answers, or for its [`Backlog`]. Any other call waits
 //! for its answer. The supervisor pauses between its events, and the task takes all events at each step.
 
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use flowstone_protocol::{Error, TopicPartition};
-use flowstone_queues::{Departure, WorkerId};
+use flowstone_queues::{Departure, Handling, Verdict, WorkerId};
 use futures::task::AtomicWaker;
 use tokio::sync::{mpsc, oneshot};
 
@@ -34,6 +34,12 @@ pub(crate) enum Event {
         worker: WorkerId,
         departure: Departure,
     },
+    /// An operator changes jobs.
+    Handle {
+        tp: TopicPartition,
+        handling: Handling,
+        reply: Verdicts,
+    },
     /// Asks for the state, and whether a partition is still in its first load.
     Describe {
         jobs_max: usize,
@@ -49,6 +55,7 @@ pub(crate) struct Joining {
     pub(crate) reply: oneshot::Sender<Result<(), Error>>,
 }
 
+pub(crate) type Verdicts = oneshot::Sender<Result<Vec<Verdict>, Error>>;
 pub(crate) type Events = mpsc::UnboundedReceiver<Event>;
 
 /// The sending end of the channel.

@@ -4,6 +4,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`work`], `messages`, `inbox` | how a worker of any protocol talks to its queue |
+//! | [`accepts`] | the coordinator's part in accepting jobs inside a transaction |
 //! | [`admin`] | creating, changing, describing and deleting queues |
 //! | `supervisor` | starts the tasks, and tells them when the metadata or a leader has changed |
 //! | `task` | one queue: its partitions and workers, and the dispatcher's effects |
@@ -17,6 +18,7 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "only the broker's other crates use this one")]
 
+pub mod accepts;
 pub mod admin;
 mod broker_calls;
 mod inbox;
@@ -40,8 +42,8 @@ use std::time::{Duration, Instant};
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::commands::{check_queue_level, unknown_queue};
 use flowstone_coordination::metadata::queues::Queue;
-use flowstone_protocol::{Error, ErrorCode};
-use flowstone_queues::{QueueId, WorkerId};
+use flowstone_protocol::{Error, ErrorCode, TopicPartition};
+use flowstone_queues::{Handling, OpenBudget, QueueId, Verdict, WorkerId};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -64,6 +66,8 @@ pub struct Queues {
     metrics: Metrics,
     admin: admin::Admin,
     memory: Memory,
+    /// `limits.queue_open_bytes`, which the dispatchers share.
+    open_budget: OpenBudget,
     /// The way to each queue's task. A task removes its own entry. The lock is never held across an `await`.
     inboxes: Mutex<HashMap<QueueId, Inbox>>,
     /// Passes each new inbox to the supervisor, which spawns its task.
@@ -88,6 +92,7 @@ impl Queues {
             metrics: Metrics::default(),
             admin: admin::Admin::default(),
             memory: Memory::new(node.config.queues.cache_bytes),
+            open_budget: OpenBudget::new(node.config.queues.open_bytes),
             inboxes: Mutex::default(),
             new_inboxes,
             workers: AtomicU64::new(0),
@@ -155,6 +160,13 @@ impl Queues {
         let (reply, count) = oneshot::channel();
         self.inbox(queue).send(Event::CountWorkers(reply));
         Ok(count.await.map_err(|_| self.why_ended(queue))? > 0)
+    }
+
+    /// Changes jobs in a partition that this broker leads. Returns a verdict for each, once the change is committed.
+    async fn handle(&self, queue: &Arc<Queue>, tp: TopicPartition, handling: Handling) -> Result<Vec<Verdict>, Error> {
+        let (reply, verdicts) = oneshot::channel();
+        self.inbox(queue).send(Event::Handle { tp, handling, reply });
+        verdicts.await.map_err(|_| self.why_ended(queue))?
     }
 
     fn with_id(&self, id: QueueId) -> Option<Arc<Queue>> {

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_coordination::metadata::queues::Queue;
-use flowstone_protocol::{Error, TopicPartition};
+use flowstone_protocol::{Error, RaftIndex, TopicPartition};
 use flowstone_queues::{Delivery, PartitionStatus, Reach, Refusal, Settlement, WorkerId, WorkerKind};
+use flowstone_storage::Erasures;
 
 /// A worker that wants to join a queue at this broker.
 #[derive(Debug)]
@@ -54,10 +56,27 @@ pub enum Notice {
     /// A partition in the worker's reach delivers nothing for now. It comes again with each failed attempt. `NOT_LEADER`
     /// comes once, when this broker stops leading the partition.
     Trouble { tp: TopicPartition, error: Error },
+    /// Keys were erased. Before the sink returns, it must drop the deliveries that have their records.
+    Erased(Erased),
     /// The queue has changed, or one of its topics was created or deleted.
     Changed(Arc<Queue>),
     /// The queue was deleted, or the broker stops. No notice follows.
     Ended(Error),
+}
+
+/// The erased keys of a partition.
+#[derive(Clone, Debug)]
+pub struct Erased {
+    pub tp: TopicPartition,
+    pub(crate) erasures: Erasures,
+}
+
+impl Erased {
+    /// Returns whether these batches of the partition have an erased record.
+    pub fn is_in(&self, batches: &[Bytes]) -> bool {
+        let mut cleaned = batches.to_vec();
+        self.erasures.hide(&mut cleaned, RaftIndex::new(0)).is_err() || cleaned != batches
+    }
 }
 
 /// Receives a worker's notices, in their order. It runs on the queue's task, and must not block.

@@ -71,7 +71,9 @@ impl Metrics {
         let mut all = self.0.lock();
         let values = all.entry((queue.id, tp.topic)).or_default();
         values.delivered += counts.delivered;
-        let finished = [counts.accepted, counts.dead_letters, counts.dropped, counts.removed, 0, 0];
+        values.retried += counts.sent_back;
+        let finished =
+            [counts.accepted, counts.dead_letters, counts.dropped, counts.removed, counts.discarded, counts.erased];
         values.finished.iter_mut().zip(finished).for_each(|(total, count)| *total += count);
     }
 

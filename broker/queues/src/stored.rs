@@ -9,8 +9,8 @@ use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::routing::find;
 use flowstone_coordination::metadata::queues::QueueStart;
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply, QueueCommand, QueueReply};
-use flowstone_deliveries::Loaded;
-use flowstone_protocol::{Error, ErrorCode, Offset, TopicPartition};
+use flowstone_deliveries::{Fate, Loaded};
+use flowstone_protocol::{Error, ErrorCode, Offset, Term, TopicPartition};
 use flowstone_queues::{Generation, QueueId, Start};
 use flowstone_replication::{OffsetQuery, Reply};
 use tokio::sync::oneshot;
@@ -76,6 +76,20 @@ pub(crate) async fn trimmed(partition: &OpenPartition, known: Offset) -> Offset 
 pub(crate) async fn list(partition: &OpenPartition) -> Result<Vec<(QueueId, Generation)>, Error> {
     let QueueReply::Listed(queues) = command(partition, QueueCommand::List).await? else { return Err(wrong_reply()) };
     Ok(queues)
+}
+
+/// Asks what has become of records that were accepted in transactions. The command is sent at once.
+pub(crate) fn fates(
+    partition: &OpenPartition,
+    queue: QueueId,
+    term: Term,
+    offsets: Vec<Offset>,
+) -> impl Future<Output = Result<Vec<Fate>, Error>> + Send + use<> {
+    let reply = command(partition, QueueCommand::Fates { queue, term, offsets });
+    async move {
+        let QueueReply::Fates(fates) = reply.await? else { return Err(wrong_reply()) };
+        Ok(fates)
+    }
 }
 
 /// Sends a command at once, even before the future is polled. The reply comes when all earlier entries are committed.

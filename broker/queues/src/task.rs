@@ -8,14 +8,18 @@
 //! | `assignment` | what the metadata and the replicas want this task to serve |
 //! | `partitions` | loads and unloads partitions, and handles the results of their jobs |
 //! | `effects` | performs the dispatcher's effects |
+//! | `erasures` | lets go of erased records |
+//! | `transactions` | finds out what has become of the jobs that were accepted in transactions |
 //! | `roster` | the workers, and what they have not sent |
 //! | `losses` | logs records that were dropped or removed |
 
 mod assignment;
 mod effects;
+mod erasures;
 mod losses;
 mod partitions;
 mod roster;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -24,12 +28,13 @@ use std::sync::Arc;
 use flowstone_broker_node::clock;
 use flowstone_coordination::metadata::commands::unknown_queue;
 use flowstone_coordination::metadata::queues::Queue;
+use flowstone_deliveries::Fate;
 use flowstone_protocol::{Error, ErrorCode, Offset, TopicId, TopicPartition};
-use flowstone_queues::{Block, Departure, Dispatcher, Now, Slot, WorkerId, WorkerKind};
+use flowstone_queues::{Block, Departure, Dispatcher, Handling, Now, Slot, WorkerId, WorkerKind};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep_until};
 
 use self::assignment::{Assignment, rules};
@@ -37,14 +42,16 @@ use self::losses::LossLog;
 use self::partitions::Led;
 use self::roster::Roster;
 use crate::Queues;
-use crate::inbox::{Event, Events, Joining};
+use crate::inbox::{Event, Events, Joining, Verdicts};
 use crate::letters::Written;
-use crate::messages::{LocalState, Notice, Request};
+use crate::messages::{Erased, LocalState, Notice, Request};
 use crate::reads::ARCHIVE_TURNS;
 use crate::stored::Opened;
 
 /// Maximum number of events, and of finished jobs, between two polls.
 const STEP_MAX: usize = 1024;
+/// Maximum number of operators' calls that wait for the dispatcher. Further ones fail with `OVERLOADED`.
+const HANDLINGS_MAX: usize = 256;
 
 pub(crate) struct Task {
     queues: Arc<Queues>,
@@ -59,8 +66,12 @@ pub(crate) struct Task {
     /// Loads, reads and writes. A job gives `None` if its partition was unloaded.
     jobs: FuturesUnordered<BoxFuture<'static, Option<Done>>>,
     archive_turns: Arc<Semaphore>,
+    /// The operators' calls that wait for the dispatcher, by the id of their request.
+    handlings: BTreeMap<u64, Verdicts>,
     /// Whether the dispatcher has got a block since it last freed them all.
     has_blocks: bool,
+    /// The erasures that the dispatcher has got since the last poll.
+    erased: Vec<Erased>,
     losses: LossLog,
     /// The moment from which [`Now::monotonic`] counts.
     began: Instant,
@@ -74,6 +85,13 @@ enum Done {
     Letters(Slot, Written),
     /// The log begins at this offset now.
     Trimmed(Slot, Offset),
+    /// The partition's erased keys have changed.
+    Erased(Slot),
+    /// The partition has got a transaction's marker. The receiver changes with the next one.
+    Marked(Slot, watch::Receiver<()>),
+    Checked(Slot, Result<Vec<Fate>, Error>),
+    /// The abort of a transaction whose marker is overdue has ended.
+    Aborted(Slot, Result<(), Error>),
 }
 
 impl Task {
@@ -81,12 +99,15 @@ impl Task {
         Self {
             topics: Vec::new(),
             is_deleted: false,
-            dispatcher: Dispatcher::new(queue.id, rules(&queue.settings), rand::random()),
+            dispatcher: Dispatcher::new(queue.id, rules(&queue.settings), rand::random())
+                .with_budget(queues.open_budget.clone()),
             partitions: BTreeMap::new(),
             roster: Roster::default(),
             jobs: FuturesUnordered::new(),
             archive_turns: Arc::new(Semaphore::new(ARCHIVE_TURNS)),
+            handlings: BTreeMap::new(),
             has_blocks: false,
+            erased: Vec::new(),
             losses: LossLog::default(),
             began: Instant::now(),
             queues,
@@ -137,11 +158,12 @@ impl Task {
             self.dispatcher.shed();
         }
         self.dispatcher.poll(self.now()).into_iter().for_each(|effect| self.perform(effect));
+        self.recall_erased();
     }
 
     fn handle(&mut self, event: Event) {
         // A caller may know of a change that the supervisor has not reported yet.
-        if matches!(event, Event::Refresh | Event::Join(_) | Event::Describe { .. }) {
+        if matches!(event, Event::Refresh | Event::Join(_) | Event::Handle { .. } | Event::Describe { .. }) {
             self.refresh();
         }
         match event {
@@ -153,6 +175,7 @@ impl Task {
             Event::Join(joining) => self.join(*joining),
             Event::Requests { worker, requests, _place } => requests.into_iter().for_each(|it| self.apply(worker, it)),
             Event::Leave { worker, departure } => self.leave(worker, departure),
+            Event::Handle { tp, handling, reply } => self.begin_handling(tp, handling, reply),
             Event::Describe { jobs_max, reply } => {
                 let workers = self.roster.describe(|worker| self.dispatcher.locks_of(worker));
                 let state = LocalState { partitions: self.describe_partitions(jobs_max), workers };
@@ -163,7 +186,8 @@ impl Task {
 
     /// Makes the task match the metadata and this broker's leaderships.
     fn refresh(&mut self) {
-        let Some(Assignment { queue, topics, partitions }) = Assignment::of(&self.queues.node, self.queue.id) else {
+        let Some(Assignment { queue, topics, partitions, rules }) = Assignment::of(&self.queues.node, self.queue.id)
+        else {
             self.is_deleted = true;
             return self.assign(BTreeMap::new(), false);
         };
@@ -173,8 +197,8 @@ impl Task {
         let reloads = shape(&queue) != shape(&self.queue);
         (self.queue, self.topics) = (queue, topics);
         self.assign(partitions, reloads);
+        self.dispatcher.set_rules(rules);
         if has_changed {
-            self.dispatcher.set_rules(rules(&self.queue.settings));
             self.roster.changed(&self.queue);
         }
     }
@@ -197,6 +221,19 @@ impl Task {
             self.dispatcher.settle(worker, 0, tp, &unsent, now);
         }
         self.dispatcher.leave(worker, departure, now);
+    }
+
+    fn begin_handling(&mut self, tp: TopicPartition, handling: Handling, reply: Verdicts) {
+        if self.dispatcher.slot(tp).is_none() {
+            return drop(reply.send(Err(self.why_unserved(tp))));
+        }
+        if self.handlings.len() >= HANDLINGS_MAX {
+            let text = format!("{HANDLINGS_MAX} calls are changing jobs of the queue; try again in a moment");
+            return drop(reply.send(Err(Error::new(ErrorCode::Overloaded, text))));
+        }
+        let request = self.handlings.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.handlings.insert(request, reply);
+        self.dispatcher.handle(request, tp, handling, self.now());
     }
 
     fn apply(&mut self, worker: WorkerId, request: Request) {

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::Queues;
 use crate::inbox::{Backlog, Event, Inbox, Joining};
-pub use crate::messages::{Join, Notice, Request, Sink};
+pub use crate::messages::{Erased, Join, Notice, Request, Sink};
 
 /// Adds a worker to a queue. It has no credit at first. The caller needs `read` on the queue.
 ///

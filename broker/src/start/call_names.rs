@@ -17,7 +17,8 @@ const PINNED: &str = "
     ListOffsets ListOffsetsOnceNew LocalRecords MaintainBroker MetadataEnd MovePartition PauseAutopilot ProbeArchive
     Rebalance RecoverMetadata RecoverPartition ReleaseHold ReplaceBroker ReportMirror ResolveSchemas RestoreCluster
     RestoreOffsets RestoreSchemas RestoreTopic SettleWriters SurveyReplica TrimPartition UnpinPartitions
-    VerifyBackup queues.change queues.copy queues.name queues.offsets queues.progress queues.stalls queues.states
+    VerifyBackup queues.abort queues.change queues.copy queues.job queues.letters queues.name queues.offsets
+    queues.progress queues.reopen queues.stalls queues.states
     copies.forget copies.register copies.replicas
 ";
 

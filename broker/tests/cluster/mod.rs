@@ -20,7 +20,7 @@ mod security;
 mod tls;
 mod topic_defaults;
 mod transactions;
-mod transactor;
+pub(crate) mod transactor;
 mod unreachable;
 mod upgrades;
 

@@ -9,7 +9,7 @@ use flowstone_protocol::{ErrorCode, pb};
 use flowstone_test_worlds::secured::{Secured, allow};
 
 use crate::queues::support::*;
-use crate::queues::world::{self, Client, batch, until};
+use crate::queues::world::{self, Client, batch, error_of, until};
 
 /// Starts a broker with the queue `mail`, on which all users may work. Returns it with a way to its topic.
 async fn secured_mail() -> (Secured, Client, world::Topic) {
@@ -67,5 +67,30 @@ async fn consumer_quota_stops_the_deliveries_of_its_user_but_not_the_settlements
     root.produce(&jobs, 0, batch(&["during the pause", "after it"])).await.expect("stored");
     assert_eq!((values(&other.take(1).await), other.throttled_ms), (vec!["during the pause"], 0));
     assert_eq!(values(&slow.delivered(1).await), ["after it"]);
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_cannot_use_foreign_transactions_or_letters_nor_move_a_queue_that_holds() {
+    let (secured, mut root, jobs) = secured_mail().await;
+    root.produce(&jobs, 0, batch(&["job"])).await.expect("stored");
+    let mut worker = join(&secured, "ann").await;
+    let (job, foreign) =
+        (worker.take(1).await, pb::TransactionRef { transactional_id: "billing".into(), ..Default::default() });
+    assert_refused(worker.accept_in(foreign, &job).await, ErrorCode::PermissionDenied, "billing");
+
+    let mut ann = QueuesClient::new(secured.channel(Some("ann")).await);
+    for (set, lacking) in [
+        ([(DEAD_LETTERS, "dead"), NO_BACKOFF], "dead"),
+        ([(DEAD_LETTERS, ""), ("flowstone.hold.bytes", "1GiB")], "alter"),
+    ] {
+        let alter = pb::AlterQueueRequest { name: "mail".into(), set: entries(&set), ..Default::default() };
+        QueuesClient::new(secured.local.clone()).alter_queue(alter).await.expect("changed");
+        let retry = pb::RetryDeadLettersRequest { name: "mail".into(), ..Default::default() };
+        assert_refused(ann.retry_dead_letters(retry).await.map_err(error_of), ErrorCode::PermissionDenied, lacking);
+    }
+    let seeks = vec![pb::QueueSeek { to: Some(pb::queue_seek::To::Offset(0)), ..Default::default() }];
+    let seek = pb::SeekQueueRequest { name: "mail".into(), seeks, force: true, dry_run: false };
+    assert_refused(ann.seek_queue(seek).await.map_err(error_of), ErrorCode::PermissionDenied, "alter");
     secured.stop().await;
 }

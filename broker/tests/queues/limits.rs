@@ -183,3 +183,19 @@ async fn full_disk_stops_deliveries_and_says_so_until_there_is_space() {
     drop(worker);
     world.stop(1).await;
 }
+
+#[tokio::test]
+async fn delayed_jobs_stop_at_the_memory_limit_and_another_queue_goes_on() {
+    let world = cluster(1, &[("limits.queue_open_bytes", "64 KiB")]).await;
+    let (delayed, jobs) = (create_topic(&world, "delayed", 1, &[]).await, create_topic(&world, "jobs", 1, &[]).await);
+    create_queue(&world, "reminders", &["delayed"], &[]).await.expect("created");
+    create_queue(&world, "mail", &["jobs"], &[]).await.expect("created");
+    let tomorrow = (now() + 86_400_000).to_string();
+    put_batch(&world, &delayed, 0, keyed(&[("key", "later"); 2_000], &[("flowstone-deliver-at", &tomorrow)])).await;
+    let waiting = Worker::join(&world, 1, "reminders").await;
+    waiting.credit(1);
+    let full = first_partition(&world, "reminders", |it| it.stall.contains("limits.queue_open_bytes")).await;
+    assert!(full.lag == 2_000 && full.open.is_some_and(|open| open.waiting < 1_000), "{:?}", full.open);
+    put(&world, &jobs, &["now"]).await;
+    assert_eq!(values(&Worker::join(&world, 1, "mail").await.take(1).await), ["now"]);
+}

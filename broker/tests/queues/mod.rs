@@ -6,13 +6,16 @@ mod backups;
 mod bad_input;
 mod changes;
 mod dead_letters;
+mod erasures;
 mod failures;
+mod handles;
 mod holding;
 mod limits;
 mod monitoring;
 mod other_features;
 mod removed_records;
 mod support;
+mod transactions;
 mod working;
 
 use flowstone_test_worlds::cluster as world;

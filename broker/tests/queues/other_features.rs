@@ -9,6 +9,7 @@ use flowstone_protocol::{ErrorCode, pb};
 use flowstone_test_worlds::single::now;
 
 use crate::archive::support::{Fault, FaultyStore};
+use crate::cluster::transactor::Transactor;
 use crate::queues::support::*;
 use crate::queues::world::{World, batch, soon, until};
 
@@ -59,6 +60,8 @@ async fn queue_works_on_a_frozen_topic() {
     assert_refused(world.any().produce(&jobs, 0, batch(&["late"])).await, ErrorCode::TopicReadOnly, "frozen");
     let mut worker = Worker::join(&world, 1, "mail").await;
     let job = worker.take(1).await;
+    let producer = Transactor::begin(&world, "worker", 60_000).await.expect("begun");
+    assert_refused(worker.accept_in(producer.reference(), &job).await, ErrorCode::TopicReadOnly, "frozen");
     worker.accept(&job).await;
     finished(&world, "mail").await;
 }

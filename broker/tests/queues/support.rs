@@ -91,6 +91,19 @@ pub(crate) async fn alter_queue(world: &World, request: pb::AlterQueueRequest) {
     soon("a change", calls(world).alter_queue(request)).await.expect("changed");
 }
 
+/// Pauses or resumes the queue `mail`.
+pub(crate) async fn set_paused(world: &World, is_paused: bool) -> Result<(), Error> {
+    let set = entries(&[("flowstone.paused", &is_paused.to_string())]);
+    let request = pb::AlterQueueRequest { name: "mail".into(), set, ..Default::default() };
+    soon("a change", calls(world).alter_queue(request)).await.map(drop).map_err(error_of)
+}
+
+/// Retries dead letters of the queue `mail`, from the first partition of its dead-letter topic.
+pub(crate) async fn retry(world: &World, offsets: &[i64], dry_run: bool) -> Result<Vec<pb::RetriedLetter>, Error> {
+    let request = pb::RetryDeadLettersRequest { name: "mail".into(), partition: 0, offsets: offsets.to_vec(), dry_run };
+    Ok(soon("a retry", calls(world).retry_dead_letters(request)).await.map_err(error_of)?.into_inner().letters)
+}
+
 /// Deletes a queue, even if it has workers.
 pub(crate) async fn delete_queue(world: &World, name: &str) {
     let request = pb::DeleteQueueRequest { name: name.into(), force: true };

@@ -72,6 +72,8 @@ pub(crate) struct Jobs {
     pub(crate) start: i64,
     pub(crate) next: i64,
     pub(crate) open: BTreeMap<i64, Job>,
+    /// The jobs whose dead letters were retried, as the brokers encode them.
+    pub(crate) returned: Vec<u64>,
     /// Whether `next` is the lowest unfinished offset, and nothing is known about later jobs.
     pub(crate) is_rough: bool,
 }

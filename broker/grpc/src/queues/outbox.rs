@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use flowstone_broker_queues::work::{Notice, Sink};
+use flowstone_broker_queues::work::{Erased, Notice, Sink};
 use flowstone_protocol::frames::{FRAME_BYTES_MIN, PREFIX_BYTES, fill_frame};
-use flowstone_protocol::{Error, TopicPartition, pb};
+use flowstone_protocol::{Error, ErrorCode, TopicPartition, pb};
 use flowstone_queues::{Delivery, LockedRange, Refusal};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
@@ -74,6 +74,12 @@ impl Collected {
             Notice::Settled { request, result } => self.settled.push((request, result)),
             Notice::Revoked { unused } => self.revoked = Some(unused.saturating_add(self.revoked.unwrap_or(0))),
             Notice::Trouble { tp, error } => _ = self.troubles.insert(tp, error),
+            // The end of the stream gives back all that it has not sent, and settles its credit.
+            Notice::Erased(erased) if self.deliveries.has(&erased) => {
+                let text = "a record was erased while it waited for this stream; open a new one";
+                (self.deliveries, self.ended) = (Deliveries::default(), Some(Error::new(ErrorCode::Overloaded, text)));
+            }
+            Notice::Erased(_) => {}
             Notice::Changed(_) => self.has_changed = true,
             Notice::Ended(error) => self.ended = Some(error),
         }
@@ -97,6 +103,14 @@ impl Deliveries {
         frame[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
         fill_frame(&mut frame, 0);
         frame.freeze()
+    }
+
+    fn has(&self, erased: &Erased) -> bool {
+        let Some(encoded) = self.encoded.get(PREFIX_BYTES..) else { return false };
+        let deliveries = pb::WorkResponse::decode(encoded).expect("this module has encoded it").deliveries;
+        deliveries.into_iter().any(|it| {
+            TopicPartition::from_fields(&it.topic_id, it.partition) == Some(erased.tp) && erased.is_in(&[it.batches])
+        })
     }
 
     fn add(&mut self, delivery: &Delivery) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::buf::Chain;
 use bytes::{Buf, Bytes};
 use flowstone_broker_node::routing::parse_tp;
+use flowstone_broker_queues::accepts::Accepting;
 use flowstone_protocol::{Error, ErrorCode, Offset, TopicPartition, pb};
 use flowstone_queues::{LockId, OPEN_MAX, Outcome, REASON_BYTES_MAX, Settlement};
 use prost::encoding::{DecodeContext, decode_key, message, skip_field};
@@ -70,25 +71,32 @@ impl Received {
     }
 }
 
-/// Checks a request to settle jobs, and returns its partition and its settlements.
-pub(super) fn settlements(settle: &pb::SettleJobs) -> Result<(TopicPartition, Vec<Settlement>), Error> {
+/// Checks a request to settle jobs, and returns its partition and its settlements. `accepting` is its transaction.
+pub(super) fn settlements(
+    settle: &pb::SettleJobs,
+    accepting: Option<&Accepting>,
+) -> Result<(TopicPartition, Vec<Settlement>), Error> {
     let (tp, count) = (parse_tp(&settle.topic_id, settle.partition)?, settle.settlements.len());
     if count > SETTLEMENTS_MAX {
         return Err(invalid(format!("a request has {count} settlements, more than {SETTLEMENTS_MAX}; split it")));
     }
-    Ok((tp, settle.settlements.iter().map(settlement).collect::<Result<_, _>>()?))
+    Ok((tp, settle.settlements.iter().map(|it| settlement(it, accepting)).collect::<Result<_, _>>()?))
 }
 
-fn settlement(it: &pb::JobSettlement) -> Result<Settlement, Error> {
+fn settlement(it: &pb::JobSettlement, accepting: Option<&Accepting>) -> Result<Settlement, Error> {
+    let mixed = || invalid("a request must have `transaction` exactly if all its outcomes are ACCEPT_IN_TRANSACTION");
     let outcome = match pb::JobOutcome::try_from(it.outcome) {
+        Ok(pb::JobOutcome::AcceptInTransaction) => accepting.ok_or_else(mixed)?.outcome(),
+        _ if accepting.is_some() => return Err(mixed()),
         Ok(pb::JobOutcome::Accept) => Outcome::Accept,
+        Ok(pb::JobOutcome::Release) if it.is_interrupted => Outcome::Interrupt,
         Ok(pb::JobOutcome::Release) => Outcome::Release(it.delay_ms.map(Duration::from_millis)),
         Ok(pb::JobOutcome::Reject) => {
             Outcome::Reject(it.reason[..it.reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned())
         }
         Ok(pb::JobOutcome::Renew) => Outcome::Renew,
         Ok(pb::JobOutcome::GiveBack) => Outcome::GiveBack,
-        Ok(pb::JobOutcome::Unspecified | pb::JobOutcome::AcceptInTransaction) | Err(_) => {
+        Ok(pb::JobOutcome::Unspecified) | Err(_) => {
             let message = format!("the outcome {} is not known; use a value of `JobOutcome`", it.outcome);
             return Err(invalid(message));
         }

@@ -14,6 +14,7 @@ use flowstone_broker_net::sockets::receiving::CallReservations;
 use flowstone_broker_node::access::{Caller, Usage};
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_queues::Queues;
+use flowstone_broker_queues::accepts::Accepting;
 use flowstone_broker_queues::work::{self, Join, Notice, Request, WorkerLink};
 use flowstone_protocol::{Error, pb};
 use flowstone_queues::{OPEN_MAX, Reach, Refusal, WorkerKind};
@@ -21,6 +22,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tonic::body::Body;
 
+use super::accepts::{Accepts, Step};
 use super::grant::Grant;
 use super::outbox::{Collected, Deliveries, Outbox};
 use super::requests::{Received, invalid, settlements};
@@ -64,6 +66,7 @@ pub(super) struct Session {
     /// What goes to the queue at the end of this turn.
     to_queue: Vec<Request>,
     outbox: Arc<Outbox>,
+    accepts: Accepts,
     /// By a number of the session's own, since a client may repeat its ids.
     unanswered: HashMap<u64, Unanswered>,
     unanswered_weight: usize,
@@ -98,6 +101,7 @@ impl Session {
             is_grant_new: false,
             to_queue: Vec::new(),
             outbox: Arc::default(),
+            accepts: Accepts::default(),
             unanswered: HashMap::new(),
             unanswered_weight: 0,
             settle_count: 0,
@@ -242,10 +246,15 @@ impl Session {
     fn settle(&mut self, settle: &pb::SettleJobs) {
         self.settle_count += 1;
         let (request, mut weight) = (self.settle_count, REQUEST_WEIGHT);
-        match settlements(settle) {
-            Ok((tp, settlements)) => {
+        let accepting = settle.transaction.as_ref().map(|named| Accepting::check(&self.queues, &self.caller, named));
+        match accepting.transpose().and_then(|it| Ok((settlements(settle, it.as_ref())?, it))) {
+            Ok(((tp, settlements), accepting)) => {
                 weight += settlements.iter().map(|it| 1 + OPEN_MAX.min(it.count as usize)).sum::<usize>();
-                self.to_queue.push(Request::Settle { request, tp, settlements });
+                let queue = self.link.as_ref().expect("requests wait for the join").queue().id;
+                match accepting {
+                    Some(accepting) => self.accepts.begin(request, accepting, (queue, tp), settlements),
+                    None => self.to_queue.push(Request::Settle { request, tp, settlements }),
+                }
             }
             Err(error) => self.outbox.sink()(Notice::Settled { request, result: Err(error) }),
         }
@@ -254,6 +263,7 @@ impl Session {
     }
 
     fn answer(&mut self, number: u64, result: Result<Vec<Refusal>, Error>) -> Option<pb::JobsSettled> {
+        let result = self.accepts.pass(number, result)?;
         let Unanswered { request_id, weight, received } = self.unanswered.remove(&number)?;
         self.unanswered_weight -= weight;
         self.queues.node().metrics.answered(Api::Queues, received, result.as_ref().err());
@@ -270,6 +280,12 @@ impl Session {
 
     /// Sends this turn's requests to the queue. A quota stops only the deliveries, so that running jobs can be settled.
     fn tell_queue(&mut self, cx: &mut Context<'_>) {
+        while let Some(step) = self.accepts.next_step(cx) {
+            match step {
+                Step::ToQueue(request) => self.to_queue.push(request),
+                Step::ToOutbox(notice) => self.outbox.sink()(notice),
+            }
+        }
         let pauses = self.guard.is_throttled(cx) || self.ending.is_some();
         if std::mem::replace(&mut self.is_paused, pauses) != pauses {
             self.to_queue.push(Request::BytesMax(if pauses { 0 } else { UNSENT_BYTES_MAX }));

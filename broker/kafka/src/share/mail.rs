@@ -68,6 +68,14 @@ impl Mail {
                 }
                 self.troubles.insert(tp, error);
             }
+            Notice::Erased(erased) => {
+                if let Entry::Occupied(held) = self.deliveries.entry(erased.tp)
+                    && erased.is_in(&held.get().batches())
+                {
+                    let delivery = held.remove();
+                    self.withhold(&delivery);
+                }
+            }
             Notice::Changed(_) => {}
             Notice::Ended(error) => {
                 self.deliveries.clear();

@@ -185,17 +185,20 @@ fn show_worker(worker: &LocalWorker) -> pb::QueueWorker {
     pb::QueueWorker { name: worker.name.clone(), host: worker.host.clone(), is_kafka, locked: worker.locks }
 }
 
-fn show_job(job: &OpenJob, workers: &HashMap<WorkerId, &str>) -> pb::OpenJob {
-    let state = match job.state {
+pub(super) fn show_state(state: JobState) -> pb::OpenJobState {
+    match state {
         JobState::Available => pb::OpenJobState::Available,
         JobState::Locked => pb::OpenJobState::Locked,
         JobState::Waiting => pb::OpenJobState::Waiting,
         JobState::Blocked => pb::OpenJobState::Blocked,
         JobState::Dying => pb::OpenJobState::Dying,
-    };
+    }
+}
+
+fn show_job(job: &OpenJob, workers: &HashMap<WorkerId, &str>) -> pb::OpenJob {
     pb::OpenJob {
         offset: job.offset.get(),
-        state: state.into(),
+        state: show_state(job.state).into(),
         deliveries: job.deliveries,
         remaining_ms: job.remaining.map(|remaining| remaining.as_millis() as u64),
         worker: job.worker.and_then(|id| workers.get(&id).copied()).unwrap_or_default().to_owned(),

@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::clock::now;
-use flowstone_broker_node::cluster::broker_calls::{BrokerCall, Running, Runs};
-use flowstone_broker_node::cluster::feature_calls::call;
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::routing::parse_tp;
@@ -20,6 +19,7 @@ use flowstone_replication::OffsetQuery;
 use futures::future::BoxFuture;
 
 use super::calls::{applied, catch_up, no_leader, show_id};
+use super::leader::{ask_leader, other_metadata};
 use super::offsets::at_leader;
 use crate::broker_calls::{CopyProgress, ProgressRequest, ReadProgress};
 use crate::inbox::Event;
@@ -27,9 +27,6 @@ use crate::{Queues, stored};
 
 /// Maximum time for a leader's answer.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
-/// Time from the beginning of a client's call in which partitions without a ready leader are asked again.
-const CHANGE_MAX: Duration = Duration::from_secs(1);
-const AGAIN: Duration = Duration::from_millis(50);
 
 /// Returns the progress without the partition's name. The client's call has begun at `began`.
 pub(super) fn read(
@@ -40,7 +37,7 @@ pub(super) fn read(
 ) -> BoxFuture<'_, Result<pb::StoredProgress, Error>> {
     let part = pb::CopiedProgress { topic_id: show_id(tp.topic), partition: tp.partition.get(), ..Default::default() };
     let request = ProgressRequest { applied: applied(node), queue: queue.0, part, read_at_ms: 0 };
-    Box::pin(ask_leader(node, tp, ReadProgress(request), began))
+    Box::pin(ask_leader(node, tp, ReadProgress(request), began, ANSWER_MAX))
 }
 
 /// Stores `part` of the progress in `tp`. The client's call has begun at `began`.
@@ -52,26 +49,7 @@ pub(super) fn copy(
     began: Instant,
 ) -> BoxFuture<'_, Result<(), Error>> {
     let request = ProgressRequest { applied: applied(node), queue: queue.0, part, read_at_ms };
-    Box::pin(ask_leader(node, tp, CopyProgress(request), began))
-}
-
-async fn ask_leader<C: BrokerCall>(
-    node: &Node,
-    tp: TopicPartition,
-    asked: C,
-    began: Instant,
-) -> Result<C::Response, Error> {
-    loop {
-        let answer = match node.leader(tp).by {
-            Some(leader) => call(node, leader, &asked, ANSWER_MAX).await,
-            None => Err(no_leader()),
-        };
-        let may_pass = |error: &Error| error.is_retriable() && error.code != ErrorCode::UnstableOffsets;
-        if began.elapsed() >= CHANGE_MAX || !answer.as_ref().is_err_and(may_pass) {
-            return answer;
-        }
-        tokio::time::sleep(AGAIN).await;
-    }
+    Box::pin(ask_leader(node, tp, CopyProgress(request), began, ANSWER_MAX))
 }
 
 /// A queue in a partition that this broker leads.
@@ -92,8 +70,7 @@ async fn load(node: &Node, request: &ProgressRequest) -> Result<Found, Error> {
         // Older metadata may lack a seek.
         (table.applied().get() >= request.applied).then(|| (Arc::clone(queue), Arc::clone(topic), start))
     });
-    let changed = || Error::new(ErrorCode::LeaderNotReady, "the leader has other metadata of the queue; try again");
-    let ((queue, topic, start), partition) = (known.ok_or_else(changed)?, stored::replica(node, tp)?);
+    let ((queue, topic, start), partition) = (known.ok_or_else(other_metadata)?, stored::replica(node, tp)?);
     let opened = stored::open(&partition, queue.id, start).await?;
     let end = at_leader(node, tp, OffsetQuery::End, false).await?.ok_or_else(no_leader)?.offset;
     let progress = Progress::new(opened.loaded.state, opened.start, opened.trim.log_start..end);

@@ -9,6 +9,7 @@ use flowstone_coordination::config::queue::QueueSettings;
 use flowstone_coordination::metadata::queues::{Queue, QueueStart};
 use flowstone_protocol::{Term, TopicId, TopicPartition};
 use flowstone_queues::{QueueId, Rules};
+use flowstone_storage::feature_level::QUEUE_CONTROL;
 
 pub(super) struct Assignment {
     pub(super) queue: Arc<Queue>,
@@ -16,6 +17,7 @@ pub(super) struct Assignment {
     pub(super) topics: Vec<TopicId>,
     /// Their partitions that this broker leads.
     pub(super) partitions: BTreeMap<TopicPartition, Wanted>,
+    pub(super) rules: Rules,
 }
 
 /// A partition to serve. If a field changes, the partition is loaded again.
@@ -30,9 +32,9 @@ pub(super) struct Wanted {
 impl Assignment {
     /// Returns `None` if the metadata lacks the queue.
     pub(super) fn of(node: &Node, id: QueueId) -> Option<Self> {
-        let (queue, topics) = node.table.with(|table| {
+        let (queue, topics, level) = node.table.with(|table| {
             let queue = table.queue_table().with_id(id)?;
-            Some((Arc::clone(queue), queue.topics_in(table).cloned().collect::<Vec<_>>()))
+            Some((Arc::clone(queue), queue.topics_in(table).cloned().collect::<Vec<_>>(), table.feature_level()))
         })?;
         let mut partitions = BTreeMap::new();
         for topic in &topics {
@@ -45,7 +47,12 @@ impl Assignment {
                 }
             }
         }
-        Some(Self { queue, topics: topics.iter().map(|topic| topic.id).collect(), partitions })
+        let rules = Rules {
+            has_level_5: level >= QUEUE_CONTROL.cast_signed(),
+            has_other_leaders: partitions.len() < topics.iter().map(|topic| topic.partitions.len()).sum(),
+            ..rules(&queue.settings)
+        };
+        Some(Self { queue, topics: topics.iter().map(|topic| topic.id).collect(), partitions, rules })
     }
 }
 
@@ -56,8 +63,21 @@ impl PartialEq for Wanted {
     }
 }
 
+/// Returns the rules as far as the settings decide them.
 pub(super) fn rules(settings: &QueueSettings) -> Rules {
-    let &QueueSettings { lock, deliveries_max, locks_max, backoff, is_ordered, .. } = settings;
+    let &QueueSettings { lock, deliveries_max, locks_max, backoff, is_ordered, is_paused, delivers_erasures, .. } =
+        settings;
     let has_dead_letters = settings.dead_letter_topic.is_some();
-    Rules { lock, deliveries_max, locks_max, backoff, is_ordered, has_dead_letters }
+    Rules {
+        lock,
+        deliveries_max,
+        locks_max,
+        backoff,
+        is_ordered,
+        has_dead_letters,
+        is_paused,
+        delivers_erasures,
+        has_level_5: false,
+        has_other_leaders: true,
+    }
 }

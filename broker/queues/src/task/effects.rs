@@ -17,6 +17,7 @@ impl Task {
         match effect {
             Effect::Read { slot, from } => {
                 let Some(partition) = self.loaded(slot) else { return };
+                self.dispatcher.offloaded(slot, partition.replica.status().local_start(), self.now());
                 let read = Read {
                     queues: Arc::clone(&self.queues),
                     turns: Arc::clone(&self.archive_turns),
@@ -38,6 +39,18 @@ impl Task {
                 let (node, queue) = (Arc::clone(&self.queues.node), Arc::clone(&self.queue));
                 let write = async move { Done::Letters(slot, letters::write(&node, &queue, &source, letters).await) };
                 self.begin(slot.tp, write.boxed());
+                self.set_writes_letters(slot, true);
+            }
+            Effect::Check { slot, term, offsets } => {
+                let Some(partition) = self.loaded(slot) else { return };
+                let fates = stored::fates(&partition, self.queue.id, term, offsets);
+                self.begin(slot.tp, fates.map(move |fates| Done::Checked(slot, fates)).boxed());
+            }
+            Effect::Overdue { slot, transaction, pending } => self.abort_if_lost(slot, transaction, pending),
+            Effect::Handled { request, result } => {
+                if let Some(reply) = self.handlings.remove(&request) {
+                    drop(reply.send(result));
+                }
             }
             Effect::Deliver { worker, delivery } => self.roster.deliver(worker, delivery),
             Effect::Settled { worker, request, result } => {
@@ -54,7 +67,7 @@ impl Task {
     }
 
     /// Returns the partition of `slot`, unless it was unloaded after the effect was made.
-    fn loaded(&self, slot: Slot) -> Option<Arc<OpenPartition>> {
+    pub(super) fn loaded(&self, slot: Slot) -> Option<Arc<OpenPartition>> {
         let led = self.partitions.get(&slot.tp).filter(|_| self.dispatcher.slot(slot.tp) == Some(slot))?;
         Some(Arc::clone(led.partition()))
     }

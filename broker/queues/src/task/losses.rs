@@ -19,6 +19,7 @@ enum Cause {
     BadDelay,
     Shortened,
     Letters,
+    Overdue,
     Trouble,
 }
 
@@ -87,6 +88,18 @@ impl LossLog {
             let what = format_args!("cannot write dead letters, so their records stay open: {error}");
             self.log(Cause::Letters, queue, source, None, what);
         }
+    }
+
+    /// Logs the result of aborting a transaction whose marker is overdue.
+    pub(super) fn overdue(&mut self, queue: &Queue, source: &OpenPartition, aborted: Result<(), Error>) {
+        let result = match aborted {
+            Ok(()) => "it was aborted, so these jobs run again".to_owned(),
+            Err(error) => format!("they stay locked, because it cannot be aborted: {error}"),
+        };
+        let what = format_args!(
+            "a transaction has accepted jobs, and has not ended within `transaction.max_timeout`; {result}"
+        );
+        self.log(Cause::Overdue, queue, source, None, what);
     }
 
     pub(super) fn trouble(&mut self, queue: &Queue, source: &OpenPartition, error: &Error) {

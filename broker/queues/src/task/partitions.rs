@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use flowstone_backoff::Backoff;
 use flowstone_broker_node::partitions::open::OpenPartition;
+use flowstone_broker_node::transactions::accepts::markers;
 use flowstone_protocol::{Error, ErrorCode, Offset, TopicPartition};
 use flowstone_queues::Slot;
 use flowstone_replication::Role;
@@ -18,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::assignment::Wanted;
+use super::erasures::Kept;
 use super::{Done, Task};
 use crate::letters::Written;
 use crate::messages::LocalPartition;
@@ -43,6 +45,8 @@ pub(super) struct Led {
     failure: Option<(Error, Instant)>,
     /// Records whose dead letters were stored by a write that failed later. Its repeats leave them out.
     pub(super) copied: BTreeSet<Offset>,
+    /// `None` while the partition is not loaded, and so has no records.
+    pub(super) kept: Option<Kept>,
 }
 
 impl Led {
@@ -70,7 +74,15 @@ impl Task {
             let (load, backoff) = (watch::Sender::new(()), Backoff::default());
             self.partitions.insert(
                 tp,
-                Led { wanted, load, log_start: Offset::ZERO, backoff, failure: None, copied: BTreeSet::new() },
+                Led {
+                    wanted,
+                    load,
+                    log_start: Offset::ZERO,
+                    backoff,
+                    failure: None,
+                    copied: BTreeSet::new(),
+                    kept: None,
+                },
             );
             self.open(tp, Duration::ZERO);
         }
@@ -79,7 +91,7 @@ impl Task {
     /// Loads a partition again, if this broker leads it.
     pub(super) fn reload(&mut self, tp: TopicPartition) {
         let Some(led) = self.partitions.get_mut(&tp) else { return };
-        (led.load, led.failure) = (watch::Sender::new(()), None);
+        (led.load, led.failure, led.kept) = (watch::Sender::new(()), None, None);
         self.dispatcher.unload(tp, &loading());
         self.open(tp, Duration::ZERO);
     }
@@ -107,6 +119,20 @@ impl Task {
                 }
                 self.trimmed(slot, trim);
                 self.wake_at_trim(slot, trim.log_start);
+                self.follow_erasures(slot);
+                let partition = self.partitions[&tp].partition();
+                self.dispatcher.offloaded(slot, partition.replica.status().local_start(), now);
+                let markers = markers(partition);
+                self.wake_at_marker(slot, markers);
+            }
+            Done::Erased(slot) => self.erasures_changed(slot),
+            Done::Marked(slot, markers) => {
+                self.dispatcher.marked(slot.tp);
+                self.wake_at_marker(slot, markers);
+            }
+            Done::Checked(slot, Ok(fates)) => self.dispatcher.checked(slot, fates, now),
+            Done::Aborted(slot, result) => {
+                self.losses.overdue(&self.queue, self.partitions[&slot.tp].partition(), result)
             }
             Done::Trimmed(slot, log_start) => self.wake_at_trim(slot, log_start),
             Done::Written(slot, Ok(())) => {
@@ -115,7 +141,9 @@ impl Task {
                 led.failure = None;
                 self.dispatcher.written(slot, now);
             }
-            Done::Opened(tp, Err(error)) | Done::Written(Slot { tp, .. }, Err(error)) => self.fail(tp, error),
+            Done::Opened(tp, Err(error))
+            | Done::Written(Slot { tp, .. }, Err(error))
+            | Done::Checked(Slot { tp, .. }, Err(error)) => self.fail(tp, error),
             Done::Read(slot, from, result) => {
                 match &result {
                     Ok(_) => self.has_blocks = true,
@@ -124,6 +152,8 @@ impl Task {
                     Err(error) => self.report(slot.tp, error),
                 }
                 self.dispatcher.read(slot, from, result, now);
+                // Otherwise the dispatcher would count the erased records that the block lacks as removed.
+                self.report_erasures(slot);
             }
             Done::Letters(slot, Written { offsets, shortened, error }) => {
                 let partition = self.partitions[&slot.tp].partition();
@@ -133,6 +163,7 @@ impl Task {
                     None => self.led(slot.tp).copied.clear(),
                 }
                 self.dispatcher.letters_written(slot, error.map_or(Ok(()), Err), now);
+                self.set_writes_letters(slot, false);
             }
         }
     }
@@ -230,7 +261,7 @@ impl Task {
         self.dispatcher.unload(tp, &error);
         self.report(tp, &error);
         let led = self.led(tp);
-        (led.load, led.failure) = (watch::Sender::new(()), Some((error, Instant::now())));
+        (led.load, led.failure, led.kept) = (watch::Sender::new(()), Some((error, Instant::now())), None);
         let pause = led.backoff.failed(RETRIES);
         self.open(tp, pause);
     }
@@ -243,7 +274,7 @@ impl Task {
         }
     }
 
-    fn led(&mut self, tp: TopicPartition) -> &mut Led {
+    pub(super) fn led(&mut self, tp: TopicPartition) -> &mut Led {
         self.partitions.get_mut(&tp).expect("the jobs of a partition end with it")
     }
 }

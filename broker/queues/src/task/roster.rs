@@ -7,7 +7,7 @@ use flowstone_coordination::metadata::queues::Queue;
 use flowstone_protocol::{Error, TopicPartition};
 use flowstone_queues::{Delivery, LockedRange, Outcome, Reach, Settlement, WorkerId, WorkerKind};
 
-use crate::messages::{Join, LocalWorker, Notice, Sink};
+use crate::messages::{Erased, Join, LocalWorker, Notice, Sink};
 
 #[derive(Default)]
 pub(super) struct Roster {
@@ -93,6 +93,10 @@ impl Roster {
                 (member.sink)(Notice::Trouble { tp, error: error.clone() });
             }
         }
+    }
+
+    pub(super) fn erased(&mut self, erased: &Erased) {
+        self.members.values_mut().for_each(|member| (member.sink)(Notice::Erased(erased.clone())));
     }
 
     pub(super) fn changed(&mut self, queue: &Arc<Queue>) {

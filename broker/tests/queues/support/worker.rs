@@ -130,13 +130,21 @@ impl Worker {
         self.settle(jobs, JobOutcome::Accept).await;
     }
 
-    /// Sends a request until the leader has loaded the partition, and returns the records that were refused.
+    /// Accepts jobs of one partition in a transaction. Returns whether all had their locks.
+    pub(crate) async fn accept_in(&mut self, transaction: pb::TransactionRef, jobs: &[Job]) -> Result<bool, Error> {
+        let settle =
+            pb::SettleJobs { transaction: Some(transaction), ..settle_jobs(jobs, JobOutcome::AcceptInTransaction) };
+        Ok(self.try_settle(settle).await?.is_empty())
+    }
+
+    /// Sends a request until the leader and any coordinator are ready, and returns the records that were refused.
     pub(crate) async fn try_settle(&mut self, settle: pb::SettleJobs) -> Result<Vec<pb::RefusedJobs>, Error> {
         let attempts = async {
             loop {
                 let request_id = self.begin_settle(settle.clone());
                 match self.settled(request_id).await {
-                    Err(error) if error.code == ErrorCode::LeaderNotReady => {}
+                    Err(error)
+                        if matches!(error.code, ErrorCode::LeaderNotReady | ErrorCode::ConcurrentTransactions) => {}
                     result => return result,
                 }
             }

@@ -232,6 +232,8 @@ fn queue_cases(copy: &Bytes) -> Vec<Case> {
     let seeks = [message!(QueueSeek, to: pb::queue_seek::To::Offset(0))];
     let seek = message!(SeekQueueRequest, name: "mail", seeks: seeks, force: true, dry_run: true);
     let copied = message!(CopyQueueRequest, name: "moved", offsets: [message!(CopiedOffset, topic_id: copy.clone())]);
+    let hold = vec![message!(ConfigEntry, key: "flowstone.hold.bytes", value: "1GiB")];
+    let alter_holding = pb::AlterQueueRequest { set: hold, ..alter.clone() };
     let described = || message!(DescribeQueueRequest, name: "mail");
     let (reading, describing) = ([(Read, Group), (Read, Topic)], [(Describe, Group), (Describe, Topic)]);
     let changing = [(AlterConfigs, Group), (Read, Topic), (Write, Topic)];
@@ -241,6 +243,9 @@ fn queue_cases(copy: &Bytes) -> Vec<Case> {
         case("Queues/CreateQueue", create_copying, &changing),
         case("Queues/AlterQueue", alter, &changing[..2]),
         case("Queues/AlterQueue", alter_copying, &changing),
+        case("Queues/AlterQueue", alter_holding, &[(AlterConfigs, Group), (Read, Topic), (Alter, Topic)]),
+        case("Queues/ChangeJob", message!(ChangeJobRequest, name: "mail"), &reading),
+        case("Queues/RetryDeadLetters", message!(RetryDeadLettersRequest, name: "mail"), &reading),
         case("Queues/DeleteQueue", message!(DeleteQueueRequest, name: "missing"), &[(Delete, Group)]),
         case("Queues/SeekQueue", seek, &reading),
         Case { hides: Some("mail"), ..case("Queues/ListQueues", (), &[(Describe, Group)]) },

@@ -1,7 +1,7 @@
 //! Decides what must change so that a cluster matches a file. Uses no network.
 
 use super::document::Mistake;
-use super::queues::{Queue, QueueChange};
+use super::queues::{PAUSED, Queue, QueueChange};
 use super::read::{File, Named};
 use super::state::{Section, State, Topic};
 use crate::commands::queue::settings::DEAD_LETTERS;
@@ -201,7 +201,8 @@ impl Diff {
                 let removed = self.pruned(Prune::Queues, prune, present.topics.difference(&queue.topics));
                 after.topics.extend(present.topics.iter().filter(|topic| !removed.contains(topic)).cloned());
                 let unnamed = present.settings.iter().filter(|(key, _)| !queue.settings.contains_key(*key));
-                let unset = self.pruned(Prune::Settings, prune, unnamed.clone());
+                // A pipeline that applies its file must not resume a queue in the middle of an incident.
+                let unset = self.pruned(Prune::Settings, prune, unnamed.clone().filter(|(key, _)| *key != PAUSED));
                 after
                     .settings
                     .extend(unnamed.filter(|it| !unset.contains(it)).map(|(key, value)| (key.clone(), value.clone())));

@@ -7,6 +7,8 @@ use flowstone_client::admin::QueueDefinition;
 use flowstone_client::{Admin, AlterQueue, ErrorCode, NewQueue};
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(super) const PAUSED: &str = "flowstone.paused";
+
 /// A queue of a cluster or of a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Queue {

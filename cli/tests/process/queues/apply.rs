@@ -31,7 +31,9 @@ fn queues_follow_the_file_and_lose_only_what_is_pruned() {
     assert_eq!(export(), empty);
 
     apply(&site, FILE, "").ok();
+    site.run("queue pause mail.eu").ok();
     let exported = export();
+    assert!(exported.contains("config.flowstone.paused = "), "{exported}");
     for unchanged in [FILE, &exported] {
         assert_eq!(apply(&site, unchanged, "--prune queues,settings").text(), "");
     }

@@ -78,6 +78,7 @@ fn copy_may_be_behind_but_not_ahead() {
         (jobs(9, &[(2, 2, None)]), jobs(9, &[(2, 1, None), (5, 0, None)]), Behind, 2),
         (jobs(9, &[(2, 1, None)]), jobs(9, &[]), Different, 0),
         (jobs(9, &[(2, 1, Some(7))]), jobs(9, &[(2, 1, None)]), Different, 0),
+        (Value::Jobs(Jobs { next: 9, returned: vec![0, 2, 1], ..Jobs::default() }), jobs(9, &[]), Different, 0),
         (rough(2), jobs(9, &[(2, 1, None)]), Unknown, 0),
         (Value::Erased([(1, 5)].into()), Value::Erased([(2, 5)].into()), Different, 0),
     ] {

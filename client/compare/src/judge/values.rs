@@ -84,9 +84,13 @@ fn jobs(a: &Jobs, b: &Jobs) -> [Option<Found>; 2] {
         let (count, a, b) = (counted(count, "offset"), described(job(a, first)), described(job(b, first)));
         format!("{side} is further at {count}; offset {first} is {a} in A, and {b} in B")
     };
+    let retried = || (a.returned != b.returned).then(|| Different("other dead letters were retried".to_owned()));
     [
         further(a, b, start).map(|found| Behind(found.0, text(found, SIDES[0]))),
-        further(b, a, start).map(|found| Different(text(found, SIDES[1]))).or_else(|| delays(a, b, start)),
+        further(b, a, start)
+            .map(|found| Different(text(found, SIDES[1])))
+            .or_else(|| delays(a, b, start))
+            .or_else(retried),
     ]
 }
 

@@ -109,10 +109,7 @@ impl Participant {
                 self.with(token, |session| session.captured.progress = Some(progress)).map(|()| Response::default())
             }
             Step::Pause => self.pause(token).await,
-            Step::Offsets => {
-                let groups = self.saver.capture_offsets();
-                self.with(token, |session| session.captured.groups = groups).map(|()| Response::default())
-            }
+            Step::Offsets => self.offsets(token).await,
             Step::Cut => self.cut(token, &with_objects).await,
             Step::Resume => self.resume(token).await,
             Step::Save => self.wait_until_saved(token).await.transpose()?,
@@ -181,6 +178,21 @@ impl Participant {
         };
         timeout(env, timing.pause * 2, drain).await;
         self.with(token, |session| session.drained = drained).map(|()| Response::default())
+    }
+
+    /// Captures what the transactions before the pause have consumed: the offsets of groups, and the jobs of queues.
+    async fn offsets(&self, token: u64) -> Option<Response> {
+        let groups = self.saver.capture_offsets();
+        let queue_topics = self.with(token, |session| {
+            session.captured.groups = groups;
+            let progress = session.captured.progress.as_ref().filter(|it| !it.queues.is_empty());
+            progress.filter(|_| session.steps.contains(&Step::Pause)).map(|it| it.queue_topics.clone())
+        })?;
+        if let Some(queue_topics) = queue_topics {
+            let later = self.saver.capture_progress(queue_topics).await;
+            self.with(token, |session| session.captured.progress.as_mut().map(|it| it.add_commits(later)))??;
+        }
+        Some(Response::default())
     }
 
     async fn cut(&self, token: u64, with_objects: &BTreeSet<TopicPartition>) -> Option<Response> {

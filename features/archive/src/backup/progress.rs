@@ -56,6 +56,22 @@ pub(super) fn state_of(cut: &Checkpoint) -> ProducersCheckpoint {
 }
 
 impl Progress {
+    /// Takes the `later` state of each queue in which a transaction has finished jobs since. The backup has that
+    /// transaction's records, so its jobs must not run again. A partition without a later state misses the backup.
+    pub(super) fn add_commits(&mut self, mut later: Self) {
+        self.queues.retain(|leadership, states| {
+            let Some(later) = later.queues.remove(leadership) else { return false };
+            for state in later {
+                match states.binary_search_by_key(&state.queue, |earlier| earlier.queue) {
+                    Ok(at) if states[at].commits != state.commits => states[at] = state,
+                    Err(at) if state.commits > 0 => states.insert(at, state),
+                    _ => {}
+                }
+            }
+            true
+        });
+    }
+
     /// Sets the queues in `cut` back to their captured states. Returns false if those are missing. `topic` is the name
     /// of its topic; `None` if that was deleted meanwhile.
     pub(super) fn rewind_queues(&mut self, leadership: Leadership, topic: Option<&str>, cut: &mut Checkpoint) -> bool {
@@ -96,6 +112,25 @@ mod tests {
 
     use super::super::format_tests::tp;
     use super::*;
+
+    #[test]
+    fn only_a_queue_in_which_a_transaction_has_committed_gets_its_later_state() {
+        let progress = |states: &[(u64, u64, i64)]| {
+            let state = |&(queue, commits, next): &(u64, u64, i64)| Deliveries {
+                queue,
+                commits,
+                next,
+                ..Deliveries::default()
+            };
+            let queues = [((tp(0), ReplicaId::new(1), Term::new(1)), Vec::from_iter(states.iter().map(state)))].into();
+            Progress { queues, ..Progress::default() }
+        };
+        let mut captured = progress(&[(2, 7, 5), (3, 7, 5)]);
+        captured.add_commits(progress(&[(1, 1, 9), (2, 7, 9), (3, 8, 9), (4, 0, 9)]));
+        assert_eq!(captured.queues, progress(&[(1, 1, 9), (2, 7, 5), (3, 8, 9)]).queues);
+        captured.add_commits(Progress::default());
+        assert!(captured.queues.is_empty());
+    }
 
     #[test]
     fn cut_gets_the_queues_that_its_leader_had_before() {

@@ -54,7 +54,8 @@ pub(super) async fn progress(admin: &Admin, view: View<'_>, mut facts: Facts) ->
                 continue;
             }
             let open = stored.jobs.iter().map(|it| (it.offset, job(it, view.now_ms))).collect();
-            facts.set(&item, Value::Jobs(Jobs { start: stored.log_start, next: stored.next, open, is_rough: false }));
+            let (start, next, returned) = (stored.log_start, stored.next, stored.returned.clone());
+            facts.set(&item, Value::Jobs(Jobs { start, next, open, returned, is_rough: false }));
         }
     }
     Ok(facts)

@@ -125,6 +125,37 @@ async fn queue_continues_exactly_after_a_promotion_and_after_the_failback() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn promoted_queue_is_still_paused_and_retries_no_letter_twice() {
+    let (source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
+    let (from, to) = (client(&source).await, client(&destination).await);
+    for topic in ["t", "dead"] {
+        from.admin().create_topic(NewTopic::new(topic)).await.unwrap();
+    }
+    send(&from, "t", 0, &["retried", "dead"]).await.unwrap();
+    from.admin().create_queue(NewQueue::new("q").topic("t").config(DEAD_LETTERS, "dead")).await.unwrap();
+    work(&from, "q", &[JobOutcome::Reject("first".into()), JobOutcome::Reject("second".into())]).await;
+    letters_written(&from, "q").await;
+    let file = file(&source, &destination, "");
+    let copier = run(&file);
+    assert_equal(&from, &to, &["q"]).await;
+    drop(copier);
+
+    // Afterwards the same jobs are finished as before.
+    let retry = |offsets| pb::RetryDeadLettersRequest { name: "q".into(), offsets, ..Default::default() };
+    from.admin().call_controller(&retry(vec![0])).await.unwrap();
+    work(&from, "q", &[JobOutcome::Accept]).await;
+    from.admin().alter_queue(AlterQueue::new("q").paused(true)).await.unwrap();
+    let refusal = to.admin().call_controller(&retry(vec![1])).await.unwrap_err();
+    assert!(refusal.message().contains("follows mirror"), "{refusal}");
+    assert!(matches!(finish(&file, quick(), all()).await, Outcome::Promoted { .. }));
+
+    assert!(to.admin().describe_queue("q", 0).await.unwrap().queue.is_paused);
+    let letters = to.admin().call_controller(&retry(vec![0, 1])).await.unwrap().letters;
+    let outcomes = Vec::from_iter(letters.iter().map(pb::RetriedLetter::outcome));
+    assert_eq!(outcomes, [pb::LetterOutcome::RetriedBefore, pb::LetterOutcome::Retried]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn standby_follows_each_change_of_a_queue_but_not_past_missing_letters_or_outputs() {
     let (source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let (from, to) = (client(&source).await, client(&destination).await);
@@ -264,6 +295,10 @@ async fn promote_below_level_5(older_side: usize, cause: &str) {
     problem(&to, &format!("queue q: only settings and the lowest unfinished offsets are copied, because {cause}"))
         .await;
     assert!(queue_warnings(&file, &to, PATIENCE).await[0].contains(cause));
+    if older_side == 1 {
+        from.admin().alter_queue(AlterQueue::new("q").set("flowstone.hold.bytes", "1GiB")).await.unwrap();
+        problem(&to, "queue q is copied without `flowstone.hold.bytes=1073741824`").await;
+    }
 
     // The destination has the name of this one already.
     to.admin().create_queue(NewQueue::new("dc.own").topic("dc.t")).await.unwrap();
