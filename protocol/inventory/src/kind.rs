@@ -35,8 +35,8 @@ kinds! {
     TopicSettings, "topic_settings", "settings of topics", "Each setting of each topic.";
     Records, "records", "records", "The committed records, at their offsets.";
     GroupOffsets, "group_offsets", "offsets of groups", "The offsets that consumer groups have committed.";
-    Queues, "queues", "queues", "The queues, with their settings and their topics.";
-    QueueProgress, "queue_progress", "progress of queues", "Which jobs are finished, and the attempts and delays of the others.";
+    Queues, "queues", "queues", "The queues, with their topics and their settings, such as a pause or a hold.";
+    QueueProgress, "queue_progress", "progress of queues", "Which jobs are finished, the attempts and delays of the others, and which dead letters were retried.";
     Schemas, "schemas", "schemas", "The subjects and versions of the schema registry, with their ids.";
     SchemaSettings, "schema_settings", "settings of schemas", "The levels of compatibility, modes and other settings of the registry and its subjects.";
     Users, "users", "users", "The users, their passwords, and whether they are disabled.";
