@@ -11,7 +11,7 @@ use super::coordinator::known_queue;
 use super::partitions::{by_topic, leader_hint};
 use super::refusals::{Refused, session_key};
 use crate::call::Call;
-use crate::share::sessions::OPENS;
+use crate::share::sessions::{CLOSES, OPENS};
 
 /// Lock time in the responses for a share group that does not exist: the default of queues.
 const DEFAULT_LOCK_MS: i32 = 30_000;
@@ -39,7 +39,8 @@ async fn handled(call: &Call, request: &ShareAcknowledgeRequest) -> Result<Share
     let mut resumed = resuming.await.map_err(|refusal| Refused::of_session(call, refusal))?;
     resumed.session.worker.take_if(|worker| worker.has_ended());
     let queue = known_queue(&call.node, &key.group);
-    let acknowledgements = Acknowledgements::parse(call, queue.as_deref(), &request.topics, request.is_renew_ack);
+    let acknowledgements =
+        Acknowledgements::parse(call, queue.as_deref(), &request.topics, request.is_renew_ack).closing(epoch == CLOSES);
     let (results, _) = acknowledgements.exchange(resumed.session.worker.as_mut(), None).await;
     resumed.finish(epoch);
 

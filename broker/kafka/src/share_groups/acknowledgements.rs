@@ -53,6 +53,16 @@ impl Acknowledgements {
         Self { valid, refused }
     }
 
+    /// Takes releases for interruptions if the request `closes` its session. A closing client may release all records
+    /// that it has not run, and these have not failed.
+    pub(super) fn closing(mut self, closes: bool) -> Self {
+        let settlements = self.valid.iter_mut().filter(|_| closes).flat_map(|(_, settlements)| settlements);
+        for released in settlements.filter(|it| matches!(it.outcome, Outcome::Release(_))) {
+            released.outcome = Outcome::Interrupt;
+        }
+        self
+    }
+
     /// Settles the records, and waits for further ones if they are `wanted`. A session without a worker has no locks.
     pub(super) async fn exchange(self, worker: Option<&mut Worker>, wanted: Option<Wanted>) -> (Results, Collected) {
         let Self { valid, refused: mut results } = self;

@@ -66,7 +66,8 @@ async fn handled(call: &Call, request: &ShareFetchRequest) -> Result<ShareFetchR
         Some(_) => examined(call, &key, session).await,
         None => (known_queue(&call.node, &key.group), Faults::new()),
     };
-    let acknowledgements = Acknowledgements::parse(call, queue.as_deref(), &request.topics, request.is_renew_ack);
+    let acknowledgements =
+        Acknowledgements::parse(call, queue.as_deref(), &request.topics, request.is_renew_ack).closing(epoch == CLOSES);
     let mut wanted = None;
     if let Some(records) = records {
         let partitions = joined(call, &key, session, &mut faults).await?;
