@@ -14,7 +14,7 @@ pub(crate) mod ledger;
 mod lost;
 pub(crate) mod plan;
 mod restored;
-mod results;
+pub(crate) mod results;
 
 use std::time::Duration;
 
@@ -57,10 +57,19 @@ impl Plan {
         }
         plan.index = Some(index);
         let queue = plan.queue.take().expect("the plan has a queue");
+        let accepts_in_transactions = queue.accepts_in_transactions && focus == Focus::Transactions;
         plan.queue = Some(QueuePlan {
-            rules: flowstone_queues::Rules { has_dead_letters: true, ..queue.rules },
+            rules: flowstone_queues::Rules {
+                has_dead_letters: true,
+                has_level_5: true,
+                has_other_leaders: plan.groups > 1,
+                ..queue.rules
+            },
             workers: 2,
             has_transactions: queue.has_transactions && focus != Focus::LostJobs,
+            accepts_in_transactions,
+            kafka_permille: if accepts_in_transactions { 0 } else { queue.kafka_permille },
+            has_operator: false,
             has_seeks: false,
             is_calm: false,
             may_lose_entries: focus == Focus::LostJobs,

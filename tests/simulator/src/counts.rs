@@ -362,6 +362,12 @@ counts! {
     queue_takeovers,
     /// Number of workers that a record has crashed.
     queue_poison_crashes,
+    /// Number of jobs that the marker of a transaction has finished.
+    queue_accepts_committed,
+    /// Number of jobs that an operator has dropped.
+    queue_records_discarded,
+    /// Number of dead letters that were sent back.
+    queue_letters_sent_back,
     /// Number of seeks of the queue.
     queue_seeks,
     /// Number of transactions in the queue's topic that were aborted.

@@ -5,15 +5,19 @@
 //! | `server` | a broker's shell around the dispatcher |
 //! | `producers` | writes jobs, and seeks |
 //! | `workers` | works on jobs, and fails in every way |
+//! | `outputs` | accepts jobs inside transactions, and counts their outputs |
+//! | `operator` | pauses, changes single jobs, and sends dead letters back |
 //! | `connections` | carries messages between workers and servers |
 //! | `judge` | judges deliveries and answers by what workers can see |
 //! | `ledger` | follows the committed entries, and asks why each record is finished |
 //!
-//! The second topic takes the dead letters.
+//! The second topic takes the dead letters and the outputs.
 
 mod connections;
 mod judge;
 mod ledger;
+mod operator;
+mod outputs;
 mod producers;
 mod server;
 mod workers;
@@ -29,6 +33,7 @@ use self::connections::Connection;
 use self::judge::Judge;
 use self::ledger::Ledger;
 pub(crate) use self::ledger::{state_in, value_of};
+use self::outputs::Outputs;
 pub(crate) use self::server::{Inbox, QUEUE};
 use self::workers::Worker;
 use crate::invariants::Held;
@@ -50,6 +55,10 @@ pub struct QueuePlan {
     pub kafka_permille: u64,
     /// Whether the topic gets transactions.
     pub has_transactions: bool,
+    /// Whether the workers accept inside transactions. None of them may then use Kafka's protocol.
+    pub accepts_in_transactions: bool,
+    /// Whether an operator pauses the queue, and changes single jobs.
+    pub has_operator: bool,
     /// Whether an operator moves the queue to other offsets.
     pub has_seeks: bool,
     /// Whether the topic gets a record that crashes every worker.
@@ -73,6 +82,8 @@ pub(crate) struct Queueing {
     connections: BTreeMap<WorkerId, Connection>,
     judge: Judge,
     ledger: Ledger,
+    pub(crate) outputs: Outputs,
+    is_paused: bool,
 }
 
 impl Queueing {
@@ -92,18 +103,24 @@ impl Plan {
         let (mut plan, mut random) = (Self::with_features(seed, false, false), Random::for_purpose(seed, 45));
         let is_calm = random.one_in(10);
         let may_lose_entries = !is_calm && plan.archive.is_none() && random.one_in(8);
-        let queue = QueuePlan {
+        let mut queue = QueuePlan {
             rules: Rules {
                 lock: Duration::from_millis([400, 700][random.index(2)]),
-                deliveries_max: if is_calm { 4 } else { [2, 3, 4][random.index(3)] },
+                deliveries_max: if is_calm { 4 } else { random.within(1, 5) as u32 },
                 locks_max: [6, 100][random.index(2)],
                 backoff: Duration::from_millis([0, 0, 40][random.index(3)]),
                 is_ordered: random.one_in(2),
                 has_dead_letters: !random.one_in(3),
+                is_paused: false,
+                delivers_erasures: false,
+                has_level_5: !random.one_in(8),
+                has_other_leaders: random.one_in(4),
             },
             workers: 2 + random.index(2),
             kafka_permille: [0, 300, 700][random.index(3)],
             has_transactions: !may_lose_entries && random.one_in(2),
+            accepts_in_transactions: false,
+            has_operator: !is_calm && !may_lose_entries && random.one_in(3),
             has_seeks: !may_lose_entries && random.one_in(3),
             has_poison: is_calm || random.one_in(4),
             is_calm,
@@ -111,7 +128,13 @@ impl Plan {
             is_compacted: !may_lose_entries && plan.archive.is_none() && random.one_in(6),
             has_control_offsets: random.one_in(3),
         };
-        (plan.groups, plan.plain_groups) = (1 + usize::from(random.one_in(4)), queue.rules.has_dead_letters.into());
+        if queue.rules.has_level_5 && !is_calm && !may_lose_entries && random.one_in(3) {
+            // After a seek, a job can be accepted although it has a dead letter. Sending that back repeats its output.
+            (queue.accepts_in_transactions, queue.kafka_permille) = (true, 0);
+            queue.has_seeks &= !queue.has_operator;
+        }
+        plan.groups = 1 + usize::from(queue.rules.has_other_leaders);
+        plan.plain_groups = (queue.rules.has_dead_letters || queue.accepts_in_transactions).into();
         plan.faulty_for = Duration::from_secs(2 + random.below(2));
         let has_delays = random.one_in(2);
         plan.faults.retain(|fault| *fault != Fault::LoseMajority && !(has_delays && *fault == Fault::ClockJump));
@@ -138,6 +161,9 @@ impl World {
         if self.plan.queue.is_some() {
             self.start_job_producers();
             self.start_workers();
+            if self.queue_plan().has_operator {
+                self.start_queue_operator();
+            }
         }
     }
 
@@ -160,6 +186,12 @@ impl World {
                 return self.fail(&format!("queue: stuck: {unfinished}"));
             }
             self.run_for(Duration::from_millis(50));
+        }
+        while self.has_undecided_outputs() && self.now < until && self.broken().is_none() {
+            self.run_for(Duration::from_millis(50));
+        }
+        if self.broken().is_none() {
+            self.require(self.judge_outputs());
         }
     }
 

@@ -28,6 +28,12 @@ impl World {
                         "missing effect: job {job} at offset {offset} of {tp} has no result or letter"
                     ));
                 }
+                let mut results = restored.partitions.get(&Kind::Plain.first()).into_iter().flat_map(|it| &it.batches);
+                if !is_finished && results.any(|it| it.is_visible && self.queueing.outputs.is_output(&it.header, job)) {
+                    return Err(format!(
+                        "not exactly once: job {job} at offset {offset} of {tp} is open, with its output"
+                    ));
+                }
                 let was_finished = self.effects.finished_at.get(&job).is_some_and(|at| *at < point);
                 if was_finished && !is_finished && !self.may_have_lost(tp) {
                     return Err(format!("recovery point: job {job} at offset {offset} of {tp} was finished before it"));

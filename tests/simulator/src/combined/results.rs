@@ -17,7 +17,7 @@ use crate::groups::Kind;
 use crate::world::World;
 
 /// Time after which the coordinator aborts a transaction whose writer has given up.
-const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl World {
     /// Writes one result for the jobs of `tp` with these `values`. Tells `then` whether that is acknowledged.
@@ -50,7 +50,7 @@ impl World {
         });
     }
 
-    fn new_result(&mut self, mut builder: RecordBatchBuilder) -> (Bytes, BatchHeader) {
+    pub(crate) fn new_result(&mut self, mut builder: RecordBatchBuilder) -> (Bytes, BatchHeader) {
         let value = self.new_number().to_be_bytes();
         builder.append(self.brokers[0].clock.wall(), None, Some(&value), []).expect("a small record");
         let batch = builder.build();
@@ -96,7 +96,7 @@ async fn transact(caller: &Caller) -> Option<Written> {
 }
 
 /// Sends the command that `command` makes of a new producer id.
-async fn ask_coordinator(
+pub(crate) async fn ask_coordinator(
     caller: &Caller,
     command: impl FnOnce(ProducerId) -> Command + Clone + 'static,
 ) -> Option<Answered> {

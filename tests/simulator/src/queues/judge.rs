@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use flowstone_protocol::record::records;
 use flowstone_protocol::{Offset, TopicPartition};
-use flowstone_queues::{Delivery, Departure, Generation, LockId, Outcome, Refusal, WorkerId, WorkerKind};
+use flowstone_queues::{Action, Delivery, Departure, Generation, LockId, Outcome, Refusal, WorkerId, WorkerKind};
 
 use super::QueuePlan;
 use super::ledger::value_of;
@@ -36,10 +36,14 @@ pub(super) struct Given {
     pub(super) deliveries: u32,
     key: Option<u64>,
     to: WorkerId,
-    origin: Origin,
+    pub(super) origin: Origin,
     sent_at: Duration,
     /// Whether a server has learned that the worker no longer works on it.
     has_ended: bool,
+    /// Whether a renewal may have passed its lock to another stream.
+    may_have_moved: bool,
+    /// Whether its worker has certainly had another job at the same time.
+    had_company: bool,
     /// The load and the arrival of its last confirmed renewal.
     renewed: Option<(u64, Duration)>,
 }
@@ -96,6 +100,12 @@ impl Judge {
         self.settling.insert(id, Settling { from, outcomes, arrived_at: Duration::ZERO });
     }
 
+    /// Returns whether a record's last delivery was the only job of its worker.
+    pub(super) fn was_alone_at_last(&self, generation: Generation, value: u64) -> bool {
+        let given = self.given.iter().filter(|it| (it.origin.generation, it.value) == (generation, value));
+        given.max_by_key(|it| it.origin.made_at).is_some_and(|last| !last.had_company)
+    }
+
     fn is_kafka(&self, id: WorkerId) -> bool {
         self.sessions[&id].kind == WorkerKind::Kafka
     }
@@ -117,7 +127,22 @@ impl World {
             };
             let key = record.key.and_then(|key| str::from_utf8(&key).ok()?.parse().ok());
             let (lock, deliveries, sent_at, has_ended, renewed) = (range.lock, range.deliveries, self.now, false, None);
-            let given = Given { tp, offset, value, lock, deliveries, key, to, origin, sent_at, has_ended, renewed };
+            let (may_have_moved, had_company) = (false, self.note_company(to, origin));
+            let given = Given {
+                tp,
+                offset,
+                value,
+                lock,
+                deliveries,
+                key,
+                to,
+                origin,
+                sent_at,
+                has_ended,
+                may_have_moved,
+                had_company,
+                renewed,
+            };
             self.counts.queue_deliveries += 1;
             self.counts.queue_deliveries_repeated += u64::from(deliveries > 1);
             let held = self.judge_delivery(&given).map_err(|what| format!("{what}: {given:?}"));
@@ -136,6 +161,21 @@ impl World {
         self.send_notice(to, move |world, place| world.work(place, to, jobs));
     }
 
+    /// Notes that the jobs which a worker still has from the same partition get company. Returns whether there are any.
+    fn note_company(&mut self, to: WorkerId, Origin { load, .. }: Origin) -> bool {
+        let (lock, ledger) = (self.queue_plan().rules.lock, &self.queueing.ledger);
+        let mut has_company = false;
+        for other in self.queueing.judge.given.iter_mut().filter(|it| (it.to, it.origin.load) == (to, load)) {
+            if !other.may_have_moved
+                && other.is_locked(load, self.now, lock)
+                && !ledger.is_taken_away(other.tp, other.offset)
+            {
+                (other.had_company, has_company) = (true, true);
+            }
+        }
+        has_company
+    }
+
     fn judge_delivery(&self, new: &Given) -> Held {
         let (plan, judge) = (self.queue_plan(), &self.queueing.judge);
         if new.deliveries > plan.rules.deliveries_max {
@@ -145,7 +185,9 @@ impl World {
             return Ok(());
         }
         let Origin { generation, made_at, .. } = new.origin;
-        if judge.finished.get(&(generation, new.tp, new.offset)).is_some_and(|at| made_at > *at) {
+        let was_asked = |action| self.queueing.ledger.was_asked(new.tp, new.offset, &action);
+        let is_sent_back = was_asked(Action::SendBack);
+        if !is_sent_back && judge.finished.get(&(generation, new.tp, new.offset)).is_some_and(|at| made_at > *at) {
             return Err("delivered again after it was confirmed as finished".to_owned());
         }
         let is_ordered = plan.rules.is_ordered && new.key.is_some();
@@ -158,13 +200,17 @@ impl World {
             }
         }
         let start = self.queueing.start(generation, self.group_of(new.tp));
-        let stored = self.stored_jobs(new.tp, new.offset..new.offset.next()).next().filter(|_| new.offset >= start);
+        let stored = self
+            .stored_jobs(new.tp, new.offset..new.offset.next())
+            .next()
+            .filter(|_| new.offset >= start || is_sent_back);
         let job = match stored {
             Some((_, job, Fate::Visible)) if (job.value, job.key) == (new.value, new.key) => job,
             Some((_, _, Fate::Aborted | Fate::Undecided)) => return Err("an aborted or undecided record".to_owned()),
             _ => return Err(format!("a wrong record, since the log has {stored:?} and the start is {start}")),
         };
-        if !self.plan.clock_drift && job.due.is_some_and(|due| self.now + Duration::from_millis(3) < due) {
+        let may_be_early = self.plan.clock_drift || is_sent_back || was_asked(Action::RunNow);
+        if !may_be_early && job.due.is_some_and(|due| self.now + Duration::from_millis(3) < due) {
             return Err(format!("delivered before its delay has ended at {:?}", job.due));
         }
         let earlier = self.stored_jobs(new.tp, start..if is_ordered { new.offset } else { start });
@@ -181,7 +227,9 @@ impl World {
         // A Kafka client never settles at another leader, so only an ordered queue waits for it.
         let is_abandoned =
             self.queueing.judge.is_kafka(first.to) && !rules.is_ordered && first.origin.load != second.origin.load;
-        !is_abandoned && first.is_locked(second.origin.load, second.sent_at, rules.lock)
+        !is_abandoned
+            && !self.queueing.ledger.is_taken_away(first.tp, first.offset)
+            && first.is_locked(second.origin.load, second.sent_at, rules.lock)
     }
 
     pub(super) fn on_worker_left(&mut self, id: WorkerId, departure: Departure) {
@@ -203,6 +251,7 @@ impl World {
                 *job = given.iter().rposition(is_meant).unwrap_or(*job);
             }
             let job = &mut given[*job];
+            job.may_have_moved |= job.to != *from;
             job.has_ended |= *outcome != Outcome::Renew;
             self.queueing.ledger.note_outcome(job.origin.generation, job.value, outcome);
         }
@@ -245,6 +294,9 @@ impl World {
                         judge.given.iter().filter(is_newer).find(|it| it.sent_at <= arrived_at && was_open(it))
                     {
                         return Err(format!("{outcome:?} of {given:?} has touched a newer lock: {newer:?}"));
+                    }
+                    if self.queueing.ledger.was_asked(given.tp, given.offset, &Action::SendBack) {
+                        continue;
                     }
                     if matches!(outcome, Outcome::Accept | Outcome::Reject(_)) && is_kafka {
                         judge.finished.entry(record).or_insert(self.now);

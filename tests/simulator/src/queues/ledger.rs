@@ -7,8 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_coordination::partition_machine::{QueueCommand, QueueReply};
 use flowstone_deliveries::{DeliveryState, OpenRecord, Phase, QueueStates};
-use flowstone_protocol::{BatchHeader, ControlType, Offset, Record, Term, Timestamp, TopicPartition};
-use flowstone_queues::{Counts, Generation, Outcome};
+use flowstone_protocol::control::{decode_marker, is_marker};
+use flowstone_protocol::{BatchHeader, ControlType, Marker, Offset, Record, Term, Timestamp, TopicPartition};
+use flowstone_queues::{Action, Counts, Generation, Outcome};
 use flowstone_replication::Machine;
 
 use super::producers::POISON;
@@ -57,6 +58,11 @@ pub(super) struct Ledger {
     /// The values for which such a settlement has reached a server.
     accepted: BTreeSet<(Generation, u64)>,
     rejected: BTreeSet<(Generation, u64)>,
+    released: BTreeSet<(Generation, u64)>,
+    /// What the operator has asked for.
+    pub(super) actions: Vec<(TopicPartition, Offset, Action)>,
+    /// The records that entries have opened again, and that have not died since.
+    sent_back: BTreeSet<(TopicPartition, Offset)>,
     /// The origins of the dead letters in each batch that is not known to be committed.
     letters_sent: BTreeMap<BatchId, Vec<(TopicPartition, Offset)>>,
     letters_stored: BTreeSet<(TopicPartition, Offset)>,
@@ -68,6 +74,8 @@ pub(super) struct Ledger {
 struct Entries {
     /// Each with its Raft index.
     payloads: Vec<(u64, Bytes)>,
+    /// Raft index of the last marker.
+    marked_to: u64,
     states: QueueStates,
     /// Number of records that the metrics must count for each entry, by the entry's number.
     to_count: BTreeMap<u64, u64>,
@@ -93,8 +101,24 @@ impl Ledger {
         match outcome {
             Outcome::Accept => _ = self.accepted.insert((generation, value)),
             Outcome::Reject(_) => _ = self.rejected.insert((generation, value)),
-            Outcome::Release(_) | Outcome::Renew | Outcome::GiveBack => {}
+            Outcome::Release(_) => _ = self.released.insert((generation, value)),
+            Outcome::AcceptIn(_) | Outcome::Interrupt | Outcome::Renew | Outcome::GiveBack => {}
         }
+    }
+
+    pub(super) fn letters_of(&self, tp: TopicPartition) -> Vec<Offset> {
+        self.letters_stored.iter().filter(|it| it.0 == tp).map(|it| it.1).collect()
+    }
+
+    pub(super) fn was_asked(&self, tp: TopicPartition, offset: Offset, action: &Action) -> bool {
+        self.actions.iter().any(|it| (it.0, it.1, &it.2) == (tp, offset, action))
+    }
+
+    /// Returns whether the operator may have dropped a job, or made it a dead letter.
+    pub(super) fn is_taken_away(&self, tp: TopicPartition, offset: Offset) -> bool {
+        self.actions
+            .iter()
+            .any(|it| (it.0, it.1) == (tp, offset) && matches!(it.2, Action::Drop | Action::DeadLetter(_)))
     }
 
     pub(super) fn is_finished(&self, generation: Generation, tp: TopicPartition, offset: Offset) -> bool {
@@ -145,6 +169,11 @@ impl World {
             let letters = ledger.letters_sent.remove(&(entry.header.max_timestamp, entry.header.crc));
             ledger.letters_stored.extend(letters.into_iter().flatten());
         }
+        if let CommittedBody::Records(batch) = &entry.body
+            && is_marker(&entry.header)
+        {
+            return self.on_marker_for_queue(tp, entry.index.get(), &decode_marker(batch).expect("a marker"));
+        }
         let CommittedBody::Control(ControlType::Deliveries, payload) = &entry.body else { return };
         let entries = ledger.partitions.entry(tp).or_default();
         if entries.payloads.last().is_some_and(|(index, _)| *index >= entry.index.get()) {
@@ -160,6 +189,24 @@ impl World {
             let held =
                 self.judge_entry(tp, before, &after).map_err(|what| format!("entry {} of {tp}: {what}", after.number));
             self.require(held);
+        }
+    }
+
+    /// Notes the jobs that a marker finishes. Their outputs are judged at the end.
+    fn on_marker_for_queue(&mut self, tp: TopicPartition, index: u64, marker: &Marker) {
+        let Some(entries) = self.queueing.ledger.partitions.get_mut(&tp).filter(|it| it.marked_to < index) else {
+            return;
+        };
+        let before = entries.state();
+        entries.marked_to = index;
+        entries.states.marked(marker);
+        let DeliveryState { generation, open, .. } = entries.state();
+        for offset in before.open.into_keys().filter(|offset| !open.contains_key(offset)) {
+            let Some((_, job, _)) = self.stored_jobs(tp, offset..offset.next()).next() else { continue };
+            self.counts.queue_accepts_committed += 1;
+            self.queueing.ledger.finished.insert((generation, tp, offset));
+            self.queueing.outputs.committed.insert((generation, job.value));
+            self.effects.finished_at.insert(job.value, self.now);
         }
     }
 
@@ -185,6 +232,26 @@ impl World {
             return Err(format!("{after:?} does not continue {before:?}"));
         }
         let was_open = |offset: &Offset| *offset >= before.next || before.open.contains_key(offset);
+        let is_dying = |state: &DeliveryState, offset: &Offset| {
+            state.open.get(offset).is_some_and(|it| matches!(it.phase, Phase::Dying { .. }))
+        };
+        let ledger = &mut self.queueing.ledger;
+        // One entry can finish a dying record and open it again.
+        let has_died = |offset: &Offset| is_dying(&before, offset) && !is_dying(after, offset);
+        before
+            .open
+            .keys()
+            .filter(|offset| has_died(offset))
+            .for_each(|offset| _ = ledger.sent_back.remove(&(tp, *offset)));
+        for offset in after.open.keys().filter(|offset| !was_open(offset) || has_died(offset)) {
+            if !ledger.was_asked(tp, *offset, &Action::SendBack) {
+                return Err(format!("the finished offset {offset} is open again"));
+            }
+            if !ledger.sent_back.insert((tp, *offset)) {
+                return Err(format!("offset {offset} is sent back twice"));
+            }
+            ledger.finished.insert((generation, tp, *offset));
+        }
         let jobs = self.stored_jobs(tp, before.lowest()..after.next).filter(|(.., fate)| *fate != Fate::Aborted);
         let finished: Vec<_> =
             jobs.filter(|(offset, ..)| was_open(offset) && !after.open.contains_key(offset)).collect();
@@ -212,12 +279,16 @@ impl World {
         open: Option<&OpenRecord>,
     ) -> Held {
         let (plan, ledger) = (self.queue_plan(), &self.queueing.ledger);
-        let is_rejected = ledger.rejected.contains(&(generation, job.value));
+        let is_rejected = ledger.rejected.contains(&(generation, job.value)) || ledger.is_taken_away(tp, offset);
         let is_exhausted = open.is_some_and(|open| open.deliveries >= plan.rules.deliveries_max);
         let is_dying = open.is_some_and(|open| matches!(open.phase, Phase::Dying { .. }));
         if !is_dying && (ledger.accepted.contains(&(generation, job.value)) || self.may_be_gone(tp, offset, job)) {
             return Ok(());
         }
+        if ledger.was_asked(tp, offset, &Action::Drop) {
+            return Ok(());
+        }
+        let is_healthy = !is_rejected && !ledger.released.contains(&(generation, job.value));
         let has_letter =
             ledger.letters_stored.contains(&(tp, offset)) || self.transcripts.of(Kind::Plain.first()).has_gap;
         if !is_rejected && !is_exhausted {
@@ -226,6 +297,9 @@ impl World {
             Err("a record is skipped, since it has no dead letter".to_owned())
         } else if plan.is_calm && !is_rejected && job.value != POISON {
             Err("the record that crashes workers has taken another with it".to_owned())
+        } else if is_healthy && !plan.may_lose_entries && !self.queueing.judge.was_alone_at_last(generation, job.value)
+        {
+            Err("a healthy job is given up without an attempt in which it was alone".to_owned())
         } else {
             Ok(())
         }
@@ -245,14 +319,18 @@ impl World {
 
     /// Checks that the metrics have counted all records that the entry `number` has finished.
     pub(super) fn on_counted(&mut self, tp: TopicPartition, number: u64, counts: Counts) {
-        let Counts { accepted, dead_letters, dropped, removed, .. } = counts;
+        let Counts { accepted, dead_letters, dropped, removed, discarded, sent_back, .. } = counts;
+        self.counts.queue_records_discarded += discarded;
+        self.counts.queue_letters_sent_back += sent_back;
         self.counts.queue_accepts += accepted;
         self.counts.queue_dead_letters += dead_letters;
         self.counts.queue_records_dropped += dropped;
         self.counts.queue_records_removed += removed;
         let finished =
             self.queueing.ledger.partitions.get(&tp).and_then(|entries| entries.to_count.get(&number)).copied();
-        if !self.queue_plan().may_lose_entries && finished > Some(accepted + dead_letters + dropped + removed) {
+        if !self.queue_plan().may_lose_entries
+            && finished > Some(accepted + dead_letters + dropped + removed + discarded)
+        {
             self.fail(&format!("queue: entry {number} of {tp} finishes {finished:?} records, but counts {counts:?}"));
         }
     }

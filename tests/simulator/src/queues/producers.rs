@@ -86,7 +86,7 @@ impl World {
 }
 
 /// Waits for up to `millis`, and returns a random partition of the topic. Returns `None` once the faults have ended.
-async fn turn(caller: &Caller, millis: u64) -> Option<i32> {
+pub(super) async fn turn(caller: &Caller, millis: u64) -> Option<i32> {
     caller.until(World::has_queue).await;
     caller.idle(1, millis).await;
     caller.with(|world| (!world.stops_sending).then(|| world.random.index(world.plan.groups) as i32)).await

@@ -9,8 +9,8 @@ use flowstone_coordination::partition_machine::{QueueCommand, QueueReply};
 use flowstone_deliveries::Loaded;
 use flowstone_protocol::{BatchHeader, Compression, Error, Offset, RecordBatchBuilder, Term, TopicPartition};
 use flowstone_queues::{
-    Block, Counts, Departure, Dispatcher, Effect, Generation, Letter, Now, Parsing, QueueId, Reach, Settlement, Slot,
-    Start, WorkerId, WorkerKind,
+    Block, Counts, Departure, Dispatcher, Effect, Generation, Handling, Letter, Now, Parsing, QueueId, Reach, Rules,
+    Settlement, Slot, Start, WorkerId, WorkerKind,
 };
 use flowstone_replication::ReadRequest;
 use futures::channel::mpsc;
@@ -36,8 +36,9 @@ pub(crate) type Inbox = mpsc::UnboundedSender<Input>;
 pub(crate) enum Input {
     /// Compare the partitions with their replicas.
     Look,
-    /// The broker's metadata has a new start for each partition.
-    Starts(Vec<Start>),
+    /// The broker's metadata has a new start for each partition, and these rules.
+    Metadata(Vec<Start>, Rules),
+    Handle(TopicPartition, Handling),
     Request(WorkerId, Request),
 }
 
@@ -112,7 +113,8 @@ impl World {
         let generation = self.queueing.generation();
         let start = |partition| Start { generation, offset: self.queueing.start(generation, partition) };
         let starts = (0..self.plan.groups).map(start).collect();
-        let input = if self.random.one_in(2) { Input::Starts(starts) } else { Input::Look };
+        let rules = Rules { is_paused: self.queueing.is_paused, ..self.queue_plan().rules };
+        let input = if self.random.one_in(2) { Input::Metadata(starts, rules) } else { Input::Look };
         self.tell_server(broker, input);
     }
 }
@@ -156,7 +158,9 @@ impl Server {
     fn take(&mut self, input: Input) {
         match input {
             Input::Look => self.look(),
-            Input::Starts(starts) => {
+            Input::Handle(tp, handling) => self.dispatcher.handle(0, tp, handling, self.now()),
+            Input::Metadata(starts, rules) => {
+                self.dispatcher.set_rules(rules);
                 self.starts = starts;
                 self.look();
             }
@@ -201,7 +205,7 @@ impl Server {
                     let slot = served.slot;
                     self.trim(slot, status.log_start);
                 }
-                Some(_) => {}
+                Some(_) => self.dispatcher.marked(tp),
                 None if self.loading.contains(&tp) => {}
                 None => self.load(tp, start),
             }
@@ -268,6 +272,9 @@ impl Server {
         let process = Arc::clone(&self.host.process);
         match effect {
             Effect::Read { slot, from } => {
+                if let Ok(handle) = process.handle(slot.tp) {
+                    self.dispatcher.offloaded(slot, handle.status().local_start(), self.now());
+                }
                 let bytes_max = [1, 300, 4 << 10][self.random_below(3) as usize];
                 let read = async move |host: Host| host.read_block(slot.tp, from, bytes_max).await;
                 self.call(read, move |server, block| server.dispatcher.read(slot, from, block, server.now()));
@@ -300,6 +307,16 @@ impl Server {
                 let loads = self.served.iter().map(|(tp, it)| (*tp, (it.generation, it.load))).collect();
                 process.tell(move |world| world.on_settled_jobs(worker, request, result, &loads));
             }
+            Effect::Check { slot, term, offsets } => {
+                let command = QueueCommand::Fates { queue: QUEUE, term, offsets };
+                let ask = async move |host: Host| host.command_queues(slot.tp, command).await;
+                self.call(ask, move |server, reply| match reply {
+                    Ok(QueueReply::Fates(fates)) => server.dispatcher.checked(slot, fates, server.now()),
+                    other => server.fail(slot, &other.expect_err("only these two answers exist")),
+                });
+            }
+            // The ledger judges an operator's changes by the entries, and every transaction gets its marker.
+            Effect::Handled { .. } | Effect::Overdue { .. } => {}
             Effect::Revoked { worker, unused } => process.tell(move |world| world.on_revoked(worker, unused)),
             Effect::Counted { counts, .. } => *counted = counts,
         }

@@ -41,7 +41,7 @@ impl World {
     }
 
     /// Returns true once in about `times` calls, as long as workers may fail.
-    fn goes_wrong(&mut self, times: u64) -> bool {
+    pub(super) fn goes_wrong(&mut self, times: u64) -> bool {
         !self.is_healing && !self.queue_plan().is_calm && self.random.one_in(times)
     }
 
@@ -129,6 +129,11 @@ impl World {
         let given = &self.queueing.judge.given;
         let accepted = outcomes.iter().filter(|(_, outcome)| *outcome == Outcome::Accept);
         let (tp, values) = (given[outcomes[0].0].tp, Vec::from_iter(accepted.map(|(job, _)| given[*job].value)));
+        // The real coordinator is judged before the queue is drained.
+        let may_transact = self.plan.combined.is_none() || !self.stops_sending;
+        if !values.is_empty() && self.queue_plan().accepts_in_transactions && may_transact {
+            return self.transact_jobs(outcomes, settle);
+        }
         if values.is_empty() || self.plan.combined.is_none() {
             return settle(self, outcomes);
         }
@@ -141,12 +146,14 @@ impl World {
     }
 
     fn outcome_of(&mut self, job: usize) -> Outcome {
-        let may_fail = !self.queue_plan().is_calm || self.queueing.judge.given[job].deliveries == 1;
+        let (plan, deliveries) = (self.queue_plan(), self.queueing.judge.given[job].deliveries);
+        let may_fail = !plan.is_calm || (deliveries == 1 && plan.rules.deliveries_max > 1);
         match self.random.below(40) {
             _ if self.is_healing || !may_fail => Outcome::Accept,
             0..3 => Outcome::Release(None),
             3 => Outcome::Release(Some(self.random.millis(0, 300))),
             4 | 5 => Outcome::Reject("it cannot be done".to_owned()),
+            9 => Outcome::Interrupt,
             6..9 => Outcome::GiveBack,
             _ => Outcome::Accept,
         }
@@ -158,7 +165,9 @@ impl World {
         worker.unanswered.clear();
         let own = self.queueing.connections.iter().filter(|(_, it)| it.worker == place).map(|(id, _)| *id);
         for id in own.collect::<Vec<_>>() {
-            self.disconnect(id, Departure::Lost);
+            // A program may close its consumer while it dies.
+            let departure = self.random.one_of(&[Departure::Lost, Departure::Closed]);
+            self.disconnect(id, departure);
         }
     }
 
@@ -214,6 +223,11 @@ impl World {
         }
         self.send_notice(on, move |world, place| {
             let worker = &mut world.queueing.workers[place];
+            for (_, outcome) in worker.unanswered.get(&id).into_iter().flat_map(|(_, outcomes)| outcomes) {
+                if let (Outcome::AcceptIn(transaction), Ok(refused)) = (outcome, &result) {
+                    world.queueing.outputs.answers.insert(transaction.producer, refused.is_empty());
+                }
+            }
             match (result, worker.unanswered.get_mut(&id)) {
                 (Err(_), Some((on, _))) => *on = None,
                 _ => drop(worker.unanswered.remove(&id)),

@@ -26,18 +26,6 @@ fn seeds_with_a_queue_hold_and_have_every_kind_of_event() {
     panic!("{SEEDS_MAX} seeds never saw {:?}", counts.missing("queue_"));
 }
 
-/// With one delivery, no record can come alone. So this shows that the check of the rule can fail.
-#[test]
-fn record_that_crashes_workers_takes_others_with_it_if_they_have_one_delivery() {
-    let _recording = panics::record();
-    let mut calm = (0..SEEDS_MAX).map(Plan::with_queue).filter(|plan| plan.queue.as_ref().is_some_and(|it| it.is_calm));
-    let found = calm.find_map(|mut plan| {
-        plan.queue.as_mut()?.rules.deliveries_max = 1;
-        World::new(plan).run().broken
-    });
-    assert!(found.as_ref().is_some_and(|it| it.contains("has taken another with it")), "{found:?}");
-}
-
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 mod injected_bugs {
     use std::time::Duration;
@@ -53,14 +41,39 @@ mod injected_bugs {
     /// A bug, a substring of its error, the only fault of its runs, and a change of their settings.
     type Row = (Bug, &'static str, Fault, fn(&mut QueuePlan));
 
-    const FOUND: [Row; 6] = [
+    const FOUND: [Row; 11] = [
         (Bug::KeepLocksInMemory, "a record is with two workers", Fault::Transfer, |_| {}),
         (Bug::DeliverBeforeCommit, "a record is with two workers", Fault::Transfer, |it| it.rules.is_ordered = false),
         (Bug::ConfirmBeforeCommit, "delivered again", Fault::Transfer, |_| {}),
         (Bug::CountAsLockId, "has touched a newer lock", Fault::Transfer, |it| it.has_seeks = true),
         (Bug::DropDeadLetters, "it has no dead letter", Fault::CutClients, |_| {}),
         (Bug::ForgetOpenKeys, "a key is with two workers", Fault::Transfer, |it| it.rules.is_ordered = true),
+        (Bug::GiveUpInCompany, "a healthy job is given up", Fault::Transfer, |it| it.rules.deliveries_max = 1),
+        (Bug::AcceptWithoutLock, "has touched a newer lock", Fault::Transfer, transact),
+        (Bug::ForgetPendingAccepts, "not exactly once", Fault::Transfer, transact),
+        (Bug::FinishAbortedAccepts, "a record is skipped", Fault::Transfer, transact),
+        (Bug::ForgetReturned, "is sent back twice", Fault::Transfer, |it| {
+            (it.has_operator, it.has_seeks) = (true, false)
+        }),
     ];
+
+    fn transact(plan: &mut QueuePlan) {
+        (plan.accepts_in_transactions, plan.rules.has_level_5, plan.has_operator) = (true, true, false);
+    }
+
+    #[test]
+    fn record_that_crashes_workers_takes_others_with_it_only_if_they_are_given_up_in_company() {
+        let _recording = panics::record();
+        let run = |seed| {
+            let mut plan = Plan::with_queue(seed);
+            plan.queue.as_mut().filter(|it| it.is_calm)?.rules.deliveries_max = 1;
+            World::new(plan).run().broken
+        };
+        inject(Some(Bug::GiveUpInCompany));
+        let found = (0..SEEDS_MAX).find(|seed| run(*seed).is_some_and(|it| it.contains("has taken another with it")));
+        inject(None);
+        assert_eq!(run(found.expect("the check of the rule can fail")), None);
+    }
 
     #[test]
     fn every_broken_rule_of_queues_is_found() {
@@ -73,6 +86,7 @@ mod injected_bugs {
                 let queue = plan.queue.as_mut().expect("the plan has a queue");
                 (queue.is_calm, queue.may_lose_entries, queue.kafka_permille) = (false, false, 0);
                 change(queue);
+                plan.plain_groups |= usize::from(queue.accepts_in_transactions);
                 World::new(plan).run().broken
             };
             inject(Some(bug));
