@@ -1,6 +1,6 @@
 // What all tabs of a topic share: its description, its header and the row of tabs.
 
-import { href } from '../../kit/address.js';
+import { go, href } from '../../kit/address.js';
 import { api, ApiError } from '../../kit/api.js';
 import { menu } from '../../kit/controls.js';
 import { h } from '../../kit/dom.js';
@@ -106,6 +106,7 @@ function changeMenu(topic, changed) {
     ['Add partitions…', async () => (await addPartitions(topic)) && changed?.(), isFixed ? { disabled: isFixed } : needs('alter')],
     isWritable(topic) && ['Freeze…', () => freezeTopic(topic), needs('alter')],
     ['Trim…', async () => (await trimTopic(topic)) && changed?.(), needs('delete')],
+    ['Erase keys…', () => go(href(['erasures'], { topics: topic.name })), needs('delete')],
     ['Delete…', () => deleteTopic(topic), { ...needs('delete'), danger: true }],
   ]);
 }

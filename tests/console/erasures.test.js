@@ -1,0 +1,33 @@
+// The page Erasures.
+
+import assert from 'node:assert/strict';
+import { Buffer } from 'node:buffer';
+import { readFile } from 'node:fs/promises';
+
+import { href } from '../../web/console/src/kit/address.js';
+import { fill, finish, press } from './support/dialogs.js';
+import { audit, test, unique } from './support/harness.js';
+
+test('keys from a file are found and erased, and the receipt is saved without them', async ({ cluster, open }) => {
+  const topic = unique('people');
+  await cluster.api('POST', 'topics', { name: topic, partitions: 1 });
+  await cluster.cli('produce', topic, '-k', ':', { input: 'zoë:secret\nzoë:secret\nbob:kept\n' });
+  const page = await open(href(['erasures'], { topics: topic }));
+  await page.getByLabel('File of keys').setInputFiles({ name: 'keys.csv', mimeType: 'text/csv', buffer: Buffer.from('day;key\r\n1;zoë\r\n2;<b>eve\r\n') });
+  await page.getByLabel('Column').fill('key');
+  await press(page, 'Show status');
+  await page.getByText('never erased').waitFor();
+  await press(page, 'Find and erase…');
+  await page.getByText('2 records will be erased.').waitFor();
+  await page.getByText('No record was found of <b>eve.').waitFor();
+  await audit(page);
+  await fill(page, { 'Type erase to confirm': 'erase' });
+  await finish(page, cluster, 'Erase');
+  await page.getByText('1 of 2').waitFor();
+  assert.equal((await cluster.cli('consume', topic, '-e')).trim(), 'kept');
+
+  const [download] = await Promise.all([page.waitForEvent('download'), press(page, 'Save without keys')]);
+  const saved = await readFile(await download.path(), 'utf8');
+  assert.equal(JSON.parse(saved).keys[0].erased_records, 2);
+  assert.doesNotMatch(saved, /zoë/);
+});

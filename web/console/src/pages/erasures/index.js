@@ -1,0 +1,71 @@
+// Erases keys, and shows the receipt of an erasure. The keys stay out of the address, and so out of the browser's history.
+
+import { api, asError } from '../../kit/api.js';
+import { h, redraw } from '../../kit/dom.js';
+import { area, check, field } from '../../kit/fields.js';
+import { card, header } from '../../kit/layout.js';
+import { failure, loading } from '../../kit/states.js';
+import { erase } from './erase.js';
+import { receiptView } from './receipt.js';
+import { requestOf } from './request.js';
+
+/** @import { Schemas } from '../../kit/api.js' */
+/** @import { Page } from '../../kit/page.js' */
+
+const LOOK_EVERY_MS = 2000;
+
+/** @param {Page} page */
+export default function erasures(page) {
+  /** @type {{ receipt?: Schemas['ErasureReceipt'], error?: Error, isLoading?: boolean }} */
+  let state = {};
+  let asking = new AbortController();
+
+  /** Repeats only while replicas are at work, because each later answer searches the topics. @param {Schemas['ErasureSelection']} body @param {AbortSignal} signal */
+  async function follow(body, signal) {
+    state = { isLoading: true };
+    redraw();
+    for (;;) {
+      const receipt = await api.post('/erasures/status', { body, signal });
+      state = { receipt };
+      redraw();
+      if (receipt.replicas.every((it) => [it.disk, it.index, it.archive ?? 'done'].every((part) => part === 'done'))) return;
+      await new Promise((resolve) => setTimeout(resolve, LOOK_EVERY_MS));
+    }
+  }
+
+  function forget() {
+    asking.abort();
+    asking = new AbortController();
+    state = {};
+  }
+
+  /** @param {Event} event */
+  async function submit(event) {
+    event.preventDefault();
+    forget();
+    const signal = AbortSignal.any([asking.signal, page.signal]);
+    const isErasing = /** @type {SubmitEvent} */ (event).submitter?.classList.contains('danger');
+    try {
+      const request = await requestOf(new FormData(/** @type {HTMLFormElement} */ (event.currentTarget)));
+      if (!isErasing || await erase(request)) await follow(request.body, signal);
+    } catch (error) {
+      if (!signal.aborted) state = { error: asError(error) };
+    }
+    redraw();
+  }
+
+  return () => [
+    header('Erasures', { facts: 'Remove all records of a person for good, and show that they are gone' }),
+    card(null, h('form.form.pad', { onsubmit: submit, oninput: forget },
+      field('Topics', 'topics', { value: page.get('topics'), required: true, placeholder: 'shop-.*, accounts', hint: 'Names or regular expressions, separated by commas.' }),
+      area('Keys', 'keys', { rows: 2, hint: 'One on each line, as the list of records shows it.' }),
+      h('div.row',
+        field('File of keys', 'file', { type: 'file' }),
+        field('Column', 'column', { hint: 'If the file is a CSV table: the heading above the keys.' })),
+      check('Leave out the dead letters of their queues', 'no-dead-letters'),
+      h('div.row', h('button', { type: 'submit' }, 'Show status'), h('button.danger', { type: 'submit' }, 'Find and erase…')))),
+    state.isLoading && loading(),
+    state.error && failure(state.error),
+    state.receipt && receiptView(state.receipt),
+  ];
+}
