@@ -43,10 +43,6 @@ def _do_by_hand(shop: Shop) -> None:
     for name, topic in shop.ledger.topics.items():
         if local := {key: value for key, value in topic.settings.items() if key.startswith("local.")}:
             shop.standby.api.call("PATCH", f"topics/{name}", {"set": local})
-        for key, clusters in topic.erased.items():
-            if shop.standby.id not in clusters:
-                shop.standby.cli("key", "erase", name, key, "--yes", "--wait")
-                clusters.add(shop.standby.id)
 
 
 def against_ledger(shop: Shop, site: Site, role: str) -> None:

@@ -47,8 +47,6 @@ class Topic:
     settings: dict[str, str]
     # Keys whose records were lost with a part of the archive.
     lost: set[str] = field(default_factory=set)
-    # Each erased key, with the ids of the clusters at which the erasure was ordered.
-    erased: dict[str, set[str]] = field(default_factory=dict)
 
 
 @dataclass

@@ -10,6 +10,7 @@ from harness import expect, wait_for
 from .api import Api
 from .business import Shop
 from .ledger import Acl, Queue, Subject, Topic
+from .site import Site
 
 ATTEMPTS = 3
 INDEXED = {"flowstone.key.index": "true", "retention.ms": "-1"}
@@ -41,7 +42,7 @@ def create_queue(shop: Shop, name: str, *topics: str) -> None:
     allow(shop, "group", name, "read")
 
 
-def register(shop: Shop, subject: str, schema: dict[str, Any]) -> None:
+def register(shop: Shop, subject: str, schema: dict[str, Any] | str) -> None:
     body = {"schema": json.dumps(schema)}
     id = shop.primary.api.post(f"/subjects/{subject}/versions", body)["id"]
     known = dict(version for it in shop.ledger.subjects.values() for version in it.versions.values())
@@ -53,3 +54,10 @@ def register(shop: Shop, subject: str, schema: dict[str, Any]) -> None:
 def back_up(api: Api) -> dict[str, Any]:
     """Takes backups until one is complete, and returns it."""
     return wait_for("a complete backup", lambda: not (backup := api.post("backups"))["partial"] and backup)
+
+
+def release_holds(original: Site, restored: Site) -> None:
+    """Releases the backups that a restored cluster has held."""
+    for hold in original.api.get("backups")["holds"]:
+        if hold["holder_id"] == restored.id:
+            original.cli("backup", "release", hold["name"], "--force", "--yes")

@@ -51,9 +51,7 @@ def drill(shop: Shop) -> None:
     audit.against_ledger(shop, restored, f"a drill of the {'primary' if original is shop.primary else 'standby'}")
     audit.compare(shop, original, restored)
     restored.destroy()
-    for hold in original.api.get("backups")["holds"]:
-        if hold["holder_id"] == restored.id:
-            original.cli("backup", "release", hold["name"], "--force", "--yes")
+    office.release_holds(original, restored)
 
 
 @step

@@ -1,0 +1,28 @@
+"""Searches files for bytes, without any help from Flowstone."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import zlib
+from collections.abc import Iterator
+from pathlib import Path
+
+GZIP = re.compile(b"\x1f\x8b\x08")
+
+
+def files_with(folder: Path, *needles: bytes) -> list[Path]:
+    """Returns the files below `folder` that have one of `needles`, as it is or in a batch that gzip has compressed."""
+    found = []
+    for path in filter(Path.is_file, folder.rglob("*")):
+        with contextlib.suppress(FileNotFoundError):
+            if any(needle in text for text in _readings(path.read_bytes()) for needle in needles):
+                found.append(path)
+    return found
+
+
+def _readings(content: bytes) -> Iterator[bytes]:
+    yield content
+    for start in GZIP.finditer(content):
+        with contextlib.suppress(zlib.error):
+            yield zlib.decompressobj(wbits=31).decompress(memoryview(content)[start.start() :])
