@@ -104,6 +104,9 @@ def keys() -> None:
     call("describeErasure", *key)
     call("eraseKey", *key)
     call("describeErasure", *key)
+    selection = {"topics": ["accounts"], "keys": [key[1], {"base64": "/w=="}]}
+    assert call("eraseKeys", body=selection)["result"] == "not_found"
+    assert call("describeErasures", body=selection, omit_keys=True)["keys"][0]["key"] is None
     call("describeKeyIndex", "accounts")
 
 

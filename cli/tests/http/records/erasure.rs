@@ -34,3 +34,27 @@ async fn erased_key_is_hidden_and_its_replicas_report() {
     let text = api.send("POST", &format!("{keys}/70131/erase"), "").await.ok();
     assert!(text["warning"].as_str().is_some_and(|warning| warning.contains("key_base64=AAAAAAABEfM")), "{text}");
 }
+
+#[tokio::test]
+async fn keys_of_several_topics_are_erased_with_a_receipt() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let path = indexed(&api, 2).await;
+    let long = format!("{path}/keys/-?key_base64=AAAAAAABEfM");
+    api.send("PUT", &long, "a long").await.ok();
+    let topic = path.trim_start_matches("topics/");
+    let body = json!({"topics": [topic], "keys": ["70131", {"base64": "/w=="}]});
+    assert_eq!(api.post("erasures?dry_run=true", body.clone()).await.ok()["topics"][0]["found"][0]["form"], "binary");
+    api.post("erasures", json!({"topics": [topic], "keys": ["70131"], "dry_run": true})).await.fails(400, "dry_run");
+    api.post("erasures", json!({"topics": ["absent-.*"], "keys": ["k"]})).await.fails(404, "no topic matches");
+    api.post("erasures/status", body.clone()).await.fails(404, "never erased");
+
+    let report = api.post("erasures", json!({"topics": ["absent", topic], "file_base64": "NzAxMzENCg=="})).await.ok();
+    assert_eq!((&report["result"], &report["had_records"]), (&json!("incomplete"), &json!(true)));
+    assert_eq!(api.get(&long).await.status, 404);
+    let receipt = until("the end of the erasure", async || {
+        Some(api.post("erasures/status?omit_keys=true", body.clone()).await.ok()).filter(|it| it["records"] == "done")
+    });
+    let key = receipt.await["keys"][0].clone();
+    assert_eq!((&key["key"], &key["erased_records"]), (&json!(null), &json!(1)));
+}

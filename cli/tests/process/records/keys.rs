@@ -89,7 +89,7 @@ fn mistakes_in_arguments_are_named_before_connecting() {
 
 fn erase_waits_and_shows_its_evidence(broker: &Daemon) {
     broker.feed(&["key", "append", "t", "ada"], b"opened\n").ok();
-    broker.run(&["key", "erase", "plain", "ada"]).fails(2, &["flowstone.key.index"]);
+    broker.run(&["key", "erase", "plian", "ada"]).fails(3, &["did you mean `plain`"]);
     assert!(broker.run(&["key", "erase", "t", "Ada", "--dry-run"]).stderr.contains("check its spelling"));
     broker.run(&["key", "erase", "t", "ada", "--dry-run"]).ok();
     broker.run(&["key", "erase", "t", "ada"]).fails(2, &["nothing was erased", "--yes"]);
@@ -104,6 +104,7 @@ fn erase_waits_and_shows_its_evidence(broker: &Daemon) {
 
     let long = "AAAAAAABEfM=";
     broker.feed(&["key", "append", "t", long, "--base64"], b"opened\n").ok();
-    broker.run(&["key", "erase", "t", "70131", "--yes"]).fails(3, &["nothing was erased", long]);
     assert!(broker.run(&["key", "history", "t", "70131"]).stderr.contains(long));
+    broker.run(&["key", "erase", "t", "70131", "--yes"]).ok();
+    assert_eq!(broker.run(&["key", "history", "t", long, "--base64"]).text(), "");
 }

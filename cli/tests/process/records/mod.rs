@@ -2,6 +2,7 @@
 
 mod benchmarks;
 mod ending;
+mod erasing;
 mod filter;
 mod idle;
 mod input;

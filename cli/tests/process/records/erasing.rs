@@ -1,0 +1,82 @@
+//! Tests `flowstone key erase` with several topics, encoded keys and dead letters.
+
+use crate::daemon::{Daemon, Setup};
+use flowstone_test_support::blocking::until;
+use serde_json::json;
+
+/// Returns the values of a topic, without tombstones.
+fn values(broker: &Daemon, topic: &str) -> String {
+    broker.run(&["consume", topic, "-e", "-f", "%v"]).text()
+}
+
+#[test]
+fn one_command_erases_a_person_from_all_places() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = Setup::new(&folder.path().join("data")).start();
+    frozen_topic_is_named_and_the_rest_is_erased(&broker);
+    encoded_keys_are_found_and_a_missed_one_is_not_called_done(&broker);
+}
+
+fn frozen_topic_is_named_and_the_rest_is_erased(broker: &Daemon) {
+    for topic in ["shop-frozen", "shop-orders"] {
+        broker.run(&["topic", "create", topic, "-p", "2"]).ok();
+    }
+    broker.run(&["queue", "create", "ship", "--topic", "shop-orders", "--dead-letters", "dead"]).ok();
+    broker.feed(&["produce", "shop-orders", "-k", ":", "-p", "0"], b"zoe:secret\nbob:kept\n").ok();
+    broker.feed(&["produce", "shop-orders", "-k", ":", "-p", "1"], b"zoe:secret\n").ok();
+    broker.feed(&["produce", "shop-frozen", "-k", ":"], b"zoe:secret\n").ok();
+    broker.run(&["queue", "work", "ship", "-n", "3", "--", "sh", "-c", "exit 65"]);
+    until("the dead letters", || (values(broker, "dead").len() == 16).then_some(()));
+    broker.run(&["group", "seek", "tables.sales", "--topic", "shop-orders", "--to", "start"]).ok();
+    let erase = |more: &[&str]| {
+        broker.feed(&[&["key", "erase", "shop-.*", "--keys-from", "-"], more].concat(), b"zoe\r\neve\r\n")
+    };
+
+    let found = erase(&["--dry-run", "-o", "json"]).json();
+    assert_eq!((&found["result"], &found["not_found"]), (&json!("found"), &json!(["eve"])));
+    assert_eq!(found["topics"][2]["dead_letters_of"], json!(["shop-orders"]));
+    broker.run(&["topic", "freeze", "shop-frozen"]).ok();
+    erase(&["--yes"]).fails(1, &["erasing 4 records", "shop-frozen: the topic is frozen"]);
+    assert_eq!(["shop-orders", "dead", "shop-frozen"].map(|topic| values(broker, topic)), ["kept", "kept", "secret"]);
+    assert_eq!(broker.run(&["consume", "shop-orders", "-e", "-p", "1", "-f", "%h"]).text(), "flowstone-erased=true");
+    erase(&["--status", "--wait"]).fails(1, &["shop-frozen has 1 record of the keys that no erasure covers"]);
+
+    broker.run(&["topic", "unfreeze", "shop-frozen"]).ok();
+    erase(&["--yes", "--wait"]).ok();
+    broker.feed(&["produce", "shop-frozen", "-k", ":"], b"zoe:new\n").ok();
+    let receipt = erase(&["--status", "--omit-keys", "-o", "json"]).json();
+    assert_eq!((&receipt["records"], &receipt["all_copies"]), (&json!("done"), &json!("pending")));
+    assert_eq!((&receipt["keys"][0]["erased_records"], &receipt["keys"][1]["had_records"]), (&json!(5), &json!(false)));
+    assert_eq!(receipt["topics"][0]["newer_records"], 1);
+    let text = receipt.to_string();
+    assert!(text.contains("flowstone table erase sales") && !text.contains("zoe"), "{text}");
+}
+
+fn encoded_keys_are_found_and_a_missed_one_is_not_called_done(broker: &Daemon) {
+    broker.run(&["topic", "create", "people", "-p", "1"]).ok();
+    // Only the records lead to this subject.
+    broker.feed(&["schema", "create", "names", "-", "--format", "avro"], b"\"string\"").ok();
+    let header = json!([{"key": "__key_schema_id", "value": "\0\0\0\0\x01"}]);
+    let records = [
+        json!({"key": "ada", "value": "text "}),
+        json!({"key": "\0\0\0\0\x01\x06ada", "value": "avro "}),
+        json!({"key": "\x06ada", "value": "header ", "headers": header}),
+        json!({"key": "{ \"shop\": 1, \"id\": \"eve\" }", "value": "json "}),
+        json!({"key": "\0\0\0\0\x01\x06bob", "value": "kept"}),
+    ];
+    broker
+        .feed(&["produce", "people", "--input", "json"], records.map(|it| format!("{it}\n")).concat().as_bytes())
+        .ok();
+    let erase = |more: &[&str]| broker.run(&[&["key", "erase", "people"], more].concat());
+
+    erase(&["YWRh", "--base64", "--yes", "--wait"]).ok();
+    erase(&["ada", "--status"]).fails(1, &["people has 2 records of key `ada` that no erasure covers"]);
+    erase(&["ada", "--yes"]).ok();
+    erase(&["eve", "--yes"]).fails(3, &["only a field", "nothing was erased"]);
+    assert_eq!(values(broker, "people"), "json kept");
+    erase(&[r#"{"id":"eve","shop":1}"#, "--yes"]).ok();
+    assert_eq!(values(broker, "people"), "kept");
+    assert_eq!(erase(&["nobody", "--yes", "-o", "json"]).json()["result"], "not_found");
+    broker.feed(&["produce", "people", "-k", ":"], b"\0\0\0\0\x09\x06cyd:of another registry\n").ok();
+    erase(&["cyd", "--yes"]).fails(3, &["cannot be decoded"]);
+}
