@@ -8,6 +8,7 @@ use flowstone_schemas::wire::{Payload, SchemaId};
 use flowstone_schemas::{Format, Schema, Strictness};
 use parquet::file::reader::SerializedFileReader;
 use parquet::record::Field;
+use parquet::record::reader::RowIter;
 use serde_json::{Value, json};
 
 use crate::{Columns, DataFile, Error, Reading, Record, Rewriter, Rows};
@@ -66,7 +67,7 @@ impl Table {
 
 /// Returns the rows of a file, without the members that are null.
 fn rows(file: &DataFile) -> Vec<Value> {
-    let rows = SerializedFileReader::new(file.bytes.clone()).unwrap().into_iter();
+    let rows = RowIter::from_file_into(Box::new(SerializedFileReader::new(file.bytes.clone()).unwrap()));
     rows.map(|row| to_json(&Field::Group(row.unwrap()))).collect()
 }
 
