@@ -10,6 +10,7 @@ use crate::archive::support::{TestArchive, backup, calls, client, cluster_id, co
 use crate::archive::world::{Topic, until};
 
 const SECRET: &str = "1 Elm Road";
+const INDEXED: [(&str, &str); 2] = [("flowstone.key.index", "true"), ("retention.ms", "-1")];
 
 async fn put(client: &Client, topic: &str, key: &str, value: &str) {
     let producer = client.producer().build().await.expect("a producer");
@@ -42,7 +43,7 @@ async fn restore_applies_later_erasures_only_up_to_its_cut() {
     let archive = TestArchive::new();
     let (world, _) = archive.enabled(1).await;
     let client = client(&world).await;
-    create(&world, "people", 1, &[]).await.expect("created");
+    create(&world, "people", 1, &INDEXED).await.expect("created");
     for (key, value) in [("ada", SECRET), ("bob", "bob's"), ("cy", "cy's")] {
         put(&client, "people", key, value).await;
     }
@@ -79,7 +80,7 @@ async fn status_names_backups_and_a_forgotten_hold_until_no_file_has_the_records
     let archive = TestArchive::new();
     let ((world, _), (mut drill, _)) = tokio::join!(archive.enabled(1), archive.fresh(1));
     let (own, other) = (client(&world).await, client(&drill).await);
-    let topic = create(&world, "people", 1, &[]).await.expect("created");
+    let topic = create(&world, "people", 1, &INDEXED).await.expect("created");
     put(&own, "people", "ada", SECRET).await;
     put(&own, "people", "bob", "bob's").await;
     let before = backup(&world).await;

@@ -38,7 +38,8 @@ async fn mirror(from: &Client, key: &'static str, holds: impl Fn(&Place) -> bool
 async fn mirror_repeats_erasures_on_request_and_before_its_promotion() {
     let (mut source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let (from, to) = (client(&source).await, client(&destination).await);
-    from.admin().create_topic(NewTopic::new("t").partitions(1)).await.unwrap();
+    let topic = NewTopic::new("t").partitions(1).config("flowstone.key.index", "true").config("retention.ms", "-1");
+    from.admin().create_topic(topic).await.unwrap();
     for key in ["ada", "bob", "cy", "di"] {
         put(&from, key, key).await;
     }
