@@ -31,6 +31,10 @@ const RULES: Rules = Rules {
     backoff: Duration::ZERO,
     is_ordered: false,
     has_dead_letters: true,
+    is_paused: false,
+    delivers_erasures: false,
+    has_level_5: true,
+    has_other_leaders: false,
 };
 
 impl World {
@@ -155,6 +159,9 @@ impl Host {
                     }
                     Effect::Counted { counts, .. } => removed += counts.removed,
                     Effect::Read { .. } | Effect::Settled { .. } | Effect::Revoked { .. } => {}
+                    Effect::Handled { .. } | Effect::Check { .. } | Effect::Overdue { .. } => {
+                        unreachable!("a restored queue has no operator and no pending accept: {effect:?}")
+                    }
                 }
             }
         }
