@@ -145,6 +145,7 @@ async fn certain_losses_get_warnings() {
     assert!(warns(61).await && !warns(59).await);
     assert!(set(&world, &[(HOLD, "1GiB")]).await.is_empty());
     assert!(!warns(61).await);
+    assert!(set(&world, &[(HOLD, "0")]).await.concat().contains("without its hold"));
     alter_topic(&world, "jobs", &[("cleanup.policy", "compact")]).await;
     assert!(set(&world, &[]).await.concat().contains("`jobs` is compacted"));
 }

@@ -65,8 +65,10 @@ pub fn alter<'a>(
         let mut change = QueueRequest { set: configs(set), unset, remove_topics, ..change };
         plan(node, &change)?;
         change.topics = named_topics(node, &add_topics)?;
+        let before = find(node, &change.name)?;
         let queue = changed(node, caller, change, validate_only).await?;
-        let warnings = node.table.with(|table| warnings::of(table, &queue));
+        let mut warnings = node.table.with(|table| warnings::of(table, &queue));
+        warnings.extend(warnings::of_ended_hold(&before, &queue));
         Ok(pb::AlterQueueResponse { queue: Some(definition(node, caller, &queue)), warnings })
     })
 }

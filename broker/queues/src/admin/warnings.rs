@@ -26,3 +26,10 @@ pub(super) fn of(table: &MetadataTable, queue: &Queue) -> Vec<String> {
     }
     warnings
 }
+
+/// Returns a sentence if the change from `before` to `after` ends a hold.
+pub(super) fn of_ended_hold(before: &Queue, after: &Queue) -> Option<String> {
+    let text =
+        "without its hold, the queue loses the unfinished jobs that are beyond their topic's retention within a minute";
+    (before.settings.hold_bytes.is_some() && after.settings.hold_bytes.is_none()).then(|| text.to_owned())
+}
