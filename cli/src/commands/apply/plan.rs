@@ -7,6 +7,7 @@ use super::read::{File, Named};
 use super::state::{Described, Topic};
 use crate::commands::topic::change::{self, Checked};
 use crate::failure::{Exit, Failure, Outcome};
+use crate::output::stdio::say;
 use crate::values::principal::warn_if_open;
 use flowstone_client::schemas::{AlterSettings, Mode, Schemas};
 use flowstone_client::security::{Acl, PrincipalChange, Security};
@@ -71,7 +72,8 @@ impl Plan {
             }
         }
         for queue in &mut diff.queues {
-            diff.mistakes.extend(queue.check(&admin, |topic| diff.created.iter().any(|(new, _)| new == topic)).await?);
+            let is_new = |topic: &str| diff.created.iter().any(|(new, _)| new == topic);
+            diff.mistakes.extend(queue.check(&admin, is_new, &mut diff.warnings).await?);
         }
         diff.queues.retain(|queue| !queue.is_empty());
         for name in &diff.deleted_queues {
@@ -125,7 +127,11 @@ impl Plan {
             topic.begin(&admin).await?;
         }
         for queue in &diff.queues {
-            queue.send(&admin, false).await?;
+            // The check could not warn of the topics that are new or changed.
+            let warnings = queues::warnings_of(&queue.send(&admin, false).await?);
+            for warning in warnings.iter().filter(|warning| !diff.warnings.contains(warning)) {
+                say(format_args!("warning: {warning}"));
+            }
         }
         for name in &diff.deleted_queues {
             admin.delete_queue(name, false).await?;

@@ -80,8 +80,13 @@ impl QueueChange {
     }
 
     /// Asks the cluster whether it would accept the change, and spells its values as the cluster stores them. The check
-    /// leaves out the topics for which `is_new` holds, because they do not exist yet.
-    pub(super) async fn check(&mut self, admin: &Admin, is_new: impl Fn(&str) -> bool) -> Outcome<Option<Mistake>> {
+    /// leaves out the topics for which `is_new` holds, because they do not exist yet. Adds the cluster's `warnings`.
+    pub(super) async fn check(
+        &mut self,
+        admin: &Admin,
+        is_new: impl Fn(&str) -> bool,
+        warnings: &mut Vec<String>,
+    ) -> Outcome<Option<Mistake>> {
         let mut trial = self.clone();
         let has_new_dead_letters = self.after.value(DEAD_LETTERS).is_some_and(&is_new);
         trial.after.settings.retain(|key, _| key != DEAD_LETTERS || !has_new_dead_letters);
@@ -90,9 +95,11 @@ impl QueueChange {
         trial.after.topics.retain(|topic| has_only_new || !is_new(topic));
         let what = match trial.send(admin, true).await {
             Ok(checked) => {
+                let said = warnings_of(&checked);
                 for config in checked.configs.into_iter().filter(|it| it.key != DEAD_LETTERS || !has_new_dead_letters) {
                     self.after.settings.entry(config.key).and_modify(|value| *value = config.value);
                 }
+                warnings.extend(said.into_iter().filter(|_| !self.is_empty()));
                 return Ok(None);
             }
             Err(error) if has_only_new && error.code() == ErrorCode::UnknownTopic => return Ok(None),
@@ -103,6 +110,11 @@ impl QueueChange {
         };
         Ok(Some(Mistake { line: self.line, what }))
     }
+}
+
+/// Returns the cluster's warnings about a queue that was created or changed, each with the queue's name.
+pub(super) fn warnings_of(queue: &QueueDefinition) -> Vec<String> {
+    queue.warnings.iter().map(|warning| format!("queue {}: {warning}", queue.name)).collect()
 }
 
 /// Returns the queues of the cluster. A cluster that does not support them has none.
