@@ -1,4 +1,4 @@
-//! Opens the bucket of a broker's archive. Only the program links the library for buckets.
+//! Opens the bucket of a broker's archive, or of a table. Only the program links the library for buckets.
 
 use flowstone_broker::archive::Store;
 use flowstone_broker::{Config, ConfigError};
@@ -15,4 +15,16 @@ pub(crate) fn open(config: &Config) -> Result<Option<Arc<dyn Store>>, ConfigErro
 #[cfg(not(feature = "cloud"))]
 pub(crate) fn open(_config: &Config) -> Result<Option<Arc<dyn Store>>, ConfigError> {
     Ok(None)
+}
+
+#[cfg(feature = "cloud")]
+pub(crate) use flowstone_bucket::open_table;
+
+/// Refuses a table in a bucket.
+#[cfg(not(feature = "cloud"))]
+pub(crate) fn open_table(
+    url: &str,
+    _: &[(&str, String)],
+) -> flowstone_tables::Result<Arc<dyn flowstone_tables::Files>> {
+    Err(flowstone_tables::ErrorKind::Settings.because(format!("{url} needs a build with the feature `cloud`")))
 }

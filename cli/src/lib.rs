@@ -23,6 +23,7 @@ mod failure;
 mod input;
 mod memory;
 mod output;
+mod scrapes;
 mod signals;
 mod values;
 mod web;
@@ -32,8 +33,8 @@ use command_line::{Cli, Command, similar_names};
 use commands::debug::DebugCommand;
 use commands::{
     acl, apply, archive, autopilot, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug,
-    dev, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema, topic, txn, user,
-    verify, whoami,
+    dev, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema, table, topic,
+    txn, user, verify, whoami,
 };
 use failure::{Exit, Failure, Outcome};
 use output::{status, stdio};
@@ -97,6 +98,7 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
         Command::Archive(command) => ask(archive::run(command, common)),
         Command::Backup(command) => ask(archive::backup::run(command, common)),
         Command::Mirror(command) => ask(mirror::run(command, common)),
+        Command::Table(command) => ask(table::run(command, common)),
         Command::Group(command) => ask(group::run(command, common)),
         Command::Queue(command) => ask(queue::run(command, common)),
         Command::Txn(command) => ask(txn::run(command, common)),

@@ -1,4 +1,4 @@
-//! The archive in a bucket of S3, Google Cloud Storage or Azure.
+//! The archive, or a table, in a bucket of S3, Google Cloud Storage or Azure.
 //!
 //! The library `object_store` builds and signs the requests. This crate gives it keys and connections, and decides
 //! what is retried. It asks a cloud's metadata service only if `archive.credentials` is `platform`.
@@ -11,6 +11,7 @@ mod refusal;
 mod requests;
 mod session;
 mod store;
+mod table;
 #[cfg(test)]
 mod tests;
 mod transport;
@@ -22,6 +23,7 @@ use flowstone_broker_config::ArchiveConfig;
 
 use self::session::Session;
 use self::store::Bucket;
+pub use self::table::open_table;
 
 /// Returns the store for the bucket in `config`, which has passed the checks of the broker's configuration. Reads the
 /// credentials and the CAs, but sends no request. Needs no runtime: the store has threads of its own.

@@ -11,7 +11,7 @@ use flowstone_archive::store::retries::Attempts;
 use futures::TryStreamExt;
 use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
-use object_store::{Error, GetOptions, GetResult, ListResult, ObjectStoreExt, PutPayload, Result};
+use object_store::{Error, GetOptions, GetResult, ListResult, ObjectStoreExt, PutMode, PutPayload, Result};
 
 use crate::cause::Cause;
 use crate::clouds::Client;
@@ -36,6 +36,16 @@ pub(crate) async fn put(session: &Session, path: &Path, payload: &PutPayload) ->
     result
 }
 
+/// Puts a file with `If-None-Match: *`. Returns false if it exists, or another such put of it is under way.
+pub(crate) async fn put_new(session: &Session, path: &Path, payload: &PutPayload) -> Result<bool> {
+    let request =
+        |client: Arc<dyn Client>| async move { client.put_opts(path, payload.clone(), PutMode::Create.into()).await };
+    match send(session, request).await {
+        Err(error) if Refusal::behind(&error).is_some_and(|it| matches!(it.status.as_u16(), 409 | 412)) => Ok(false),
+        result => result.map(|_| true),
+    }
+}
+
 pub(crate) async fn get(session: &Session, path: &Path, range: Option<Range<u64>>) -> Result<Bytes> {
     let options = &GetOptions::new().with_range(range);
     send(session, |client| async move { collect(client.get_opts(path, options.clone()).await?).await }).await
@@ -51,9 +61,18 @@ pub(crate) async fn list(
     session: &Session,
     folder: &Path,
     delimiter: Option<&'static str>,
+    visit: impl FnMut(ListResult),
+) -> Result<()> {
+    list_prefix(session, (!folder.as_ref().is_empty()).then(|| format!("{folder}/")), delimiter, visit).await
+}
+
+/// Like [`list`], for a prefix that may end inside a name.
+pub(crate) async fn list_prefix(
+    session: &Session,
+    prefix: Option<String>,
+    delimiter: Option<&'static str>,
     mut visit: impl FnMut(ListResult),
 ) -> Result<()> {
-    let prefix = (!folder.as_ref().is_empty()).then(|| format!("{folder}/"));
     let mut options = PaginatedListOptions { delimiter: delimiter.map(Into::into), ..PaginatedListOptions::default() };
     loop {
         let (prefix, asked) = (prefix.as_deref(), &options);

@@ -10,8 +10,8 @@ pub(crate) mod tips;
 use crate::command_line::args::{Common, Given, VERSION};
 use crate::commands::{
     acl, apply, archive, autopilot, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug,
-    dev, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema, topic, txn, user,
-    verify, whoami,
+    dev, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema, table, topic,
+    txn, user, verify, whoami,
 };
 use crate::failure::{Failure, Outcome};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -60,6 +60,8 @@ pub(crate) enum Command {
     Group(group::GroupCommand),
     #[command(subcommand, aliases = ["queues", "share-group", "share-groups"])]
     Queue(queue::QueueCommand),
+    #[command(subcommand, aliases = ["tables", "iceberg"])]
+    Table(table::TableCommand),
     #[command(subcommand, aliases = ["transaction", "transactions", "txns"])]
     Txn(txn::TxnCommand),
     #[command(subcommand)]

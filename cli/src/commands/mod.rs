@@ -26,6 +26,7 @@ pub(crate) mod queue;
 pub(crate) mod quota;
 pub(crate) mod role;
 pub(crate) mod schema;
+pub(crate) mod table;
 pub(crate) mod topic;
 pub(crate) mod txn;
 pub(crate) mod user;

@@ -88,7 +88,8 @@ pub(crate) fn quiet_lazy(common: &Common, timeout: Duration) -> Outcome<Client> 
     Ok(plain(common, common.servers()?.join(","), timeout).connect_lazy()?)
 }
 
-fn builder(common: &Common) -> Outcome<ClientBuilder> {
+/// Returns the settings of a client that has not connected yet.
+pub(crate) fn builder(common: &Common) -> Outcome<ClientBuilder> {
     Ok(plain(common, common.servers()?.join(","), common.timeout).on_wait(status::tell))
 }
 

@@ -16,5 +16,6 @@ mod queues;
 mod records;
 mod running;
 mod spellings;
+mod tables;
 mod terminal;
 mod waiting;

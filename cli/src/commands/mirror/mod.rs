@@ -9,7 +9,6 @@ mod repair;
 mod reverse;
 pub(crate) mod run;
 mod schemas;
-mod scrapes;
 mod starts;
 mod view;
 

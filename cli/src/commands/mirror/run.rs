@@ -1,12 +1,13 @@
 //! Runs a copier: in a process of its own for `mirror run`, and beside a broker for `broker --mirror`.
 
 use super::view::Planned;
-use super::{RunArgs, read_file, refused, scrapes};
+use super::{RunArgs, read_file, refused};
 use crate::command_line::args::{Common, VERSION};
 use crate::failure::{Failure, Outcome, chain};
 use crate::memory;
 use crate::output::stdio::say;
 use crate::output::{self, List, counted};
+use crate::scrapes;
 use crate::signals::StopSignals;
 use crate::values::moment;
 use flowstone_broker::config::{LogConfig, LogFormat};
@@ -18,7 +19,6 @@ use flowstone_mirror::task::{LOG_TARGET, Metrics, Task};
 use flowstone_mirror::{Action, Mode, Note, Outcome as Ended, PlannedTopic, Settings, Start};
 use std::path::PathBuf;
 use std::sync::mpsc;
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 pub(super) async fn run(args: &RunArgs, common: &Common) -> Outcome {
@@ -33,11 +33,9 @@ pub(super) async fn run(args: &RunArgs, common: &Common) -> Outcome {
     let task = Task::new(file, Settings::default(), Mode::Run).timeout(common.timeout);
     let mut metrics = None;
     if let Some(address) = args.metrics {
-        let cannot =
-            |error| Failure::failed(format!("cannot listen at {address}: {error}; give --metrics another address"));
-        let listener = TcpListener::bind(address).await.map_err(cannot)?;
-        metrics = Some(listener.local_addr().map_err(cannot)?.to_string());
-        tokio::spawn(scrapes::serve(listener, Metrics(vec![(name.clone(), task.status())])));
+        let figures = Metrics(vec![(name.clone(), task.status())]);
+        let pages = move |path: &str| (path == "/metrics").then(|| scrapes::metrics(figures.text()));
+        metrics = Some(scrapes::listen(address, pages).await?.to_string());
     }
     tokio::spawn(memory::return_unused());
     tracing::info!(target: LOG_TARGET, mirror = name, version = VERSION, metrics, "started");

@@ -1,0 +1,232 @@
+//! `flowstone table run`: runs a writer, and shows its progress.
+
+use super::lake::LakeAccess;
+use crate::command_line::args::Common;
+use crate::connect::registry::OtherRegistry;
+use crate::connect::{self, connect};
+use crate::failure::{Failure, Outcome};
+use crate::memory;
+use crate::output::status::LongWait;
+use crate::output::stdio::say;
+use crate::output::{self, Shown, counted, shell};
+use crate::scrapes::{self, Page};
+use crate::signals::StopSignals;
+use crate::values::{moment, size};
+use clap::{Args, ValueEnum};
+use flowstone_table_client::writer::{self, Event, Monitor, SchemaChoice, Settings, Source};
+use flowstone_table_client::{Lake, sql};
+use hyper::StatusCode;
+use serde::Serialize;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Once;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const DRAW_EVERY: Duration = Duration::from_millis(250);
+
+const EXAMPLES: &str = "\
+Examples:
+  flowstone table run orders --to ./lake --once           Up to the topic's present end
+  flowstone table run orders --to s3://lake/tables        Keep a table in a bucket current
+  flowstone table run orders --to http://localhost:8181   The same through a REST catalog";
+
+/// Copy a topic into a table, and keep the table current
+///
+/// Each committed record becomes exactly one row. The table stores how far it has read, so the command goes on there.
+/// Several processes share the partitions. Whoever can read the table's files can read the topic's history.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct RunArgs {
+    /// The topic
+    topic: String,
+
+    /// A directory, s3://BUCKET/PREFIX, or the URL of a REST catalog
+    #[arg(long, aliases = ["in", "lake"], value_name = "LAKE", env = "FLOWSTONE_LAKE")]
+    to: String,
+
+    /// Name of the table [default: the topic's]
+    #[arg(long, value_name = "NAME")]
+    table: Option<String>,
+
+    /// End when the table has the records that the topic has now, or after an outage of --timeout
+    #[arg(long, alias = "to-end")]
+    once: bool,
+
+    /// Time between commits
+    #[arg(long, value_name = "SPAN", default_value = "60s", value_parser = moment::parse_span_with_unit)]
+    commit_every: Duration,
+
+    /// Commit earlier with this much Parquet in memory. Merges make files of up to four times the size
+    #[arg(long, value_name = "SIZE", default_value = "32MiB", value_parser = size::within(1 << 10..=128 << 20))]
+    commit_size: u32,
+
+    /// Which schema gives a value its columns
+    #[arg(long, value_enum, value_name = "WHICH", default_value = "named")]
+    schema: WhichSchema,
+
+    /// What to do with a record that does not decode or fit
+    #[arg(long, value_enum, value_name = "ACTION", default_value = "keep")]
+    bad: OnBad,
+
+    /// Drop files whose rows are all older than this, such as 400d [default: rows stay for ever]
+    #[arg(long, value_name = "SPAN", value_parser = moment::parse_span_with_unit)]
+    keep: Option<Duration>,
+
+    /// Keep replaced snapshots for this long. A query that takes longer may fail
+    #[arg(long, value_name = "SPAN", default_value = "1h", value_parser = moment::parse_span_with_unit)]
+    keep_snapshots: Duration,
+
+    /// Merge no files and expire no snapshots, because the catalog does
+    #[arg(long, conflicts_with_all = ["keep", "keep_snapshots"])]
+    no_upkeep: bool,
+
+    /// Serve /metrics and /readyz at this address
+    #[arg(long, value_name = "IP:PORT")]
+    metrics: Option<SocketAddr>,
+
+    #[command(flatten)]
+    access: LakeAccess,
+
+    #[command(flatten)]
+    registry: OtherRegistry,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum WhichSchema {
+    /// The one that the record names, if any
+    Named,
+    /// Also, for plain JSON, the newest JSON Schema of the subject TOPIC-value
+    Latest,
+    /// None: for binary values that only seem to name one
+    None,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+enum OnBad {
+    /// Add a row with _raw and _error
+    Keep,
+    /// Commit the records before it, and fail
+    Stop,
+}
+
+#[derive(Serialize)]
+struct Added<'a> {
+    table: &'a str,
+    rows: u64,
+    bad_records: u64,
+    commits: u64,
+}
+
+impl Shown for Added<'_> {
+    fn table(&self, _wide: bool) -> String {
+        String::new()
+    }
+
+    fn name(&self) -> String {
+        self.table.to_owned()
+    }
+}
+
+impl RunArgs {
+    fn settings(&self, common: &Common) -> Outcome<Settings> {
+        if self.commit_every.is_zero() || self.keep.is_some_and(|keep| keep.is_zero()) {
+            return Err(Failure::usage("--commit-every and --keep must be longer than zero"));
+        }
+        let mut settings = Settings::new(self.topic.clone(), self.table.as_ref().unwrap_or(&self.topic).clone());
+        (settings.is_once, settings.patience) = (self.once, self.once.then_some(common.timeout));
+        (settings.commit_interval, settings.commit_bytes) = (self.commit_every, self.commit_size as usize);
+        (settings.has_upkeep, settings.keep, settings.keep_snapshots) =
+            (!self.no_upkeep, self.keep, self.keep_snapshots);
+        settings.stops_at_bad = self.bad == OnBad::Stop;
+        settings.schema = match self.schema {
+            WhichSchema::Named => SchemaChoice::Named,
+            WhichSchema::Latest => SchemaChoice::Latest,
+            WhichSchema::None => SchemaChoice::Ignored,
+        };
+        Ok(settings)
+    }
+}
+
+pub(super) async fn run(args: &RunArgs, common: &Common) -> Outcome {
+    let (settings, lake, client) = (args.settings(common)?, args.access.lake(&args.to)?, connect(common).await?);
+    let source =
+        Source { registry: common.registry(&args.registry, &client)?, member: connect::builder(common)?, client };
+    let monitor = Monitor::new(&settings, listener(lake.clone(), settings.table.clone()));
+    if let Some(address) = args.metrics {
+        let monitor = monitor.clone();
+        let bound = scrapes::listen(address, move |path| page(&monitor, path)).await?;
+        say(format_args!("the metrics are at http://{bound}/metrics"));
+    }
+    tokio::spawn(memory::return_unused());
+    say(format_args!("copying {} into the table {}", settings.topic, settings.table));
+    let (mut signals, (stop, stopped)) = (StopSignals::new()?, watch::channel(false));
+    let interrupted = async {
+        signals.next().await;
+        stop.send_replace(true);
+        let _ = tokio::time::timeout(common.timeout, signals.again()).await;
+    };
+    tokio::select! {
+        ended = writer::run(source, &lake, &settings, &monitor, stopped) => ended?,
+        () = interrupted => say(format_args!("stopped without a last commit; the next run reads those records again")),
+        never = show_progress(&monitor) => match never {},
+    }
+    let (status, table) = (monitor.status(), settings.table.as_str());
+    say(format_args!("added {} to the table {table}", counted(status.rows, "row")));
+    if args.once && *stop.borrow() {
+        return Err(Failure::failed("interrupted; run the command again to go on"));
+    }
+    output::print_done(
+        common.output,
+        &Added { table, rows: status.rows, bad_records: status.bad_records, commits: status.commits },
+    )
+}
+
+/// Returns the function that prints a writer's events. The first commit with rows ends with a query to try.
+fn listener(lake: Lake, table: String) -> impl Fn(Event<'_>) + Send + Sync {
+    let first = Once::new();
+    move |event| match event {
+        Event::Committed(rows @ 1.., version) => {
+            say(format_args!("{} committed {}", moment::rfc3339(moment::now_ms()), counted(rows, "row")));
+            first.call_once(|| {
+                let query = format!("SELECT * FROM {} LIMIT 10", sql::source(&lake, &table, version));
+                if lake.is_catalog() {
+                    say(format_args!("try, in an engine that uses the catalog: {query}"));
+                } else if query.contains(['"', '$', '`', '\\', '!']) {
+                    say(format_args!("try: duckdb -c {}", shell::quoted(&query)));
+                } else {
+                    say(format_args!("try: duckdb -c \"{query}\""));
+                }
+            });
+        }
+        Event::Warning(text) => say(format_args!("warning: {text}")),
+        Event::Note(text) => say(format_args!("note: {text}")),
+        _ => {}
+    }
+}
+
+/// Shows how much is left, whenever the writer has been behind for two looks in a row.
+async fn show_progress(monitor: &Monitor) -> Infallible {
+    let mut waiting: Option<LongWait> = None;
+    loop {
+        tokio::time::sleep(DRAW_EVERY).await;
+        let status = monitor.status();
+        match (&mut waiting, status.unread_offsets) {
+            (_, 0) => waiting = None,
+            (None, _) => waiting = Some(LongWait::new()),
+            (Some(waiting), left) => {
+                let read = counted(status.rows + status.pending_rows, "record");
+                waiting.show(&format!("the table to catch up: {read} read, about {left} left"));
+            }
+        }
+    }
+}
+
+fn page(monitor: &Monitor, path: &str) -> Option<Page> {
+    match (path, monitor.readiness()) {
+        ("/metrics", _) => Some(scrapes::metrics(monitor.metrics())),
+        ("/readyz", Ok(())) => Some((StatusCode::OK, "text/plain", "ready\n".to_owned())),
+        ("/readyz", Err(why)) => Some((StatusCode::SERVICE_UNAVAILABLE, "text/plain", format!("{why}\n"))),
+        _ => None,
+    }
+}

@@ -1,0 +1,75 @@
+//! What stops a writer, and how the table goes on.
+
+use super::{Site, until_logged};
+use crate::running::Ended;
+use std::process::Command;
+
+#[test]
+fn retention_and_another_topic_id_stop_until_resume() {
+    let site = Site::new("-p 1");
+    site.produce(2);
+    site.copy();
+    site.produce(5);
+    site.run("topic trim t 0 5").ok();
+    site.run("table run t --once").fails(1, &["offsets 2 to 4 of partition 0", "--skip"]);
+    site.run("table resume t --skip --dry-run").ok();
+    site.run("table verify t").fails(1, &["offsets 2 to 4"]);
+    site.run("table resume t --skip").ok();
+    assert_eq!(site.copy(), 2);
+    assert!(site.run("table describe t").text().contains("offsets 2 to 4 are missing"));
+
+    site.run("topic delete t --yes").ok();
+    site.run("topic create t -p 1").ok();
+    site.produce(9);
+    site.run("table run t --once").fails(1, &["has the id", "--at"]);
+    for (choice, code, says) in
+        [("", 2, "--at"), ("--skip", 1, "--at"), ("--at backup", 1, "not restored"), ("--at 0=10", 1, "0 to 9")]
+    {
+        site.run(&format!("table resume t {choice}")).fails(code, &[says]);
+    }
+    site.run("table resume t --at start").ok();
+    assert_eq!((site.copy(), site.describe()["rows"].take()), (9.into(), 13.into()));
+    site.run("table describe t --sql").fails(0, &["has gone back", "has gaps"]);
+}
+
+#[test]
+fn log_that_has_lost_copied_records_stops_until_resume() {
+    let mut site = Site::new("-p 1");
+    let shell = |site: &mut Site, script: &str| {
+        site.broker.process.kill();
+        assert!(Command::new("sh").args(["-c", script]).current_dir(&site.folder).status().expect("sh").success());
+        site.restart();
+    };
+    site.produce(2);
+    shell(&mut site, "cp -a data before");
+    site.produce(3);
+    site.copy();
+    shell(&mut site, "rm -r data/* && cp -a before/* data");
+    site.produce(1);
+    site.run("table run t --once").fails(1, &["ends at offset 3", "--at"]);
+    // Now only the leader epoch shows that the offsets have other records.
+    site.restart();
+    site.produce(5);
+    site.run("table run t --once").fails(1, &["rows that the topic has lost"]);
+    site.run("table resume t --at 0=2").ok();
+    assert_eq!(site.copy(), 6);
+}
+
+#[test]
+fn table_that_is_dropped_replaced_or_of_another_topic_stops() {
+    let site = Site::new("-p 1");
+    site.produce(1);
+    let mut writer = site.writer("--commit-every 100ms");
+    until_logged(&mut writer, "committed");
+    site.run("topic create other").ok();
+    site.run("table run other --table t --once").fails(1, &["has the records of t"]);
+    site.run("table run t --to second --once").fails(1, &["tables.t", "--table"]);
+    std::fs::rename(site.path("lake/t"), site.path("dropped")).expect("moved");
+    Ended::of(writer).fails(1, &["was dropped"]);
+
+    let mut writer = site.writer("--commit-every 100ms");
+    until_logged(&mut writer, "committed");
+    std::fs::rename(site.path("dropped/metadata/v2.metadata.json"), site.path("lake/t/metadata/v3.metadata.json"))
+        .expect("moved");
+    Ended::of(writer).fails(1, &["was replaced"]);
+}

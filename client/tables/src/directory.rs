@@ -1,0 +1,107 @@
+//! The files of a table in a directory. Each is flushed under a temporary name, and then renamed or linked.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use flowstone_tables::{ErrorKind, Files, Request};
+
+/// A table's folder.
+pub(crate) struct Directory(pub(crate) PathBuf);
+
+impl Directory {
+    /// Creates the folders. Writes do not, so that they cannot bring back a part of a table that was deleted.
+    pub(crate) fn make(&self) -> Request<'static, ()> {
+        self.run("create", "", |root| {
+            let new = root.ancestors().take_while(|folder| !folder.exists()).count();
+            ["data", "metadata"].iter().try_for_each(|name| fs::create_dir_all(root.join(name)))?;
+            root.ancestors().take(new + 1).try_for_each(|folder| File::open(folder)?.sync_all())
+        })
+    }
+
+    fn run<T: Send + 'static>(
+        &self,
+        verb: &'static str,
+        key: &str,
+        work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> Request<'static, T> {
+        let path = self.0.join(key);
+        Box::pin(crate::blocking(move || {
+            work(&path).map_err(|error| {
+                let kind = match error.kind() {
+                    io::ErrorKind::NotFound => ErrorKind::NoFile,
+                    io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => ErrorKind::Denied,
+                    io::ErrorKind::NotADirectory | io::ErrorKind::Unsupported => ErrorKind::Stopped,
+                    _ => ErrorKind::Unavailable,
+                };
+                kind.because(format!("cannot {verb} {}: {error}", path.display()))
+            })
+        }))
+    }
+}
+
+impl Files for Directory {
+    fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> Request<'a, ()> {
+        self.run("write", key, move |path| write(path, &bytes, |temporary| fs::rename(temporary, path)))
+    }
+
+    fn put_new<'a>(&'a self, key: &'a str, bytes: Bytes) -> Request<'a, bool> {
+        self.run("link", key, move |path| match write(path, &bytes, |temporary| fs::hard_link(temporary, path)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+            result => result.map(|()| true),
+        })
+    }
+
+    fn get<'a>(&'a self, key: &'a str) -> Request<'a, Bytes> {
+        self.run("read", key, |path| fs::read(path).map(Bytes::from))
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<String>> {
+        let (folder, _) = prefix.rsplit_once('/').expect("all files are in folders");
+        let (key, prefix) = (folder.to_owned(), prefix.to_owned());
+        self.run("list", folder, move |path| {
+            let mut keys = Vec::new();
+            unless_gone(walk(path, &key, &mut keys))?;
+            keys.retain(|key| key.starts_with(&prefix));
+            Ok(keys)
+        })
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> Request<'a, ()> {
+        self.run("delete", key, |path| {
+            // An erased row must not come back after a power failure.
+            let has_rows = path.to_string_lossy().contains(".parquet");
+            unless_gone(fs::remove_file(path).and_then(|()| if has_rows { flush_folder_of(path) } else { Ok(()) }))
+        })
+    }
+}
+
+fn write(path: &Path, bytes: &[u8], publish: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    // The name begins as the file's does, so that the sweep finds what a killed writer has left.
+    let temporary = path.with_added_extension(format!("{:016x}.tmp", rand::random::<u64>()));
+    let mut file = File::create(&temporary)?;
+    let published = file.write_all(bytes).and_then(|()| file.sync_all()).and_then(|()| publish(&temporary));
+    published.and(unless_gone(fs::remove_file(&temporary)))?;
+    flush_folder_of(path)
+}
+
+fn flush_folder_of(path: &Path) -> io::Result<()> {
+    File::open(path.parent().unwrap_or(path))?.sync_all()
+}
+
+fn walk(folder: &Path, key: &str, keys: &mut Vec<String>) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let key = format!("{key}/{}", entry.file_name().display());
+        match entry.file_type() {
+            Ok(kind) if kind.is_dir() => unless_gone(walk(&entry.path(), &key, keys))?,
+            _ => keys.push(key),
+        }
+    }
+    Ok(())
+}
+
+fn unless_gone(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}

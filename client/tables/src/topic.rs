@@ -1,0 +1,115 @@
+//! Compares a table's progress with its topic, and says what to do if they do not fit.
+
+use flowstone_client::{Client, Cursor, ErrorCode, OffsetInfo, OffsetSpec, RecordRef, TopicDescription};
+use flowstone_tables::{Error, ErrorKind, Position, Progress, Result};
+
+/// A topic at one moment.
+#[non_exhaustive]
+pub struct Topic {
+    /// Its id and settings.
+    pub description: TopicDescription,
+    /// The start and the end of each partition, in order.
+    pub offsets: Vec<OffsetInfo>,
+}
+
+impl Topic {
+    /// Asks the cluster.
+    pub async fn look_up(client: &Client, name: &str) -> Result<Self> {
+        let description = client.admin().describe_topic(name).await.map_err(of_cluster)?;
+        let queries = Vec::from_iter(description.partitions.iter().map(|it| (name, it.partition, OffsetSpec::End)));
+        let offsets = client.admin().list_offsets_linearizable(&queries).await.map_err(of_cluster)?;
+        Ok(Self { description, offsets })
+    }
+
+    /// Fails unless a table with `progress` can go on with these partitions. `progress` must be older than this look.
+    pub fn check(&self, progress: &Progress, is_checked: impl Fn(i32) -> bool) -> Result<()> {
+        check_id(&self.description, progress)?;
+        let (name, mut lost) = (&progress.topic, Vec::new());
+        for OffsetInfo { partition, log_start, high_watermark, .. } in
+            self.offsets.iter().filter(|it| is_checked(it.partition))
+        {
+            let position = progress.position(*partition).offset;
+            if position > *high_watermark {
+                return Err(diverged(&format!(
+                    "partition {partition} of {name} ends at offset {high_watermark}, and the table is at {position}"
+                )));
+            }
+            if position < *log_start {
+                lost.push(format!("offsets {position} to {} of partition {partition}", log_start - 1));
+            }
+        }
+        if lost.is_empty() {
+            return Ok(());
+        }
+        Err(ErrorKind::Stopped.because(format!(
+            "{name} has deleted records that the table lacks: {}; `flowstone table resume` with `--skip` accepts the gap",
+            lost.join(", ")
+        )))
+    }
+
+    /// Returns whether the topic keeps only each key's newest records.
+    pub(crate) fn is_compacted(&self) -> bool {
+        self.description.configs.iter().any(|it| it.key == "cleanup.policy" && it.value.contains("compact"))
+    }
+}
+
+/// Fails unless `topic` is the one that the table has read.
+pub(crate) fn check_id(topic: &TopicDescription, progress: &Progress) -> Result<()> {
+    let (name, ours) = (&topic.name, &progress.topic);
+    if name != ours {
+        let message = format!("the table has the records of {ours}, and not of {name}; choose another with `--table`");
+        return Err(ErrorKind::Stopped.because(message));
+    }
+    if topic.topic_id != progress.topic_id {
+        return Err(diverged(&format!(
+            "{name} has the id {}, and the table has read {}: it was restored, created again, or is in another cluster",
+            topic.topic_id, progress.topic_id
+        )));
+    }
+    Ok(())
+}
+
+/// Calls `visit` with each committed record of one partition in `from..end`, but the tombstones of erasures.
+pub(crate) async fn scan(
+    client: &Client,
+    of: &OffsetInfo,
+    from: i64,
+    end: i64,
+    mut visit: impl FnMut(RecordRef<'_>),
+) -> Result<()> {
+    const SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(60);
+    let (mut reader, mut next) = (client.consumer().reader().map_err(of_cluster)?, from);
+    reader.add(&of.topic, of.partition, cursor(Position::at(from))).await.map_err(of_cluster)?;
+    while next < end {
+        let silent =
+            |_| ErrorKind::Unavailable.because(format!("partition {} sends nothing at offset {next}", of.partition));
+        let fetched = tokio::time::timeout(SILENCE_MAX, reader.next()).await.map_err(silent)?.map_err(of_cluster)?;
+        fetched.batch.iter().filter(|record| record.offset() < end && !record.is_erasure()).for_each(&mut visit);
+        next = fetched.next.offset;
+    }
+    Ok(())
+}
+
+pub(crate) fn cursor(position: Position) -> Cursor {
+    Cursor { offset: position.offset, leader_epoch: position.epoch }
+}
+
+pub(crate) fn of_cluster(error: flowstone_client::Error) -> Error {
+    let kind = match error.code() {
+        ErrorCode::LogDiverged => return diverged(&error.to_string()),
+        ErrorCode::UnknownTopic => ErrorKind::NotFound,
+        ErrorCode::PermissionDenied | ErrorCode::Unauthenticated => ErrorKind::Denied,
+        // The next check of the topic names the offsets, unless another writer has committed them.
+        ErrorCode::OffsetOutOfRange | ErrorCode::UnknownPartition | ErrorCode::TimedOut => ErrorKind::Unavailable,
+        _ if error.is_retriable() || error.is_unreachable() => ErrorKind::Unavailable,
+        _ => ErrorKind::Stopped,
+    };
+    kind.because(error)
+}
+
+fn diverged(how: &str) -> Error {
+    ErrorKind::Stopped.because(format!(
+        "{how}; the table may have rows that the topic has lost, so choose where it goes on, by `flowstone table \
+         resume` with `--at`"
+    ))
+}

@@ -1,0 +1,121 @@
+//! Carries upkeep out, beside the writer that has partition 0: drops old files, merges small ones, and sweeps.
+//!
+//! Snapshots expire and manifests are merged in each commit, whoever makes it.
+
+use std::time::{Duration, Instant};
+
+use flowstone_notation::moment::now_ms;
+use flowstone_table_columns::Rewriter;
+use flowstone_tables::{Change, DataFile, Edit, Error, ErrorKind, Refusal, Result, Table, Version, upkeep};
+use tokio::sync::watch;
+
+use super::settings::Settings;
+use super::status::{Event, Monitor};
+use crate::data::{self, columns_of, of_columns};
+use crate::patience::Patience;
+
+/// A round reads all manifests. So it waits for this many commits, or for `ROUND_INTERVAL`.
+const ROUND_COMMITS: i64 = 8;
+const ROUND_INTERVAL: Duration = Duration::from_secs(600);
+/// Time for which a commit is repeated. After that, the next round plans anew.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+pub(super) struct Upkeep {
+    table: Table,
+    settings: Settings,
+    monitor: Monitor,
+    /// The table's sequence number at the last round, and that round's time.
+    last_round: Option<(i64, Instant)>,
+    /// The limit of the last sweep.
+    swept_to: i64,
+}
+
+impl Upkeep {
+    pub(super) fn new(table: Table, settings: Settings, monitor: Monitor) -> Self {
+        Self { table, settings, monitor, last_round: None, swept_to: 0 }
+    }
+
+    /// Does what is due at each turn, until the sender is dropped.
+    pub(super) async fn run(mut self, mut turns: watch::Receiver<()>) {
+        while turns.changed().await.is_ok() {
+            if let Err(error) = self.round().await {
+                self.monitor.update(|status| status.upkeep_failures += 1);
+                self.monitor.tell(Event::Warning(&format!("upkeep has failed, and is tried again later: {error}")));
+            }
+        }
+    }
+
+    async fn round(&mut self) -> Result<()> {
+        let version = self.table.load().await?;
+        let sequence = version.metadata.last_sequence_number;
+        let is_late = self.settings.is_once || self.last_round.is_none_or(|(_, at)| at.elapsed() >= ROUND_INTERVAL);
+        if !is_late && self.last_round.is_some_and(|(last, _)| sequence < last + ROUND_COMMITS) {
+            return Ok(());
+        }
+        self.last_round = Some((sequence, Instant::now()));
+        let rewritten = self.drop_and_merge(&version).await;
+        // A sweep reads all snapshots, so it waits until a quarter of them are new. An erasure leaves only one.
+        let Version { metadata, sweep_limit, .. } = self.table.load().await?;
+        if sweep_limit - self.swept_to > if is_late { 0 } else { metadata.snapshots.len() as i64 / 4 } {
+            self.table.sweep().await?;
+            self.swept_to = sweep_limit;
+        }
+        rewritten
+    }
+
+    async fn drop_and_merge(&self, version: &Version) -> Result<()> {
+        let mut contents = self.table.contents(version).await?;
+        if let Some(keep) = self.settings.keep {
+            let time_ms = now_ms().saturating_sub(keep.as_millis().try_into().unwrap_or(i64::MAX));
+            let old = upkeep::take_older(&mut contents.files, time_ms);
+            let rows: i64 = old.iter().map(|file| file.rows).sum();
+            if !old.is_empty() && self.commit(Edit::DropBefore(time_ms), old, Vec::new()).await? {
+                self.monitor.tell(Event::Note(&format!("dropped {rows} rows that are older than `--keep`")));
+            }
+        }
+        let (bytes_max, mut outcome) = (4 * self.settings.commit_bytes as i64, Ok(()));
+        for inputs in upkeep::merges(&version.metadata, &contents.files, bytes_max, self.settings.keep) {
+            if contents.has_deletes {
+                return Err(ErrorKind::Stopped.because(Refusal::DeleteFiles));
+            }
+            match self.merge(version, inputs).await {
+                Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
+                // One damaged file must not keep the other groups from being merged.
+                merged => outcome = outcome.and(merged),
+            }
+        }
+        outcome
+    }
+
+    async fn merge(&self, version: &Version, inputs: Vec<DataFile>) -> Result<()> {
+        let mut rewriter = Rewriter::new(&columns_of(version)?);
+        for input in &inputs {
+            let (bytes, path) = (self.table.read(version, &input.path).await?, input.path.clone());
+            let append = move || match rewriter.append(bytes, &mut |_| true) {
+                Ok(_) => Ok(rewriter),
+                Err(why) => Err(Error::unreadable(&path, why)),
+            };
+            rewriter = crate::blocking(append).await?;
+        }
+        let merged = crate::blocking(|| rewriter.finish().map_err(of_columns)).await?;
+        let rows: i64 = inputs.iter().map(|file| file.rows).sum();
+        let Some(merged) = merged.filter(|file| file.rows as i64 == rows) else {
+            return Err(Error::unreadable(&inputs[0].path, "it or a neighbour has other rows than its manifest says"));
+        };
+        // After an erasure, these rows must not be stored again.
+        let newest = self.table.load().await?;
+        if newest.generation == version.generation {
+            let stored = data::store(&self.table, &newest, &merged).await?;
+            drop(merged);
+            self.commit(Edit::Merge, inputs, vec![stored]).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns false if the change no longer fits the table.
+    async fn commit(&self, edit: Edit, removed: Vec<DataFile>, added: Vec<DataFile>) -> Result<bool> {
+        let mut change = Change::new(edit, self.settings.expiry(), rand::random());
+        (change.removed, change.added) = (removed, added);
+        Ok(Patience::new(Some(PATIENCE), |_| {}).commit(&self.table, &change).await?.is_ok())
+    }
+}

@@ -1,0 +1,56 @@
+//! Why an operation on a table has failed.
+
+use std::fmt;
+
+/// The result of an operation on a table.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// What the caller can do about an [`Error`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// A store, a catalog, a registry or the cluster gave no usable answer. A write may still take effect.
+    Unavailable,
+    /// A login or a permission is refused.
+    Denied,
+    /// A file does not exist. A newer version of the table may no longer need it.
+    NoFile,
+    /// The table or its topic does not exist.
+    NotFound,
+    /// A setting cannot be used.
+    Settings,
+    /// Another attempt cannot succeed until a person has acted.
+    Stopped,
+}
+
+/// A failure, with a message for people.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    kind: ErrorKind,
+    message: String,
+}
+
+impl ErrorKind {
+    /// Returns an error of this kind.
+    pub fn because(self, message: impl fmt::Display) -> Error {
+        Error { kind: self, message: message.to_string() }
+    }
+}
+
+impl Error {
+    /// Returns the error for a file or an answer whose content is not valid.
+    pub fn unreadable(what: &str, why: impl fmt::Display) -> Self {
+        ErrorKind::Stopped.because(format!("cannot read {what}: {why}"))
+    }
+
+    /// Returns what the caller can do.
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// Returns whether a running writer should wait and try again.
+    pub fn is_passing(&self) -> bool {
+        matches!(self.kind, ErrorKind::Unavailable | ErrorKind::Denied | ErrorKind::NoFile)
+    }
+}

@@ -1,0 +1,6 @@
+//! Tests of the procedures, on files in memory.
+
+mod commits;
+mod formats;
+mod memory;
+mod model;

@@ -1,0 +1,190 @@
+//! Single cases of commits, expiry and upkeep.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_random::Random;
+
+use super::memory::{LOCATION, Memory, finish, point, schema};
+use crate::metadata::{MAIN, Metadata, Snapshot};
+use crate::update::Update;
+use crate::{
+    Advance, Attempt, Bounds, Catalog, Change, DataFile, Edit, Expiry, Files, Folder, NewSchema, Position, Refusal,
+    Schema, Table, Version, manifest, names, upkeep,
+};
+
+const MINUTE_MS: i64 = 60_000;
+
+struct Lake {
+    memory: Memory,
+    table: Table,
+    random: Random,
+    now_ms: i64,
+}
+
+impl Lake {
+    fn new() -> Self {
+        let memory = Memory::with_table();
+        Self { table: memory.table(), memory, random: Random::from_seed(1), now_ms: 0 }
+    }
+
+    fn version(&self) -> Version {
+        finish(self.table.load()).unwrap()
+    }
+
+    /// Returns a change that adds one record of a partition, and keeps snapshots for five minutes.
+    fn append(&mut self, partition: i32) -> Change {
+        let version = self.version();
+        let from = version.progress.position(partition);
+        let advances = vec![Advance { partition, from, to: Position::at(from.offset + 1) }];
+        let edit = Edit::Append { generation: version.generation, advances, bad_records: 0 };
+        let file = finish(self.table.write(&version, "row".into(), 1, Bounds::default(), self.random.bits()));
+        Change {
+            added: vec![file.unwrap()],
+            ..Change::new(edit, Expiry::After(Duration::from_secs(300)), self.random.bits())
+        }
+    }
+
+    fn commit(&mut self, change: &Change) -> Result<Metadata, Refusal> {
+        self.now_ms += MINUTE_MS;
+        match finish(self.table.attempt(change, self.now_ms, self.random.bits())).unwrap() {
+            Attempt::Committed(version) => Ok(version.metadata),
+            Attempt::Refused(refusal) => Err(refusal),
+            Attempt::Overtaken => panic!("there is no other writer"),
+        }
+    }
+
+    fn fill(&mut self, commits: usize) -> Metadata {
+        for _ in 0..commits {
+            let change = self.append(0);
+            self.commit(&change).unwrap();
+        }
+        self.version().metadata
+    }
+
+    fn alter(&self, updates: &[Update]) {
+        finish(self.memory.folder().propose(&self.version().metadata, updates)).unwrap();
+    }
+
+    fn count(&self, prefix: &str) -> usize {
+        finish(self.memory.list(prefix)).unwrap().len()
+    }
+}
+
+#[test]
+fn repeated_commit_adds_nothing() {
+    let mut lake = Lake::new();
+    let (change, rival) = (lake.append(0), lake.append(0));
+    lake.commit(&change).unwrap();
+    assert_eq!(lake.commit(&change).unwrap().current().unwrap().summary["total-records"], "1");
+    assert_eq!(lake.commit(&rival).unwrap_err(), Refusal::Moved(0));
+}
+
+#[test]
+fn one_id_for_two_columns_is_refused_and_the_same_schema_is_shared() {
+    let mut lake = Lake::new();
+    let [first, other, same] = [(0, "a"), (1, "b"), (1, "a")].map(|(partition, column)| Change {
+        schema: Some(NewSchema {
+            before: lake.version().schema(),
+            after: Schema { fields: schema(&[column])["fields"].take(), last_id: 4, origins: Some(column.into()) },
+        }),
+        ..lake.append(partition)
+    });
+    lake.commit(&first).unwrap();
+    assert_eq!(lake.commit(&other).unwrap_err(), Refusal::SchemaChanged);
+    let table = lake.commit(&same).unwrap();
+    assert_eq!((table.schemas.len(), table.current_schema_id, table.last_column_id), (2, 1, 4));
+}
+
+#[test]
+fn expiry_keeps_tagged_and_recent_snapshots_and_times_never_go_back() {
+    let mut lake = Lake::new();
+    let first = lake.fill(1).snapshots[0].snapshot_id;
+    lake.alter(&[point("audit", "tag", first)]);
+    let sequences = |table: &Metadata| Vec::from_iter(table.snapshots.iter().map(|it| it.sequence_number));
+    let table = lake.fill(11);
+    assert_eq!((sequences(&table), table.snapshot_log.len()), (vec![1, 7, 8, 9, 10, 11, 12], 6));
+    lake.now_ms += 60 * MINUTE_MS;
+    let table = lake.fill(1);
+    assert_eq!(sequences(&table), [1, 11, 12, 13]);
+    lake.now_ms = 0;
+    assert!(lake.fill(1).last_updated_ms > table.last_updated_ms);
+}
+
+#[test]
+fn sweep_deletes_only_own_unused_files_and_corrects_the_hint() {
+    let mut lake = Lake::new();
+    let abandoned = lake.append(1);
+    for key in ["data/00000-0-spark.parquet", "metadata/version-hint.text"] {
+        finish(lake.memory.put(key, "1".into())).unwrap();
+    }
+    lake.fill(40);
+    for (is_enabled, files) in [("false", 42), ("true", 41)] {
+        lake.alter(&[Update::SetProperties { updates: [("gc.enabled".into(), is_enabled.into())].into() }]);
+        finish(lake.table.sweep()).unwrap();
+        assert_eq!(lake.count("data/"), files);
+    }
+    assert!(finish(lake.table.sweep()).unwrap().contains(&format!("{LOCATION}/data/00000-0-spark.parquet")));
+    assert_eq!(finish(lake.memory.get("metadata/version-hint.text")).unwrap(), "43");
+    assert!(lake.count("metadata/") < 30, "{}", lake.count("metadata/"));
+    assert_eq!(lake.commit(&abandoned).unwrap_err(), Refusal::BelowLimit);
+}
+
+#[test]
+fn merge_is_refused_once_the_table_has_delete_files() {
+    let mut lake = Lake::new();
+    let table = lake.fill(2);
+    let key = names::key(&table, &table.current().unwrap().manifest_list).unwrap();
+    let mut manifests = manifest::read_list(&finish(lake.memory.get(key)).unwrap()).unwrap();
+    manifests[0].has_deletes = true;
+    finish(lake.memory.put(key, Bytes::from(manifest::write_list(&table, 1, &manifests)))).unwrap();
+    let removed = finish(lake.table.contents(&lake.version())).unwrap().files;
+    let merge = Change { edit: Edit::Merge, removed, ..lake.append(0) };
+    assert_eq!(lake.commit(&merge).unwrap_err(), Refusal::DeleteFiles);
+    lake.fill(1);
+    assert!(finish(lake.table.contents(&lake.version())).unwrap().has_deletes);
+}
+
+#[test]
+fn replaced_content_a_moved_folder_and_a_store_without_conditions_stop() {
+    let mut lake = Lake::new();
+    let ours = lake.fill(1).snapshots.remove(0);
+    let moved = Folder::new(Arc::new(lake.memory.clone()), "s3://lake/copy".to_owned());
+    assert!(finish(moved.load()).unwrap_err().to_string().contains("was written in s3://lake/orders"));
+
+    let snapshot = Snapshot { snapshot_id: 7, sequence_number: 2, summary: Default::default(), ..ours };
+    lake.alter(&[Update::AddSnapshot { snapshot }, point(MAIN, "branch", 7)]);
+    assert!(finish(lake.table.load()).unwrap_err().to_string().contains("was replaced"));
+
+    finish(lake.memory.folder().check_store(1)).unwrap();
+    let careless = Memory { ignores_conditions: true, ..Memory::default() };
+    assert!(finish(careless.folder().check_store(1)).unwrap_err().to_string().contains("If-None-Match"));
+}
+
+#[test]
+fn a_day_of_uneven_commits_leaves_few_files_and_rewrites_rows_rarely() {
+    let (table, mut random) = (Lake::new().version().metadata, Random::from_seed(2));
+    let (mut files, mut added, mut rewritten) = (Vec::<DataFile>::new(), 0, 0);
+    for minute in 0..1440 {
+        let rows = 1 << random.below(17);
+        let mut file = |rows| DataFile {
+            path: names::new_path(&table, "data", "parquet", &mut random),
+            format: String::new(),
+            rows,
+            bytes: 3000 + 20 * rows,
+            bounds: Some(Bounds { time_us: [0, minute * MINUTE_MS * 1000], ..Bounds::default() }),
+        };
+        files.push(file(rows));
+        added += rows;
+        for group in upkeep::merges(&table, &files, 128 << 20, None) {
+            let rows = group.iter().map(|file| file.rows).sum();
+            files.retain(|file| !group.contains(file));
+            files.push(file(rows));
+            rewritten += rows;
+        }
+    }
+    assert!(files.len() < 100 && rewritten < 3 * added, "{} files, {rewritten} of {added} rows", files.len());
+    let old = |minute| upkeep::take_older(&mut files.clone(), minute * MINUTE_MS).len();
+    assert!(old(0) == 0 && old(1439) < files.len() && old(1440) == files.len());
+}
