@@ -1,6 +1,6 @@
 //! The calls that a mirror's destination answers: `RepeatErasures` and `GetErasureProgress`.
 
-use flowstone_archive::erasures::{Step, history, parse_erasure};
+use flowstone_archive::erasures::{Step, for_copy, history, parse_erasure};
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::partitions::open::OpenPartition;
@@ -62,7 +62,7 @@ fn lacking(partition: &OpenPartition, wanted: &[ErasedKey], request: &pb::Repeat
         .filter(|(it, shown)| it.end <= end || shown.index > request.shortens_after);
     let keys =
         due.map(|(it, shown)| ErasedKey { tombstone_until: shown.has_tombstone.then_some(until), ..*it }.up_to(end));
-    keys.filter(|it| own.of(it.key).is_none_or(|own| own.end < it.end)).collect()
+    keys.filter(|it| own.of(it.key).is_none_or(|own| own.end < it.end)).map(|it| for_copy(it, now())).collect()
 }
 
 fn check_source(table: &MetadataTable, tp: TopicPartition, request: &pb::RepeatErasuresRequest) -> Result<(), Error> {

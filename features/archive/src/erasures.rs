@@ -19,8 +19,9 @@ mod tests;
 
 use flowstone_coordination::metadata::archive::Origin;
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
-use flowstone_protocol::{RaftIndex, Term};
+use flowstone_protocol::{RaftIndex, Term, Timestamp};
 use flowstone_replication::RECOVERED_TERMS;
+use flowstone_storage::ErasedKey;
 
 pub use self::files::{parse_erasure, show_erasure};
 pub use self::keepers::{Keeper, Keepers};
@@ -45,6 +46,15 @@ impl Step {
 /// Returns a number that rises with each recovery or restore of a partition. These use offsets and indexes again.
 pub fn history(term: Term) -> u64 {
     term.get() / RECOVERED_TERMS
+}
+
+/// Returns `erased` as a copy of its log begins it at `now`. A list soon forgets an erasure that found nothing. The copy
+/// may have records that the log had lost, so it needs that time anew.
+pub fn for_copy(mut erased: ErasedKey, now: Timestamp) -> ErasedKey {
+    if erased.finding.is_nothing() {
+        erased.finding.at = Some(now);
+    }
+    erased
 }
 
 /// Returns the topics whose place `topic` has taken: it was restored from them, and this cluster does not have them.

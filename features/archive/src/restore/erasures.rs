@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_inventory::some_of;
@@ -13,11 +14,13 @@ use super::salvage::Salvage;
 use super::{Restorer, own_cluster};
 use crate::backup::{self, Loaded, SavedCut};
 use crate::erasures::files::{File, Folder, keep_latest};
-use crate::erasures::history;
 use crate::erasures::ledger::read_erasures;
+use crate::erasures::{for_copy, history};
 
 /// Number of times that the files are read, while leaders replace them.
 const ATTEMPTS: usize = 5;
+/// Age, at the time of a later erasure, before which no list forgets an erasure.
+const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The erasures that a backup lacks.
 #[derive(Default)]
@@ -100,7 +103,7 @@ impl Restorer {
                     Err(error) if error.code == ErrorCode::CorruptLog => Some(error),
                     keys => {
                         for erased in lacking(cut, file.step.history, keys?) {
-                            later.keys.entry(file.tp).or_default().push(erased);
+                            later.keys.entry(file.tp).or_default().push(for_copy(erased, self.env.now()));
                         }
                         None
                     }
@@ -156,7 +159,11 @@ fn lacking(cut: &Checkpoint, of: u64, keys: Vec<ErasedKey>) -> impl Iterator<Ite
     let recovery = cut.epochs.iter().find(|start| start.epoch.term().is_some_and(|term| history(term) > of));
     let end = recovery.map_or(cut.end_offset_at_applied, |start| start.offset);
     let start = cut.catalog.start().unwrap_or(Offset::ZERO);
-    let shortened = keys.into_iter().map(move |erased| erased.up_to(end));
+    // The cut has had such erasures. They would only fill its list again.
+    let forgotten_to =
+        cut.erasures.all().iter().filter_map(|it| it.finding.at).max().map(|at| at.before(REMEMBERED_FOR));
+    let needed = keys.into_iter().filter(move |it| !it.finding.is_nothing() || it.finding.at >= forgotten_to);
+    let shortened = needed.map(move |erased| erased.up_to(end));
     shortened.filter(move |erased| erased.end > cut.erasures.end_of(erased.key).max(start))
 }
 
