@@ -17,7 +17,7 @@ pub fn erase_key<'a>(
     caller: &'a Caller,
     request: pb::EraseKeyRequest,
 ) -> Answer<'a, pb::EraseKeyResponse> {
-    let tp = TopicPartition::from_fields(&request.topic_id, request.partition);
+    let tp = TopicPartition::from_fields(&request.topic_id, request.partition).filter(|_| !request.validate_only);
     Box::pin(copies.recorded(tp, erasure::erase(&copies.keys, caller, request)))
 }
 
@@ -26,7 +26,7 @@ pub fn erase_keys<'a>(
     caller: &'a Caller,
     request: pb::EraseKeysRequest,
 ) -> Answer<'a, pb::EraseKeysResponse> {
-    let tp = TopicPartition::from_fields(&request.topic_id, request.partition);
+    let tp = TopicPartition::from_fields(&request.topic_id, request.partition).filter(|_| !request.validate_only);
     Box::pin(copies.recorded(tp, erasure::erase_all(&copies.keys, caller, request)))
 }
 

@@ -48,6 +48,8 @@ async fn restore_applies_later_erasures_only_up_to_its_cut() {
         put(&client, "people", key, value).await;
     }
     let number = backup(&world).await.number;
+    put(&client, "people", "bob", "later").await;
+    let later = backup(&world).await.number;
     put(&client, "people", "ada", SECRET).await;
     client.keys("people").erase("ada").await.expect("erased");
     let request = |name: &str| RestoreTopic::new("people").new_name(name).backup(number);
@@ -68,6 +70,8 @@ async fn restore_applies_later_erasures_only_up_to_its_cut() {
     assert_eq!(restored("people", false).await, ["bob's", "cy's"]);
     client.keys("people").erase("bob").await.expect("erased");
     assert_eq!(restored("again", false).await, ["cy's"]);
+    client.archive().restore_topic(request("later").backup(later)).await.expect("restored");
+    assert_eq!(values(&client, "later").await, ["cy's"]);
 
     archive.files("/erasures/").iter().for_each(|file| std::fs::write(file, "damaged").expect("written"));
     assert_refused(client.archive().restore_topic(request("refused")).await, ErrorCode::CorruptLog, &["--skip-lost"]);

@@ -68,6 +68,17 @@ impl Ledger {
         })
     }
 
+    /// Returns whether `origin` has no record that is newer than the erasures which `tp` begins now. Another cluster may
+    /// still write to it, and a mirror repeats erasures of the past.
+    fn has_ended(&self, origin: &Origin, tp: TopicPartition) -> bool {
+        let has_ended = |table: &MetadataTable| {
+            let cluster = origin.backup.cluster;
+            (cluster == self.cluster || table.archive().adopted().any(|(adopted, _)| adopted == cluster))
+                && table.topic(tp.topic).is_some_and(|topic| topic.mirror.is_none())
+        };
+        self.metadata.get().is_some_and(|metadata| metadata().with(has_ended))
+    }
+
     /// Stores those of `erasures` that the archive lacks. They are the list of a replica in `term`.
     ///
     /// # Errors
@@ -84,9 +95,16 @@ impl Ledger {
         let new = Vec::from_iter(erasures.all().iter().filter(|it| it.index.get() > recorded_to).map(|it| it.target()));
         // An earlier backup has the same records under the predecessor's id. The own file comes last, since it says
         // that all are written.
-        for (shared, end) in predecessors.iter().filter_map(|origin| shared_part(origin, tp)) {
-            let files = self.files(shared, step).await?;
-            self.add(shared, step, new.iter().map(|it| it.up_to(end)).collect(), files).await?;
+        let restored_end = predecessors.first().and_then(|origin| shared_part(origin, tp)).map(|(_, end)| end);
+        for origin in &predecessors {
+            let Some((shared, end)) = shared_part(origin, tp) else { continue };
+            let has_ended = self.has_ended(origin, tp);
+            let keys = Vec::from_iter(new.iter().map(|it| match has_ended && Some(it.end) > restored_end {
+                // All its records are older than this erasure, also those of a later backup than the restored one.
+                true => ErasedKey { end: Offset::new(i64::MAX), ..*it },
+                false => it.up_to(end),
+            }));
+            self.add(shared, step, keys, self.files(shared, step).await?).await?;
         }
         self.add(tp, step, new, files).await?;
         let mut known = self.stored.lock();
