@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flowstone_protocol::{Offset, Timestamp};
+use flowstone_protocol::{Offset, RaftIndex, Timestamp};
 
 use super::{ErasedKey, Erasure, Erasures, KeyHash};
 
@@ -38,7 +38,12 @@ impl Erasures {
         let count = self.all().len() + more;
         let days_ago = |days: u32| now.before(if count > Self::MANY_KEYS_MAX { DAY } else { days * DAY });
         let (unfound_from, trimmed_from) = (Some(days_ago(3)), Some(days_ago(30)));
+        // 0 in a partition without an archive.
+        let archived_to = Some(self.archived_to()).filter(|to| *to > RaftIndex::default());
+        let is_unfinished =
+            move |it: &Erasure| it.tombstone_until.is_some() || archived_to.is_some_and(|to| to < it.last_index);
         self.all().iter().filter(move |it| match it.finding.is_nothing() {
+            _ if count <= Self::MANY_KEYS_MAX && is_unfinished(it) => true,
             true => count <= FEW_KEYS || it.finding.at >= unfound_from,
             false => count <= Self::KEYS_MAX || it.end > log_start || it.finding.at >= trimmed_from,
         })

@@ -349,6 +349,18 @@ fn long_list_forgets_only_old_erasures_that_are_trimmed_or_found_nothing() {
 }
 
 #[test]
+fn list_keeps_old_erasures_until_the_archive_has_done_them() {
+    let mut erasures = Erasures::default();
+    let archived = ErasureChange::Archived(RaftIndex::new(2));
+    let changes =
+        [begin_all(0..2_000, 9, 0, NOW), archived, begin_all(0..7, 10, 0, NOW), begin_all(7..8, 10, 0, after_days(4))];
+    for (index, change) in (2..).zip(changes) {
+        assert!(erasures.apply(change, RaftIndex::new(index), Offset::ZERO));
+    }
+    assert_eq!(erasures.all().len(), 8);
+}
+
+#[test]
 #[ignore = "long: it needs some hundred MB"]
 fn list_at_its_limit_takes_new_keys_only_once_old_ones_are_trimmed_and_a_day_old() {
     let (mut erasures, most) = (Erasures::default(), Erasures::MANY_KEYS_MAX as u128);

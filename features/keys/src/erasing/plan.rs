@@ -115,14 +115,13 @@ impl<'a> Plan<'a> {
         let earlier = erased.erasures.of(key);
         let (end, records) = match earlier {
             // A later end would remove the earlier tombstone before its time.
-            Some(it) if it.tombstone_until.is_some() => (erased.dropped_to.max(*removed_to), it.finding.records),
+            Some(it) if it.tombstone_until.is_some() => (erased.dropped_to.max(*removed_to), Some(0)),
             _ if self.request.is_search_incomplete => (*high_watermark, None),
-            _ => (
-                erased.clean_to.max(erased.dropped_to).max(*removed_to),
-                earlier.map_or(Some(0), |it| it.finding.records),
-            ),
+            _ => (erased.clean_to.max(erased.dropped_to).max(*removed_to), Some(0)),
         };
-        let (end, finding) = (end.min(*high_watermark), Finding { at: Some(now), records });
+        // A repeated request keeps the evidence of the one that found records.
+        let evidence = earlier.map(|it| it.finding).filter(|it| records.is_some() && !it.is_nothing());
+        let (end, finding) = (end.min(*high_watermark), evidence.unwrap_or(Finding { at: Some(now), records }));
         (end > erased.erasures.end_of(key)).then_some(ErasedKey { key, end, tombstone_until: None, finding })
     }
 }

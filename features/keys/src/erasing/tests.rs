@@ -48,6 +48,8 @@ fn key_without_records_is_erased_only_where_the_search_could_not_look() {
     assert_eq!(planned(&request, partition(0, 0)), [None, None]);
     assert_eq!(planned(&request, partition(0, 40)), [Some((40, Some(0))), None]);
     assert_eq!(planned(&request, partition(30, 0)), [Some((30, Some(0))), Some((30, None))]);
+    let again = Plan::new(&request, partition(30, 0)).unwrap().erasures([], NOW);
+    assert_eq!(again[1].unwrap().finding.at, None, "the receipt keeps the time of the first erasure");
     request.is_search_incomplete = true;
     assert_eq!(planned(&request, partition(0, 0)), [Some((100, None)), None]);
 }
