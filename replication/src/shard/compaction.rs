@@ -75,6 +75,8 @@ impl<M: Machine> Shard<M> {
                 let pass = replica.begin_compaction(self.compacting.memory_bytes, seed, now);
                 if let Some(pass) = pass {
                     tracing::debug!(tp = %slot.spec.tp, dirty, total, "compaction started");
+                    // The pass may leave later erasures, or be a compaction that had its turn.
+                    self.compacting.is_again_soon |= replica.log().must_erase();
                     let key = self.key(index);
                     return self.compact_piece(key, Box::new(pass));
                 }

@@ -95,7 +95,8 @@ impl Log {
         let mut inputs = self.inputs(Duration::ZERO, last_stable, &CompactionLimits { up_to, ..limits });
         inputs.retain(|input| input.name.base_offset < offsets.end);
         let to = erasures.done_below(done, inputs.last().map_or(self.local_start().0, |input| input.end_offset));
-        if to <= done {
+        let is_finished = |step: RaftIndex| done < step && step <= to;
+        if !erasures.all().iter().any(|it| is_finished(it.index) || is_finished(it.last_index)) {
             return None;
         }
         self.compaction.pending_mut().has_erased = true;

@@ -287,6 +287,18 @@ fn pass_rewrites_only_segments_with_the_key_and_a_repair_is_erased_again() {
 }
 
 #[test]
+fn no_pass_begins_before_it_can_finish_an_erasure() {
+    let mut run = Run::new(0);
+    run.write(vec!["ada".into()], true);
+    run.seal();
+    run.write(vec!["ada".into()], true);
+    run.erase("ada".into());
+    source::checkpoint(&mut run.log);
+    assert!(run.begin_erasure().is_none(), "the second record is in the active segment");
+    run.finish();
+}
+
+#[test]
 fn full_list_makes_room_only_by_keys_below_the_log_start() {
     let begin = |number: u64| ErasureChange::Begin {
         key: KeyHash(u128::from(number).to_be_bytes()),
