@@ -79,14 +79,17 @@ impl fmt::Display for Verdict {
             Self::Unchanged(JobState::Dying) => f.write_str("the job is becoming a dead letter"),
             Self::Finished => f.write_str("the queue has no unfinished job at this offset"),
             Self::AlreadySent => f.write_str("the job was sent back before"),
-            Self::Gone => write!(f, "the job's record was deleted, compacted or erased; {RESEND}"),
+            Self::Gone => {
+                write!(f, "the job's record was deleted, compacted or erased; unless it was erased, {RESEND}")
+            }
             Self::Differs => write!(f, "the topic has another record at the job's offset by now; {RESEND}"),
             Self::Forgotten => write!(f, "so many later jobs were sent back that this one may have been too; {RESEND}"),
             Self::InTransaction => {
                 f.write_str("an open transaction has accepted the job; wait for its end, or abort it")
             }
             Self::Full => f.write_str(
-                "the partition would exceed its limit of open records; try again when workers have finished more jobs",
+                "the partition would exceed its limit of open records, or `limits.queue_open_bytes`; try again when \
+                 workers have finished earlier jobs, or skip those with `flowstone queue seek`",
             ),
             Self::Unreadable(error) => write!(f, "the job's record cannot be read: {error}"),
         }

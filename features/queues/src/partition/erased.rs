@@ -28,7 +28,7 @@ impl Partition {
     }
 
     /// Looks for erased records among the open ones, so that none stays for its delay, or blocks its key. A held record
-    /// is found when it would come again, and a dying one before its letter is written.
+    /// is found when its lock ends, and a dying one before its letter is written.
     pub(super) fn sweep(&mut self, context: &mut Context<'_>) {
         while !self.is_standby
             && let Choice::Cached(offset) = self.blocks.choose(&self.unchecked, context.random)

@@ -247,6 +247,8 @@ impl Partition {
             self.finish_removed(offset, context);
         } else {
             self.end_lock(offset, context, change);
+            // It may have been erased while its worker had it.
+            self.unchecked.extend(self.erasures.reaches(offset).then_some(offset));
         }
     }
 

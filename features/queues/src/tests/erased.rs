@@ -40,7 +40,7 @@ fn erased_job_is_neither_delivered_nor_a_dead_letter_in_any_state() {
     rig.produce(0, ["ada"]);
     assert_eq!(offsets(&rig.ask(1, 9)), [5, 8]);
     rig.send(jobs[2], Outcome::Reject("later".into()));
-    assert_eq!((rig.settle(jobs[3], Outcome::Release(None)), rig.pass(LOCK / 2)), (vec![], vec![]));
+    assert_eq!((rig.settle(jobs[3], Outcome::Release(Some(DELAY_MAX))), rig.pass(LOCK / 2)), (vec![], vec![]));
     assert_eq!((rig.letters.len(), rig.total(|it| it.erased), rig.total(|it| it.removed)), (0, 5, 0));
     assert_eq!((rig.stored(0).lowest().get(), rig.handle(Action::SendBack, 0)), (5, Verdict::Gone));
 }
