@@ -40,15 +40,17 @@ pub(crate) async fn erase(topic: &Keys, request: &pb::EraseKeysRequest) -> Resul
         Err(error) if error.code() == ErrorCode::Unsupported => {}
         answer => return Ok(answer?.keys),
     }
+    // The status of the named key would not show the tombstone of such a form.
+    if request.keys.iter().any(|key| key.form_of.is_some() && key.records > 0) {
+        let why = "a key is stored in an encoded form, and a broker of an older release erases only exact bytes; give \
+                   them in base64, as a dry run shows them in JSON";
+        return Err(error(flowstone_protocol::ErrorCode::Unsupported, why));
+    }
     let mut erased = vec![pb::KeyErased::default(); request.keys.len()];
-    // A named key precedes its forms. It is erased after them, so that its status covers their records.
-    let mut has_form = false;
-    for (at, key) in request.keys.iter().enumerate().rev() {
-        let is_named = key.form_of.is_none();
-        if key.records > 0 || (is_named && (has_form || topic.partition(&key.key).await? == request.partition)) {
-            let one = erase_one(topic, &request.topic_id, request.partition, &key.key, request.validate_only);
-            erased[at].end = one.await?.end;
-            has_form = !is_named;
+    for (key, erased) in request.keys.iter().zip(&mut erased) {
+        if key.records > 0 || (key.form_of.is_none() && topic.partition(&key.key).await? == request.partition) {
+            erased.end =
+                erase_one(topic, &request.topic_id, request.partition, &key.key, request.validate_only).await?.end;
         }
     }
     Ok(erased)

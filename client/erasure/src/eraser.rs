@@ -227,6 +227,9 @@ impl Eraser {
         search.go_on().await?;
         search.gap().map_or(Ok(()), Err)?;
         receipt.warnings.extend(search.limitation());
+        if search.similar().is_some() {
+            receipt.warnings.push(format!("{name} keeps keys that have a named one as a field; a dry run shows one"));
+        }
         if let Some(detail) = search.undecoded() {
             receipt.places.push(Place::new(name, "unknown", "keys", ErasureState::Unknown, detail));
         }

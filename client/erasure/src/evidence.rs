@@ -103,9 +103,9 @@ impl Evidence {
             for (stored, hit) in &of.hits {
                 all += hit.records;
                 match self.erasures.get(&(partition, hit.key)).filter(|it| had_records(it)).and_then(|it| it.end) {
-                    Some(_) if of.is_from_index => {}
-                    Some(end) => by_end.entry(end).or_default().push(stored.clone()),
-                    None => missed += hit.records,
+                    Some(_) if of.is_from_index && *stored == search.keys[hit.key].bytes => {}
+                    Some(end) if !of.is_from_index => by_end.entry(end).or_default().push(stored.clone()),
+                    _ => missed += hit.records,
                 }
             }
             for (end, keys) in by_end {

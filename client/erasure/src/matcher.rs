@@ -59,7 +59,9 @@ impl Matcher {
         }
         let json = json::canonical(match decoded {
             Some(json) => json,
-            None if matches!(stored.first(), Some(b'{' | b'[' | b'"')) => std::str::from_utf8(stored).ok()?,
+            None if matches!(stored.trim_ascii_start().first(), Some(b'{' | b'[' | b'"')) => {
+                std::str::from_utf8(stored).ok()?
+            }
             None => return None,
         })?;
         if let Some(index) = self.by_json.get(&json) {
@@ -94,7 +96,7 @@ mod tests {
             ("00000000-0000-0000-0000-0000000000AB", &0xab_u128.to_be_bytes(), None, same),
             ("ff 00 01", b"\xff\x00\x01", None, same),
             ("61 64 61", b"ada", None, None),
-            (r#"{"a":1,"b":[2]}"#, br#"{ "b": [ 2 ], "a": 1 }"#, None, same),
+            (r#"{"a":1,"b":[2]}"#, br#" { "b": [ 2 ], "a": 1 }"#, None, same),
             (r#"{"a":1}"#, br#"{"a":1,"b":2}"#, None, None),
             (r#"{"a":100000000000000000001}"#, br#"{"a":100000000000000000002}"#, None, None),
         ] {

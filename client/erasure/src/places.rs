@@ -64,6 +64,7 @@ pub(crate) fn add_unreached(scope: &Scope, to: &mut Receipt) {
     to.out_of_reach
         .extend(scope.left_out.iter().map(|topic| format!("the dead letters in {topic}, which were left out")));
     to.out_of_reach.push("what consumers have stored, also in other topics".to_owned());
+    to.out_of_reach.push("backups of topics that were deleted before the erasure".to_owned());
     to.out_of_reach.push("freed blocks and snapshots of disks, and the disks of former replicas".to_owned());
     let mut seen = std::collections::HashSet::new();
     to.out_of_reach.retain(|sentence| seen.insert(sentence.clone()));

@@ -27,7 +27,7 @@ pub(crate) struct Search {
     pub(crate) topic: Keys,
     pub(crate) topic_id: Bytes,
     pub(crate) partitions: Vec<Partition>,
-    keys: Arc<[Key]>,
+    pub(crate) keys: Arc<[Key]>,
     registry: Registry,
     schemas: Vec<(i32, Schema)>,
 }

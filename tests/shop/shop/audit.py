@@ -90,12 +90,13 @@ def wait_for_markers(site: Site) -> None:
     eventually(expect_none)
 
 
-def eventually(attempt: Callable[[], None], timeout: float = TIMEOUT) -> None:
+def eventually(attempt: Callable[[], object], timeout: float = TIMEOUT) -> None:
     """Repeats `attempt` until it does not fail. After the timeout, its last failure counts."""
     deadline, pause = time.monotonic() + timeout, 0.3
     while True:
         try:
-            return attempt()
+            attempt()
+            return
         except Failed as failure:
             if time.monotonic() >= deadline:
                 raise

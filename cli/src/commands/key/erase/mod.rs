@@ -66,7 +66,7 @@ impl Run {
             say(format_args!("erasing {records} of {} from {topics}{later}", self.keys));
         }
         let outcome = self.outcome_of(&report);
-        if !self.args.wait || is_refused(&report) {
+        if !self.args.wait || (outcome.is_err() && erasable(&report).is_none()) {
             output::print_done(self.format, &Begun { topic: &self.args.topic, report: &report })?;
             return outcome;
         }
