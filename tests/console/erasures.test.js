@@ -12,7 +12,8 @@ test('keys from a file are found and erased, and the receipt is saved without th
   const topic = unique('people');
   await cluster.api('POST', 'topics', { name: topic, partitions: 1 });
   await cluster.cli('produce', topic, '-k', ':', { input: 'zoë:secret\nzoë:secret\nbob:kept\n' });
-  const page = await open(href(['erasures'], { topics: topic }));
+  const page = await open(href(['erasures'], { topics: 'other' }));
+  await page.getByLabel('Topics').fill(`(${topic}){1,2}`);
   await page.getByLabel('File of keys').setInputFiles({ name: 'keys.csv', mimeType: 'text/csv', buffer: Buffer.from('day;key\r\n1;zoë\r\n2;<b>eve\r\n') });
   await page.getByLabel('Column').fill('key');
   await press(page, 'Show status');

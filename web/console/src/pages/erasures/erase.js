@@ -43,7 +43,7 @@ function preview(report) {
   const missing = report.not_found.slice(0, NAMED_MAX).map((key) => shown(typeof key === 'string' ? key : key.base64));
   if (missing.length < report.not_found.length) missing.push(`and ${count(report.not_found.length - NAMED_MAX)} more`);
   return [
-    h('p', h('b', `${plural(erasable(report), 'record')} will be erased.`), ' Records that are only in backups or mirrors are covered too.'),
+    h('p', h('b', `${plural(erasable(report), 'record')} will be erased.`), ' The receipt then lists the backups and mirrors that still have a copy.'),
     report.had_records && table(report.topics.filter(({ found }) => found.length > 0), {
       label: 'Found records',
       key: ({ topic }) => topic,
