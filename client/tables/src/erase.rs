@@ -152,11 +152,15 @@ impl Eraser {
     async fn rewrite(&mut self, file: DataFile, bytes: Bytes, found: &Found) -> Result<()> {
         let mut rewriter = Rewriter::new(&columns_of(&self.table.load().await?)?);
         let appended = rewriter.append(bytes, &mut |row| row.key.is_none_or(|key| !found.contains_key(key)));
-        appended.map_err(|why| Error::unreadable(&file.path, why))?;
+        let dropped = appended.map_err(|why| Error::unreadable(&file.path, why))?;
+        let rest = rewriter.finish().map_err(of_columns)?;
+        if (dropped + rest.as_ref().map_or(0, |rest| rest.rows)) as i64 != file.rows {
+            return Err(Error::unreadable(&file.path, "it has other rows than its manifest says"));
+        }
         // The snapshots are to expire anyway. Without this, the metadata would grow with each file.
         let mut change = Change::new(Edit::Erase, Expiry::After(std::time::Duration::ZERO), rand::random());
         change.removed.push(file);
-        if let Some(rest) = rewriter.finish().map_err(of_columns)? {
+        if let Some(rest) = rest {
             change.added.push(data::store(&self.table, &self.table.load().await?, &rest).await?);
         }
         if self.patience.commit(&self.table, &change).await?.is_ok() {

@@ -25,7 +25,9 @@ pub fn present_state(lake: &Lake, name: &str, version: &Version) -> (String, Vec
     } else if version.metadata.columns().iter().any(|it| it["name"] == "value" && it["type"] == "string") {
         // Debezium's JSON, with or without Kafka Connect's envelope.
         "\n  AND CASE WHEN json_valid(value) THEN\
-         \n    NOT json_contains(coalesce(value->'payload', value::JSON), '{\"op\": \"d\", \"after\": null}') ELSE true END"
+         \n    coalesce(value->>'$.payload.op', value->>'$.op') = 'd'\
+         \n    AND coalesce(json_type(value, '$.payload.after'), json_type(value, '$.after')) = 'NULL'\
+         \n  END IS NOT TRUE"
     } else {
         ""
     };

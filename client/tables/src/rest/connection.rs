@@ -74,7 +74,8 @@ impl Connection {
                 head = head.header(header::AUTHORIZATION, format!("Bearer {token}"));
             }
             let (status, answer) = self.send(&url, head, body.map(Value::to_string).unwrap_or_default()).await?;
-            let is_expired = matches!(status.as_u16(), 401 | 419);
+            // Some servers answer an expired token with 403.
+            let is_expired = matches!(status.as_u16(), 401 | 403 | 419);
             if !(is_expired && std::mem::take(&mut may_renew) && self.token.lock().await.take().is_some()) {
                 return Ok((status, answer));
             }
