@@ -1,0 +1,21 @@
+"""The Java programs around Iceberg, from Maven Central."""
+
+from __future__ import annotations
+
+from harness import packages
+from harness.paths import SUITE
+from systems.support import jvm
+
+VERSION = "1.12.0"
+HADOOP = [f"org.apache.hadoop:hadoop-client-{part}:3.4.3" for part in ("api", "runtime")]
+CORE = f"org.apache.iceberg:iceberg-core:{VERSION}"
+CATALOG = [jvm.LOGGER, CORE, f"{CORE}:tests", "org.xerial:sqlite-jdbc:3.53.2.1", *HADOOP]
+CATALOG += ["org.eclipse.jetty.ee10:jetty-ee10-servlet:12.1.12"]
+SPARK = ["org.apache.spark:spark-sql_2.13:4.1.3", f"org.apache.iceberg:iceberg-spark-runtime-4.1_2.13:{VERSION}"]
+SINK = [jvm.LOGGER, *(f"org.apache.iceberg:iceberg-{part}:{VERSION}" for part in ("kafka-connect", "parquet", "orc"))]
+SINK += [f"org.apache.kafka:connect-runtime:{jvm.KAFKA_VERSION}", *HADOOP]
+
+
+def program(name: str, artifacts: list[str]) -> str:
+    """Compiles a class in `tables/programs`, and returns the class path that runs it."""
+    return packages.javac(packages.maven(*artifacts), SUITE / f"tables/programs/{name}.java")
