@@ -270,3 +270,19 @@ tests:
               summary: Topic jobs of queue mail was deleted
               description: Its unfinished jobs are gone, and the queue gets no new ones from it.
               command: flowstone queue describe NAME
+
+  - name: a table that gets no commits raises an alert, another group with the same lag does not
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_group_lag_seconds{instance="a", group="tables.orders", topic="orders"}', values: 0+60x30 }
+      - { series: 'flowstone_group_lag_seconds{instance="a", group="billing", topic="orders"}', values: 0+60x30 }
+    alert_rule_test:
+      - { eval_time: 24m, alertname: FlowstoneTableBehind }
+      - eval_time: 28m
+        alertname: FlowstoneTableBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, group: tables.orders, topic: orders }
+            exp_annotations:
+              summary: The table of group tables.orders is behind orders
+              description: Its writers are stopped, too few, or cannot commit. Retention does not wait for them.
+              command: flowstone table describe NAME --in LAKE

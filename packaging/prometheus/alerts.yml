@@ -275,6 +275,14 @@ groups:
           summary: "Group {{ $labels.group }} falls behind in {{ $labels.topic }}"
           description: Its lag has been high for 30 minutes and grows. Its consumers are stopped, stuck or too few.
           command: flowstone group list
+      - alert: FlowstoneTableBehind
+        expr: max by (group, topic) (flowstone_group_lag_seconds{group=~"tables[.].+"}) > 900
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The table of group {{ $labels.group }} is behind {{ $labels.topic }}"
+          description: Its writers are stopped, too few, or cannot commit. Retention does not wait for them.
+          command: flowstone table describe NAME --in LAKE
       - alert: FlowstoneQueueStalled
         expr: sum by (queue, topic) (flowstone_queue_stalled_partitions) > 0
         for: 5m

@@ -78,6 +78,8 @@ async fn metrics_and_their_documentation_agree() {
     documented.retain(|name| !name.starts_with("flowstone_kafka_"));
     // These have values only with a mirror, or in a copier. The tests of mirroring check them.
     documented.retain(|name| !name.starts_with("flowstone_mirror_"));
+    // Only the writer of a table has these. Its tests check them.
+    documented.retain(|name| !name.starts_with("flowstone_table_"));
     // These have values only with a queue. The tests of queues check them.
     documented.retain(|name| !name.starts_with("flowstone_queue_"));
     // These need a registry or a refused record. The tests of validation check them.

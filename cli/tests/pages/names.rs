@@ -51,6 +51,8 @@ const OTHER_PREFIXES: [&str; 11] = [
     "header.",
     "flowstone.correction",
 ];
+/// Properties of an Iceberg table.
+const TABLE_PROPERTIES: [&str; 3] = ["flowstone.columns", "flowstone.generation", "flowstone.progress"];
 /// Endings of the file names in the documentation.
 const FILE_ENDINGS: [&str; 12] =
     [".js", ".json", ".rs", ".toml", ".md", ".sock", "ca.crt", "ca.key", ".password", ".mjs", ".properties", ".proto"];
@@ -132,6 +134,7 @@ fn configuration_keys_exist() {
             let key = code.split(['=', ' ']).next().unwrap_or_default();
             let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_lowercase() || c == '_');
             let is_other = KAFKA_KEYS.contains(&key)
+                || TABLE_PROPERTIES.contains(&key)
                 || OTHER_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
                 || FILE_ENDINGS.iter().any(|ending| key.ends_with(ending));
             if key.contains('.') && key.split('.').all(is_word) && !is_other {

@@ -17,7 +17,7 @@ from .support import readers
 from .support.orders import COUNT, TOTALS, Orders
 from .support.table import Lake, Table, bucket, catalog
 
-OUTAGE_SECONDS = int(os.environ.get("TABLES_OUTAGE_SECONDS", 60))
+OUTAGE_SECONDS = int(os.environ.get("TABLES_OUTAGE_SECONDS", "60"))
 STEPS = 12
 
 

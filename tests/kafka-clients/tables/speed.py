@@ -19,7 +19,7 @@ from .support.orders import COUNT, TOTALS, Orders
 from .support.sink import Sink
 from .support.table import Table, directory
 
-COMMITS = int(os.environ.get("TABLES_COMMITS", 1440))
+COMMITS = int(os.environ.get("TABLES_COMMITS", "1440"))
 
 
 def _seconds(process: Process) -> float:

@@ -14,7 +14,7 @@ from harness.outcome import TIMEOUT
 from systems.support.client import Client
 
 # Number of orders in the large checks.
-COUNT = int(os.environ.get("TABLES_ORDERS", 5_000_000))
+COUNT = int(os.environ.get("TABLES_ORDERS", "5_000_000"))
 CUSTOMERS = 50_000
 # The query whose result must equal `Orders.ledger`.
 TOTALS = "SELECT count(id), count(DISTINCT id), sum(total), count(coupon), count(_error), count(*) FROM {}"
