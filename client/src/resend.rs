@@ -44,7 +44,8 @@ pub use self::ticket::Ticket;
 /// Number of records that a plan shows.
 const SAMPLE_MAX: usize = 5;
 
-/// Which records to send again, and where. Records of aborted and open transactions are never sent.
+/// Which records to send again, and where. Records of aborted and open transactions are never sent, nor are
+/// the tombstones of erasures.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read before Admin::plan_resend"]
 pub struct Resend {

@@ -114,6 +114,8 @@ async fn accepting_transactions_and_erasures_pass_the_bound() {
     assert_eq!(refused.code(), flowstone_client::ErrorCode::QueueFull);
     plain.abort().await.expect("its marker passes");
     soon("an erasure", client.keys("jobs").erase("ada")).await.expect("it passes");
+    let plan = client.admin().plan_resend(&Resend::of("jobs"), |it| it.value_bytes().is_none()).await;
+    assert_eq!(plan.expect("planned").records, 0, "its tombstone is never sent again");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -32,7 +32,8 @@ pub(super) async fn read(
         // The newest timestamp so far. Sorting by it keeps a late record in its place.
         let mut time = i64::MIN;
         let mut keep = |record: RecordRef<'_>| {
-            if selects(record) {
+            // A copy of an erasure's tombstone would lose its mark, and keep the erased key for good.
+            if !record.is_erasure() && selects(record) {
                 let record = detached(record);
                 bytes += size(&record) + HEADER_BYTES * record.headers.len();
                 time = time.max(record.timestamp);

@@ -31,7 +31,7 @@ impl<M: Machine> Replica<M> {
                 let message = format!(
                     "queue `{}` is full: it holds {bytes} bytes from its oldest job on, which is at offset {oldest} of \
                      partition {partition}, and its `flowstone.hold.bytes` is {}; send again when workers have finished \
-                     that job, or drop the job, or raise the bound",
+                     that job, or drop it with `flowstone queue drop`, or raise the bound",
                     hold.name.escape_debug(),
                     hold.bytes_max
                 );

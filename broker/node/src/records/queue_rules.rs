@@ -15,6 +15,10 @@ use flowstone_protocol::record::{headers_at, records};
 use crate::access::{Caller, Operation, Resource};
 use crate::node::Node;
 
+/// A record that is due this shortly before its retention ends counts as late. A producer reads its clock once for the
+/// timestamp and once for the delay.
+const MARGIN: Duration = Duration::from_secs(1);
+
 /// Returns whether a transaction that accepts jobs of the queues `accepted` may write to `topic` beyond a bound.
 ///
 /// It passes the bounds of all queues of the topic. Otherwise the workers of two full queues would wait for each other.
@@ -28,14 +32,14 @@ pub(super) fn passes_holds(node: &Node, caller: &Caller, topic: &str, accepted: 
     queues.iter().any(|queue| caller.may(Operation::Read, Resource::Group(&queue.name)))
 }
 
-/// Returns the retention time of a topic, if a delay can exceed it and a queue of the topic does not hold its jobs.
+/// Returns the retention time of a topic, if a delay can reach it and a queue of the topic does not hold its jobs.
 /// The batches of other topics are not searched for delays.
 pub(super) fn short_retention(table: &MetadataTable, topic: &str, config: &TopicConfig) -> Option<Duration> {
-    let retention = config.retention.filter(|time| config.deletes && *time < DELAY_MAX)?;
+    let retention = config.retention.filter(|time| config.deletes && *time <= DELAY_MAX)?;
     table.queue_table().reading(topic).any(|queue| queue.settings.hold_bytes.is_none()).then_some(retention)
 }
 
-/// Returns a warning if a record of a valid batch is due only after `retention` has ended for it.
+/// Returns a warning if a record of a valid batch is due only when `retention` has ended for it.
 pub(super) fn delay_warning(batch: &Bytes, retention: Duration, bytes_max: usize, now: Timestamp) -> Option<String> {
     let mut records = records(batch.clone(), bytes_max).ok()?;
     while let Some(Ok(record)) = records.next_layout() {
@@ -43,9 +47,9 @@ pub(super) fn delay_warning(batch: &Bytes, retention: Duration, bytes_max: usize
         let value = headers.filter(|(name, _)| *name == DELIVER_AT_HEADER.as_bytes()).last().and_then(|it| it.1);
         let due = value.and_then(|it| str::from_utf8(it).ok()?.trim().parse().ok()).map(Timestamp::new);
         let written = if record.timestamp == Timestamp::NONE { now } else { record.timestamp };
-        if due.is_some_and(|due| due > now && due > written.after(retention)) {
+        if due.is_some_and(|due| due > now && due > written.after(retention.saturating_sub(MARGIN))) {
             return Some(format!(
-                "a record is delayed beyond the topic's retention of {}, so it can be deleted before it is due; raise \
+                "a record's delay reaches the topic's retention of {}, so it can be deleted before it runs; raise \
                  `retention.ms`, or let the queue hold its jobs with `flowstone queue alter --hold`",
                 show_duration(retention)
             ));
@@ -70,7 +74,7 @@ mod tests {
             batch.append(Timestamp::new(written), None, None, headers).expect("it fits");
             delay_warning(&batch.build(), Duration::from_secs(5), 1 << 20, now).is_some()
         };
-        assert!(warns(100_000, "105001") && warns(96_000, "102000"));
-        assert!(!warns(100_000, "105000") && !warns(1_000, "99000") && !warns(100_000, "soon"));
+        assert!(warns(100_000, "105000") && warns(96_000, "102000"));
+        assert!(!warns(100_000, "104000") && !warns(1_000, "99000") && !warns(100_000, "soon"));
     }
 }

@@ -1,12 +1,15 @@
-//! Makes the notes in the cluster's health about queues that near the bound of their hold.
+//! Makes the notes in the cluster's health and the log about queues that near the bound of their hold.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use flowstone_broker_node::health_notes::Concerned;
+use flowstone_broker_node::node::Node;
 use flowstone_coordination::config::units::show_bytes;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{PartitionId, pb};
 use flowstone_queues::QueueId;
+use tokio::time::Instant;
 
 use crate::broker_calls::FilledHold;
 
@@ -14,6 +17,27 @@ use crate::broker_calls::FilledHold;
 pub(super) const KIND: &str = "queues";
 /// Used share of a bound from which there is a note.
 const NOTED_PERCENT: u128 = 50;
+const LOG_EVERY: Duration = Duration::from_secs(60);
+
+/// When each full queue was logged last. Some Kafka clients show only "Policy violation", without the queue's name.
+#[derive(Default)]
+pub(super) struct FullLog(BTreeMap<u64, Instant>);
+
+impl FullLog {
+    pub(super) fn note(&mut self, node: &Node, holds: &[FilledHold], now: Instant) {
+        self.0.retain(|_, at| now < *at + LOG_EVERY);
+        for hold in holds {
+            let if_full = |table: &MetadataTable| {
+                let bound = table.queue_table().with_id(QueueId(hold.queue))?.settings.hold_bytes?;
+                hold_note(table, hold).filter(|_| hold.bytes >= bound)
+            };
+            if let Some(note) = node.table.with(if_full).filter(|_| !self.0.contains_key(&hold.queue)) {
+                self.0.insert(hold.queue, now);
+                tracing::warn!("{}: {} (logged once a minute for each queue)", note.what, note.remedy);
+            }
+        }
+    }
+}
 
 /// Returns one note for each queue, about its fullest partition.
 pub(super) fn hold_notes<'a>(

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::calls::Wanted;
 use super::describe::summed;
-use super::hold_notes::hold_note;
+use super::hold_notes::{FullLog, hold_note};
 use super::measure::{self, AT_ONCE, MEASURE_MAX};
 use crate::Queues;
 use crate::broker_calls::{FilledHold, LedState, ReportStalls, StallReport, StalledTopic};
@@ -27,9 +27,11 @@ const STALLS_MAX: usize = 1_000;
 pub(super) async fn run(queues: Arc<Queues>) {
     // Whether the controller may have stalls of this broker.
     let mut has_reported = false;
+    let mut log = FullLog::default();
     loop {
         let began = Instant::now();
         let report = ReportStalls(look(&queues).await);
+        log.note(&queues.node, &report.0.holds, began);
         let is_empty = report.0.stalls.is_empty() && report.0.holds.is_empty();
         let pause = (began.elapsed() * 9).clamp(PAUSE_MIN, PAUSE_MAX);
         if has_reported || !is_empty {

@@ -44,6 +44,28 @@ pub(crate) async fn warn_of_trim(admin: &Admin, topic: &str, starts: &[(i32, i64
     }
 }
 
+/// Names the queues that read `topic`, which has become a compacted one.
+pub(crate) async fn warn_of_compaction(admin: &Admin, topic: &str) {
+    for QueueDescription { queue, .. } in readers_of(admin, topic).await {
+        let name = printable(&queue.name);
+        say(format_args!("warning: queue {name} reads {topic}, and compaction can remove its jobs before they run"));
+    }
+}
+
+/// Names the queues that keep records of `topic` from a shorter retention.
+pub(crate) async fn tell_of_holds(admin: &Admin, topic: &str) {
+    for described in readers_of(admin, topic).await.filter(|it| it.queue.hold_bytes.is_some()) {
+        let name = printable(&described.queue.name);
+        say(format_args!("note: queue {name} holds its jobs, so {topic} loses records only as they are finished"));
+    }
+}
+
+async fn readers_of(admin: &Admin, topic: &str) -> std::vec::IntoIter<QueueDescription> {
+    let mut queues = queues_of(admin, &[topic]).await;
+    queues.retain(|it| it.queue.topics.iter().any(|read| read.name == topic));
+    queues.into_iter()
+}
+
 /// Names the records that the topics of a queue have lost, until an operator has acknowledged that.
 pub(super) async fn warn_of_lost_ranges(admin: &Admin, described: &QueueDescription) {
     for topic in &described.queue.topics {

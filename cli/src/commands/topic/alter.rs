@@ -3,6 +3,7 @@
 use super::change::{self, Change};
 use super::retention;
 use super::{AlterArgs, as_asked, warn_of_two_replicas};
+use crate::commands::queue::losses::{tell_of_holds, warn_of_compaction};
 use crate::failure::Outcome;
 use crate::output::moves::{self, Awaited};
 use crate::output::stdio::{confirm, say};
@@ -80,6 +81,12 @@ async fn in_place(admin: &Admin, changes: Vec<Change>, args: &AlterArgs, format:
             say(format_args!("topic {} {}", after.name, if args.dry_run { "would be changed" } else { "changed" }));
         }
         let losses = if args.dry_run { Some(retention::tell(admin, &after).await) } else { None };
+        if losses.as_ref().is_some_and(|losses| !losses.is_empty()) {
+            tell_of_holds(admin, &after.name).await;
+        }
+        if args.config.iter().any(|(key, value)| key == "cleanup.policy" && value.contains("compact")) {
+            warn_of_compaction(admin, &after.name).await;
+        }
         let has_settings = !args.config.is_empty() || !args.unset.is_empty();
         if let Some(origin) = after.mirror.as_ref().filter(|origin| origin.promoted_at_ms.is_none() && has_settings) {
             say(format_args!(
