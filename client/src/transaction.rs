@@ -529,7 +529,7 @@ impl<'a> Transaction<'a> {
     /// it fails, the queue delivers the job again, and [`TransactionalProducer::transaction`] does not retry.
     ///
     /// The commit fails with `TRANSACTION_ABORTED` if the job's lock has ended, or if the job was settled otherwise. It
-    /// needs feature level 5, and the worker and the producer must be the same user of the same cluster.
+    /// needs feature level 5, and the worker's user needs `write` on the transactional id too.
     pub fn accept(&self, job: &Job) {
         self.producer.producer.note_accept(job.queue());
         locked(&self.consumed).jobs.add(job.claim());

@@ -122,7 +122,9 @@ pub(super) async fn run(
     topic: &Topic,
     common: &Common,
 ) -> Outcome<(&'static str, Measured)> {
-    let locks = (usize::from(args.workers) * usize::from(args.jobs)).clamp(LOCKS_DEFAULT, JOBS_MAX);
+    // The jobs of a transaction stay locked until its marker, while their slots have the next ones.
+    let rounds = if args.transaction.is_some() { 3 } else { 1 };
+    let locks = (rounds * usize::from(args.workers) * usize::from(args.jobs)).clamp(LOCKS_DEFAULT, JOBS_MAX);
     let queue = NewQueue::new(name).topic(&topic.name).config(START, "latest").config(LOCKS, locks.to_string());
     client.admin().create_queue(queue.config(ORDER, if args.keys.is_some() { "key" } else { "none" })).await?;
     if args.latency {

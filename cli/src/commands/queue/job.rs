@@ -16,7 +16,7 @@ Examples:
   flowstone queue reject mail -p 0 --offset 17 --reason 'wrong address'
   flowstone queue run-now mail -p 0 --offset 17
 
-The exit code is 3 if the offset has no unfinished job.";
+The exit code is 3 if the job is finished already.";
 
 /// Finish one job without running it, and without a dead letter. A worker that has it loses its lock
 #[derive(Args, Debug)]

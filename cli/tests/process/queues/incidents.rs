@@ -43,6 +43,7 @@ fn dead_letters_return_to_their_own_queue_once() {
     assert_eq!(retry("--dry-run"), [3, 0, 0]);
     assert_eq!([retry("--filter ann"), retry("--filter ann")], [[1, 0, 0], [0, 1, 0]]);
     reject("mail", 1);
+    assert_eq!(retry("--filter offset=1"), [0, 1, 0], "its old letter is used up");
     assert_eq!(retry("--filter ann"), [1, 1, 0], "a job that has died again has a new letter");
 
     site.run("topic trim jobs 0 1").ok();

@@ -77,7 +77,7 @@ pub struct RefusedLetter {
 
 impl Admin {
     /// Returns the number of records in a queue's dead-letter topic; `None` if it has no such topic. The number includes
-    /// letters that were retried, and those of other queues. [`plan_retry`](Self::plan_retry) tells them apart.
+    /// letters that were retried, those of other queues, and erasures. [`plan_retry`](Self::plan_retry) tells them apart.
     ///
     /// # Errors
     /// As [`list_offsets`](Self::list_offsets).
@@ -102,7 +102,7 @@ impl Admin {
     }
 
     /// Gives the jobs of the planned letters to their queue again. No record is written, so other readers of the topics
-    /// see nothing. A letter is retried once, however many plans have it.
+    /// see nothing. However many plans have a job, it is retried once until it becomes a dead letter again.
     ///
     /// # Errors
     /// As [`plan_retry`](Self::plan_retry). Some letters may have been retried then, and the call may be repeated.
@@ -151,10 +151,12 @@ async fn select(admin: &Admin, queue: &str, topic: &str, selects: &mut Selects<'
     for log in &logs {
         let mut note = |record: RecordRef<'_>| {
             if header(record, QUEUE_HEADER) != queue.as_bytes() {
-                foreign += 1;
-            } else if selects(record) {
+                foreign += u64::from(!record.is_erasure());
+            } else {
                 let job = JOB_HEADERS.map(|name| header(record, name)).join(&b'/');
-                retried_before += u64::from(selected.insert(job, (log.partition, record.offset())).is_some());
+                let place = (log.partition, record.offset());
+                let earlier = if selects(record) { selected.insert(job, place) } else { selected.remove(&job) };
+                retried_before += u64::from(earlier.is_some());
             }
             if selected.len() > PLANNED_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };

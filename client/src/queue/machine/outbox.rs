@@ -177,8 +177,10 @@ impl Outbox {
                 return !unsent.entries.is_empty();
             };
             let (records, unanswered) = used.entry(broker).or_default();
-            let count = unsent.entries.len().min(MESSAGE_RECORDS_MAX - *records);
-            if count > 0 && unsent.retry_at <= now && *unanswered < UNANSWERED_MAX {
+            while let count @ 1.. = unsent.entries.len().min(MESSAGE_RECORDS_MAX - *records)
+                && unsent.retry_at <= now
+                && *unanswered < UNANSWERED_MAX
+            {
                 // A request belongs to one transaction, or to none.
                 let transaction = unsent.entries[0].transaction().cloned();
                 let count =

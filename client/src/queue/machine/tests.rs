@@ -75,12 +75,11 @@ fn each_transaction_has_its_own_request_and_a_repeat_never_hides_a_refusal() {
     let broker = machine.poll(now).brokers[0];
     machine.stream_ended(broker);
     machine.joined(broker, now);
-    let sent: Vec<_> =
-        (0..3).flat_map(|_| machine.poll(now).requests.into_values()).flat_map(|it| it.settles).collect();
+    let sent: Vec<_> = machine.poll(now).requests.into_values().flat_map(|it| it.settles).collect();
     let producers: Vec<_> = sent.iter().map(|it| it.transaction.as_ref().map(|it| it.producer_id)).collect();
-    assert_eq!(producers, [Some(1), None, Some(0)]);
+    assert_eq!(producers, [Some(0), Some(1), None]);
     let refused = vec![pb::RefusedJobs { settlement: 0, first: 0, count: 1, is_finished: true }];
-    machine.answered(&pb::JobsSettled { request_id: sent[2].request_id, error: None, refused }, now);
+    machine.answered(&pb::JobsSettled { request_id: sent[0].request_id, error: None, refused }, now);
     assert_eq!(answers[0].try_recv().unwrap().unwrap_err().code(), ErrorCode::LockLost);
 }
 
