@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use flowstone_protocol::pb::JobOutcome;
 use flowstone_protocol::{ErrorCode, pb};
 
+use crate::cluster::transactor::Transactor;
 use crate::queues::support::*;
 use crate::queues::world::{World, until};
 
@@ -134,6 +135,29 @@ async fn crash_between_a_dead_letter_and_its_entry_gives_two_equal_letters() {
     finished(&world, "mail").await;
     let [first, second] = &read_all(&world, &dead, 0).await[..] else { panic!("not two letters") };
     assert_eq!((&first.value, &first.headers), (&second.value, &second.headers));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a marker counts as overdue only after a minute"]
+async fn accept_whose_marker_a_log_has_lost_is_aborted() {
+    let mut world = cluster(1, &[("transaction.max_timeout", "50s")]).await;
+    let jobs = create_topic(&world, "jobs", 1, &[]).await;
+    create_queue(&world, "mail", &["jobs"], &[(LOCK, "1h")]).await.expect("created");
+    put(&world, &jobs, &["job"]).await;
+    let mut producer = Transactor::begin(&world, "worker", 50_000).await.expect("begun");
+    let mut worker = Worker::join(&world, 1, "mail").await;
+    let job = worker.take(1).await;
+    assert_eq!(worker.accept_in(producer.reference(), &job).await, Ok(true));
+    drop(worker);
+    let pending = EarlyLog::save(&mut world).await;
+    producer.end(&world, true).await.expect("committed");
+    // A new producer waits until the coordinator has written all markers.
+    Transactor::begin(&world, "worker", 50_000).await.expect("begun");
+
+    pending.bring_back(&mut world).await;
+    first_partition(&world, "mail", |it| it.open.is_some_and(|open| open.locked == 1)).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(values(&Worker::join(&world, 1, "mail").await.take(1).await), ["job"]);
 }
 
 /// A copy of the only broker's log of the topic `jobs`.
