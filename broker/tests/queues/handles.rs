@@ -142,6 +142,11 @@ async fn letter_without_its_record_is_retried_and_one_without_its_job_is_refused
     assert_refused(retry(&world, &[1, 1], false).await, ErrorCode::InvalidRequest, "ascending");
     assert_eq!(outcomes(&world, &[0, 1], false).await, [LetterOutcome::Refused, Retried]);
     work(&world, &["kept"], JobOutcome::Accept).await;
+
+    delete_queue(&world, "mail").await;
+    let settings = [(DEAD_LETTERS, "dead"), ("share.auto.offset.reset", "latest")];
+    create_queue(&world, "mail", &["jobs"], &settings).await.expect("created");
+    assert!(refusal(&world, 1).await.contains("an earlier queue"));
 }
 
 #[tokio::test]

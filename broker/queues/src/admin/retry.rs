@@ -101,7 +101,15 @@ fn job_of(node: &Node, queue: &Queue, origin: Origin) -> Result<(TopicPartition,
     if origin.queue != queue.name {
         return Err(format!("it is a dead letter of queue `{}`; retry it there", origin.queue.escape_debug()));
     }
-    Ok((partition_of(node, queue, &origin.topic, origin.partition).map_err(|error| error.message)?, origin.job))
+    let tp = partition_of(node, queue, &origin.topic, origin.partition).map_err(|error| error.message)?;
+    let start = node.table.with(|table| queue.start_in(table.topic(tp.topic)?, tp.partition)?.offset);
+    // A standby's copy is younger than its letters too. The start keeps a wrong clock from refusing the queue's own.
+    if origin.died_at < queue.created_at && queue.mirror.is_none() && start > Some(Offset::new(origin.job.offset)) {
+        let why = "it is from an earlier queue with this name, which may have retried it; `flowstone topic resend` can \
+                   append its copy, for all readers";
+        return Err(why.to_owned());
+    }
+    Ok((tp, origin.job))
 }
 
 /// Has the leader of `tp` open its jobs again. If it fails, the jobs of other partitions are still retried.

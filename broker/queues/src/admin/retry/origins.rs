@@ -11,7 +11,7 @@ use flowstone_broker_node::records::read::{PartitionReader, ReadFrom, Turns};
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::murmur2::murmur2;
 use flowstone_protocol::record::records;
-use flowstone_protocol::{Error, ErrorCode, Offset, Record, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, Offset, Record, Timestamp, TopicPartition};
 use flowstone_replication::ReadAnswer;
 use tokio::sync::oneshot;
 
@@ -30,6 +30,7 @@ pub(super) struct Origin {
     pub(super) topic: String,
     pub(super) partition: i32,
     pub(super) job: DeadJob,
+    pub(super) died_at: Timestamp,
 }
 
 /// A letter's origin, or why it is unknown.
@@ -98,12 +99,12 @@ fn origin(letter: &Record) -> Option<Origin> {
         letter: letter.offset.get(),
     };
     let (queue, topic) = (header("group")?.to_owned(), header("topic")?.to_owned());
-    Some(Origin { queue, topic, partition: header("partition")?.parse().ok()?, job })
+    Some(Origin { queue, topic, partition: header("partition")?.parse().ok()?, job, died_at: letter.timestamp })
 }
 
 #[cfg(test)]
 mod tests {
-    use flowstone_protocol::{Compression, RecordBatchBuilder, Timestamp};
+    use flowstone_protocol::{Compression, RecordBatchBuilder};
 
     use super::*;
 
@@ -115,7 +116,8 @@ mod tests {
         let headers = headers.iter().map(|(name, value)| (name.as_bytes(), Some(value.as_bytes())));
         batch.append(Timestamp::new(1), None, Some(&b"job"[..]), headers).expect("it fits");
         let (batch, job) = (batch.build(), DeadJob { offset: 17, fingerprint: Some(murmur2(b"job")), letter: 0 });
-        let origin = Origin { queue: "mail".into(), topic: "jobs".into(), partition: 2, job };
+        let origin =
+            Origin { queue: "mail".into(), topic: "jobs".into(), partition: 2, job, died_at: Timestamp::new(1) };
         assert_eq!(parse(std::slice::from_ref(&batch), &[0], 1 << 10), [(0, Ok(origin))]);
         for (at, byte) in (0..batch.len()).flat_map(|at| [0, 1, b'-', b'9', 0x7f, 0xff].map(|byte| (at, byte))) {
             let mut changed = batch.to_vec();
