@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_archive::erasures::Keeper;
+use flowstone_archive::erasures::{Keeper, Kept};
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, ErrorCode, pb};
@@ -49,10 +49,10 @@ impl Archive {
 
     /// Returns what has records of `topic` in the archive, beside its current objects.
     #[inline(never)]
-    pub fn keepers<'a>(&'a self, table: &'a MetadataTable, topic: &'a Topic) -> BoxFuture<'a, Vec<Keeper>> {
+    pub fn kept<'a>(&'a self, table: &'a MetadataTable, topic: &'a Topic) -> BoxFuture<'a, Kept> {
         Box::pin(async move {
             if self.id().is_none() {
-                return Vec::new();
+                return Kept::default();
             }
             let read = async {
                 // A directory that is not mounted would seem to have no backups.
@@ -61,7 +61,10 @@ impl Archive {
             };
             let slow = |_| Err(Error::new(ErrorCode::TimedOut, "the backups are not all read yet; ask again"));
             let read = tokio::time::timeout(READ_WITHIN, read).await.unwrap_or_else(slow);
-            read.unwrap_or_else(|error| vec![Keeper::unknown(pb::CopyKind::Backup, "all".to_owned(), error)])
+            read.unwrap_or_else(|error| Kept {
+                keepers: vec![Keeper::unknown(pb::CopyKind::Backup, "all".to_owned(), error)],
+                ..Kept::default()
+            })
         })
     }
 }

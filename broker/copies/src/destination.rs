@@ -85,7 +85,7 @@ pub fn progress<'a>(
         let topic = topic(&table, caller, Operation::Describe, &request.topic_id)?;
         // The replicas come first. Once they call the current objects erased, the archive gets no further copy.
         let before = copies.ask(&[topic], Vec::new()).await;
-        let keepers = copies.archive.keepers(&table, topic).await;
+        let keepers = copies.archive.kept(&table, topic).await.keepers;
         let floors = Vec::from_iter(topic.entries().filter_map(|(tp, _)| {
             // A recovery may have lost all erasures. The copier must learn of it.
             let latest = before.latest(tp).filter(|it| it.last_index > 0 || it.history > 0)?;

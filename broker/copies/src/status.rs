@@ -1,5 +1,7 @@
 //! The call `DescribeCopies`.
 
+use std::collections::BTreeSet;
+
 use flowstone_archive::erasures::{Keeper, Step};
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_coordination::metadata::known_mirrors::progress_in;
@@ -8,6 +10,9 @@ use flowstone_protocol::pb::{CopyKind, CopyPlace, CopyState, KnownMirror};
 use flowstone_protocol::{PartitionId, Timestamp, TopicId, TopicPartition, pb};
 
 use crate::{Answer, Copies, invalid, topic};
+
+/// Number of deleted topics that a status names.
+const NAMED_MAX: usize = 20;
 
 /// The steps that a copy of one partition must have done.
 struct Needed {
@@ -36,14 +41,16 @@ pub fn describe<'a>(
                 [erased.index, erased.last_index.unwrap_or(u64::MAX)].map(|index| Step { history, index });
             Needed { partition, records, all }
         }));
-        let mut places = of_archive(copies.archive.keepers(&table, topic).await, &needed);
+        let kept = copies.archive.kept(&table, topic).await;
+        let mut places = of_archive(kept.keepers, &needed);
         places.extend(mirrors(&table, topic).map(|mirror| of_mirror(mirror, &needed)));
         let shown = |name: &str| match caller.may(Operation::Describe, Resource::Topic(name)) {
             true => name.to_owned(),
             false => "(a topic that this user may not describe)".to_owned(),
         };
         let related_topics = related(&table, topic).map(|other| shown(&other.name)).collect();
-        Ok(pb::DescribeCopiesResponse { places, related_topics, out_of_reach: Vec::from_iter(source(&table, topic)) })
+        let out_of_reach = source(&table, topic).into_iter().chain(deleted(&kept.deleted_topics, caller)).collect();
+        Ok(pb::DescribeCopiesResponse { places, related_topics, out_of_reach })
     })
 }
 
@@ -70,6 +77,19 @@ fn source(table: &MetadataTable, topic: &Topic) -> Option<String> {
     })
 }
 
+/// Names the deleted topics whose records the archive still has, as far as `caller` may describe them.
+fn deleted(topics: &BTreeSet<Option<String>>, caller: &Caller) -> Option<String> {
+    let named = topics.iter().flatten().filter(|name| caller.may(Operation::Describe, Resource::Topic(name)));
+    let names = Vec::from_iter(named.take(NAMED_MAX).map(|name| format!("`{name}`")));
+    let which = match names.len() {
+        0 => String::new(),
+        count if count < topics.len() => format!(" ({}, and others)", names.join(", ")),
+        _ => format!(" ({})", names.join(", ")),
+    };
+    (!topics.is_empty())
+        .then(|| format!("deleted topics in the archive{which}, until two sweeps after their last backup has expired"))
+}
+
 fn state(is_done: bool) -> CopyState {
     if is_done { CopyState::Done } else { CopyState::Pending }
 }
@@ -79,6 +99,7 @@ fn of_archive(keepers: Vec<Keeper>, needed: &[Needed]) -> Vec<CopyPlace> {
     for keeper in keepers {
         let steps: [fn(&Needed) -> Step; 2] = [|it| it.records, |it| it.all];
         let [records, all] = steps.map(|step| match keeper.is_known {
+            true if keeper.has_deleted_kin => CopyState::Pending,
             true => state(needed.iter().all(|it| keeper.erased_to(it.partition).is_none_or(|to| to >= step(it)))),
             false => CopyState::Unknown,
         });
@@ -114,6 +135,9 @@ fn of_mirror(mirror: &KnownMirror, needed: &[Needed]) -> CopyPlace {
     let forget = format!("`flowstone mirror forget {name}`");
     let why = match (records, all) {
         (_, true) => format!("reported by {reported_by}"),
+        (true, false) if mirror.is_promoted => {
+            format!("it was promoted; check the status there, and then run {forget} here")
+        }
         _ if mirror.is_promoted => format!("it was promoted; erase the key there, and then run {forget} here"),
         (true, false) => "a tombstone or a backup remains; the same status there shows until when".to_owned(),
         _ if mirror.repeats => format!(

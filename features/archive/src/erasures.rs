@@ -24,7 +24,7 @@ use flowstone_replication::RECOVERED_TERMS;
 use flowstone_storage::ErasedKey;
 
 pub use self::files::{parse_erasure, show_erasure};
-pub use self::keepers::{Keeper, Keepers};
+pub use self::keepers::{Keeper, Keepers, Kept};
 pub use self::ledger::Ledger;
 
 /// A place in the order of a partition's erasures.

@@ -114,7 +114,15 @@ async fn status_names_backups_and_a_forgotten_hold_until_no_file_has_the_records
 
     let files = || archive.files(&format!("{}/erasures/", cluster_id(&world)));
     assert!(!files().is_empty());
+    configure(&world, &[("backup.retention", "1d")]).await;
     own.admin().delete_topic("people").await.expect("deleted");
+    for (name, is_namesake) in [("people", true), ("other", false)] {
+        create(&world, name, 1, &[]).await.expect("created");
+        let copies = own.erasure_copies(name, &[]).await.expect("described");
+        let is_named = copies.out_of_reach.iter().any(|it| it.contains("`people`"));
+        assert_eq!((copies.are_gone(), is_named), (!is_namesake, !is_namesake), "{copies:#?}");
+    }
+    configure(&world, &[("backup.retention", "0s")]).await;
     until(
         "the end of the topic's erasures",
         async || if files().is_empty() { Ok(()) } else { Err(format!("{:?}", files())) },

@@ -14,7 +14,7 @@ use super::files::Folder;
 use super::{Step, predecessors};
 use crate::backup::hold::{self, HoldFile};
 use crate::backup::manifest::{Manifest, Summary};
-use crate::backup::reading::{read_manifest, read_part};
+use crate::backup::reading::{read_manifest, read_metadata, read_part};
 use crate::backup::{index, keys};
 use crate::names;
 use crate::store::Store;
@@ -32,6 +32,8 @@ pub struct Keeper {
     pub detail: String,
     /// Whether it could be read. If not, it may have any record.
     pub is_known: bool,
+    /// Whether it has a deleted topic of the same name or origin. No erasure reaches those records.
+    pub has_deleted_kin: bool,
     steps: BTreeMap<PartitionId, Step>,
     /// The step of the partitions that `steps` lacks.
     other_step: Option<Step>,
@@ -39,7 +41,8 @@ pub struct Keeper {
 
 impl Keeper {
     fn new(kind: CopyKind, name: String, until: Option<Timestamp>, detail: String) -> Self {
-        Self { kind, name, until, detail, is_known: true, steps: BTreeMap::new(), other_step: Some(Step::default()) }
+        let (steps, other_step) = (BTreeMap::new(), Some(Step::default()));
+        Self { kind, name, until, detail, is_known: true, has_deleted_kin: false, steps, other_step }
     }
 
     /// Returns a keeper that cannot be read.
@@ -53,11 +56,38 @@ impl Keeper {
     }
 }
 
+/// What the archive has beside a topic's current objects.
+#[derive(Clone, Debug, Default)]
+pub struct Kept {
+    /// The topic's keepers. That of the replaced objects is the last.
+    pub keepers: Vec<Keeper>,
+    /// The other deleted topics that have objects. A name is `None` if it has gone with the topic's last backup.
+    pub deleted_topics: BTreeSet<Option<String>>,
+}
+
+/// What tells that two topics may have records of the same people.
+#[derive(Clone, Debug)]
+struct Kinship {
+    name: String,
+    /// The topic's id, and those of its origins.
+    ids: Vec<TopicId>,
+}
+
+impl Kinship {
+    fn of(topic: &Topic) -> Self {
+        Self { name: topic.name.clone(), ids: topic.origins.iter().map(|it| it.topic).chain([topic.id]).collect() }
+    }
+
+    fn matches(&self, other: &Self) -> bool {
+        self.name == other.name || self.ids.iter().any(|id| other.ids.contains(id))
+    }
+}
+
 /// What is remembered of a backup or a hold. Neither ever changes.
 #[derive(Debug, Default)]
 struct Contents {
     /// The topics of which it has objects.
-    topics: BTreeSet<TopicId>,
+    topics: BTreeMap<TopicId, Kinship>,
     /// How far its objects are erased, in the partitions that have erasures.
     steps: BTreeMap<TopicPartition, Step>,
     /// The cluster that needs it, if it is a hold.
@@ -69,6 +99,8 @@ struct Contents {
 pub struct Keepers {
     /// By cluster and file. An entry goes when its file is no longer listed. The lock is never held across an `await`.
     read: Mutex<BTreeMap<(ClusterId, String), Arc<Contents>>>,
+    /// The topics that backups have had, for as long as they have objects. These outlast the backups by two sweeps.
+    seen: Mutex<BTreeMap<TopicId, Kinship>>,
 }
 
 /// One question to the archive.
@@ -77,6 +109,7 @@ struct Search<'a> {
     table: &'a MetadataTable,
     own: ClusterId,
     topic: TopicId,
+    kinship: Kinship,
     predecessors: Vec<TopicId>,
     now: Timestamp,
 }
@@ -92,19 +125,45 @@ impl Keepers {
         table: &MetadataTable,
         topic: &Topic,
         now: Timestamp,
-    ) -> Result<Vec<Keeper>, Error> {
-        let Some(own) = table.cluster_id() else { return Ok(Vec::new()) };
+    ) -> Result<Kept, Error> {
+        let Some(own) = table.cluster_id() else { return Ok(Kept::default()) };
         let origins = predecessors(table, topic);
         let predecessors = origins.iter().map(|origin| origin.topic).collect();
-        let search = Search { store, table, own, topic: topic.id, predecessors, now };
+        let search = Search { store, table, own, topic: topic.id, kinship: Kinship::of(topic), predecessors, now };
         let mut others = if origins.is_empty() { Vec::new() } else { index::clusters(store).await? };
         others.retain(|cluster| *cluster != own && origins.iter().any(|origin| origin.backup.cluster == *cluster));
         let mut keepers = self.in_cluster(&search, own).await?;
         for cluster in others {
             keepers.extend(self.in_cluster(&search, cluster).await?);
         }
-        keepers.push(search.replaced(table.is_archived(topic)).await?);
-        Ok(keepers)
+        let (mut replaced, mut deleted_topics) = (search.replaced(table.is_archived(topic)).await?, BTreeSet::new());
+        for deleted in self.deleted(&search).await? {
+            if deleted.as_ref().is_some_and(|it| it.matches(&search.kinship)) {
+                replaced = Keeper {
+                    has_deleted_kin: true,
+                    steps: BTreeMap::new(),
+                    other_step: Some(Step::default()),
+                    ..replaced
+                };
+            } else {
+                deleted_topics.insert(deleted.map(|it| it.name));
+            }
+        }
+        keepers.push(replaced);
+        Ok(Kept { keepers, deleted_topics })
+    }
+
+    /// Returns the deleted topics that have objects, and that no restored topic continues.
+    async fn deleted(&self, search: &Search<'_>) -> Result<Vec<Option<Kinship>>, Error> {
+        let prefix = names::objects(search.own);
+        let folders = search.store.folders(&prefix).await?;
+        let mut ids: BTreeSet<TopicId> = folders.iter().filter_map(|name| name.parse().ok()).collect();
+        let mut seen = self.seen.lock();
+        seen.retain(|id, _| ids.contains(id));
+        for topic in search.table.topics() {
+            Kinship::of(topic).ids.iter().for_each(|id| _ = ids.remove(id));
+        }
+        Ok(ids.iter().map(|id| seen.get(id).cloned()).collect())
     }
 
     async fn in_cluster(&self, search: &Search<'_>, cluster: ClusterId) -> Result<Vec<Keeper>, Error> {
@@ -152,6 +211,7 @@ impl Keepers {
             return Ok(known);
         }
         let contents = Arc::new(read.await?);
+        self.seen.lock().extend(contents.topics.clone());
         self.read.lock().insert(key, Arc::clone(&contents));
         Ok(contents)
     }
@@ -160,10 +220,11 @@ impl Keepers {
 async fn contents(store: &dyn Store, manifest: &Manifest, hold: Option<&HoldFile>) -> Result<Contents, Error> {
     let held: Option<BTreeSet<ObjectName>> = hold.map(|hold| hold.objects.iter().copied().collect());
     let mut contents = Contents { holder: hold.map(|hold| hold.holder), ..Contents::default() };
+    let table = read_metadata(store, manifest.summary.id).await?;
     for part in &manifest.parts {
         for (tp, cut) in read_part(store, part).await?.cuts {
             if cut.objects().iter().any(|object| held.as_ref().is_none_or(|held| held.contains(&object.name))) {
-                contents.topics.insert(tp.topic);
+                contents.topics.extend(table.topic(tp.topic).map(|topic| (topic.id, Kinship::of(topic))));
             }
             if let Some(checkpoint) = cut.checkpoint.filter(|it| !it.erasures.is_empty()) {
                 contents.steps.insert(tp, Step::new(cut.term, checkpoint.erasures.archived_to()));
@@ -176,12 +237,18 @@ async fn contents(store: &dyn Store, manifest: &Manifest, hold: Option<&HoldFile
 impl Search<'_> {
     /// Gives `keeper` its steps. Returns `None` if it has no records of the topic.
     fn with(&self, contents: &Contents, keeper: Keeper) -> Option<Keeper> {
-        if self.predecessors.iter().any(|topic| contents.topics.contains(topic)) {
+        let is_deleted = |id: &TopicId| self.table.topic(*id).is_none() && !self.predecessors.contains(id);
+        if contents.topics.iter().any(|(id, it)| is_deleted(id) && it.matches(&self.kinship)) {
+            let why = "it has a deleted topic of the same name or origin, which no erasure reaches".to_owned();
+            let detail = if keeper.detail.is_empty() { why } else { format!("{why}; {}", keeper.detail) };
+            return Some(Keeper { has_deleted_kin: true, detail, ..keeper });
+        }
+        if self.predecessors.iter().any(|topic| contents.topics.contains_key(topic)) {
             return Some(keeper);
         }
         let own = contents.steps.iter().filter(|(tp, _)| tp.topic == self.topic);
         let steps = own.map(|(tp, step)| (tp.partition, *step)).collect();
-        contents.topics.contains(&self.topic).then_some(Keeper { steps, ..keeper })
+        contents.topics.contains_key(&self.topic).then_some(Keeper { steps, ..keeper })
     }
 
     fn is_swept(&self, cluster: ClusterId) -> bool {

@@ -60,6 +60,13 @@ impl Restorer {
             ));
             add_to_cuts(source, later.keys, self.env.random() as u64);
         }
+        let from = source.loaded.manifest.summary.id.cluster;
+        let is_deleted = table.cluster_id() == Some(from) && topic.is_some_and(|id| table.topic(id).is_none());
+        if is_deleted && !Folder::Erasures(from).list(&*self.store, None).await?.is_empty() {
+            let text = "this cluster has erased keys, and erasures do not reach a deleted topic; repeat in the restored \
+                        topic those that came after its deletion";
+            source.omissions.warnings.push(text.to_owned());
+        }
         // Another restored cluster may be a drill, so its erasures are only named. Its files need not be readable.
         for cluster in others {
             let mut later = Later::default();
