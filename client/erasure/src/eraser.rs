@@ -228,7 +228,7 @@ impl Eraser {
         search.gap().map_or(Ok(()), Err)?;
         receipt.warnings.extend(search.limitation());
         if search.similar().is_some() {
-            receipt.warnings.push(format!("{name} keeps keys that have a named one as a field; a dry run shows one"));
+            receipt.warnings.push(format!("{name} keeps keys that are similar to a named one; a dry run shows one"));
         }
         if let Some(detail) = search.undecoded() {
             receipt.places.push(Place::new(name, "unknown", "keys", ErasureState::Unknown, detail));

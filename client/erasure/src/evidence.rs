@@ -103,7 +103,7 @@ impl Evidence {
             for (stored, hit) in &of.hits {
                 all += hit.records;
                 match self.erasures.get(&(partition, hit.key)).filter(|it| had_records(it)).and_then(|it| it.end) {
-                    Some(_) if of.is_from_index && *stored == search.keys[hit.key].bytes => {}
+                    Some(_) if of.is_from_index && *stored == search.keys[hit.key].given => {}
                     Some(end) if !of.is_from_index => by_end.entry(end).or_default().push(stored.clone()),
                     _ => missed += hit.records,
                 }
@@ -137,15 +137,24 @@ pub(crate) fn had_records(erasure: &pb::ErasureStatus) -> bool {
 async fn ask(topic: &Keys, metadata: &pb::TopicMetadata, broker: i32, keys: &[Key]) -> Result<BTreeMap<i32, Told>> {
     let size = (STATUSES_MAX / metadata.partitions.len().max(1)).clamp(1, CALL_KEYS_MAX);
     let mut all: BTreeMap<i32, Told> = BTreeMap::new();
-    for (number, chunk) in keys.chunks(size).enumerate() {
-        let keys = chunk.iter().map(|key| key.bytes.clone()).collect();
+    // An erasure of exact bytes is listed under these, and not under canonical JSON.
+    let given =
+        keys.iter().enumerate().filter(|(_, key)| key.given != key.bytes).map(|(at, key)| (at, key.given.clone()));
+    let asked: Vec<(usize, Bytes)> = keys.iter().map(|key| key.bytes.clone()).enumerate().chain(given).collect();
+    for chunk in asked.chunks(size) {
+        let keys = chunk.iter().map(|(_, key)| key.clone()).collect();
         let request = pb::DescribeErasuresRequest { topic_id: metadata.topic_id.clone(), keys };
         for replica in calls::describe(topic, broker, &request).await? {
             let told = all.entry(replica.partition).or_insert(Ok(BTreeMap::new()));
             if !replica.is_known {
                 *told = Err(replica.problem);
             } else if let Ok(erasures) = told {
-                erasures.extend(replica.erasures.into_iter().map(|it| (number * size + it.key as usize, it)));
+                for status in replica.erasures {
+                    let Some((key, _)) = chunk.get(status.key as usize) else { continue };
+                    if erasures.get(key).is_none_or(|other| other.index < status.index && other.end <= status.end) {
+                        erasures.insert(*key, status);
+                    }
+                }
             }
         }
     }

@@ -1,6 +1,8 @@
 //! Predicts the bytes under which a key may be stored. A search cannot find records that are only in a backup, a mirror
 //! or below the log start, so these forms are erased as well.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use flowstone_notation::binary;
 use flowstone_schemas::wire::{self, Payload};
@@ -18,9 +20,32 @@ pub(crate) fn binary(key: &Key) -> Vec<Bytes> {
     binary::guessed_as(&text).chain(hex).map(Bytes::from).collect()
 }
 
+/// Returns the forms of `key` that need no schema.
+pub(crate) fn plain(key: &Key) -> Vec<Bytes> {
+    spellings(key).into_iter().map(Bytes::from).chain(binary(key)).collect()
+}
+
+/// Returns the text of `key`. A UUID is the same in upper and in lower case.
+fn spellings(key: &Key) -> Vec<String> {
+    let Some(text) = key.as_text() else { return Vec::new() };
+    let mut all = BTreeSet::from([text.to_owned()]);
+    if text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && wire::parse_guid(text).is_some() {
+        all.extend([text.to_ascii_lowercase(), text.to_ascii_uppercase()]);
+    }
+    all.into_iter().collect()
+}
+
+/// Returns other keys that may be the same person's: they differ in case, or in a space at an end.
+pub(crate) fn similar(key: &Key) -> Vec<String> {
+    let Some(text) = key.as_text().map(str::trim) else { return Vec::new() };
+    let lower = text.to_lowercase();
+    let capitalized = lower.chars().take(1).flat_map(char::to_uppercase).chain(lower.chars().skip(1)).collect();
+    vec![text.to_owned(), format!(" {text}"), format!("{text} "), text.to_uppercase(), lower, capitalized]
+}
+
 /// Returns the JSON for which `key` stands: its text as a string, and the text itself if that is JSON.
 pub(crate) fn as_json(key: &Key) -> Vec<String> {
-    key.as_text().into_iter().flat_map(|text| json::canonical(text).into_iter().chain([json::quoted(text)])).collect()
+    spellings(key).iter().flat_map(|text| json::canonical(text).into_iter().chain([json::quoted(text)])).collect()
 }
 
 /// Returns `key` as a serializer writes it with each of `schemas` that can hold it. Each schema comes with its id.

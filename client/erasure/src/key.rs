@@ -8,11 +8,16 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::json;
+
 /// A key to erase. In JSON it is a string, or `{"base64": "..."}` for exact bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "Written", try_from = "Written")]
 pub struct Key {
+    /// The bytes whose erasure stands for all forms of the key. Every spelling of a JSON object has the same ones.
     pub(crate) bytes: Bytes,
+    /// The key as it was named.
+    pub(crate) given: Bytes,
     is_text: bool,
 }
 
@@ -27,12 +32,15 @@ impl Key {
     /// Names every stored key that reads as `text`: the text itself, a binary number or UUID, equal JSON, and a key with
     /// a schema that decodes to it.
     pub fn text(text: &str) -> Self {
-        Self { bytes: Bytes::copy_from_slice(text.as_bytes()), is_text: true }
+        let given = Bytes::copy_from_slice(text.as_bytes());
+        let canonical = text.starts_with(['{', '[']).then(|| json::canonical(text)).flatten();
+        Self { bytes: canonical.map_or_else(|| given.clone(), Bytes::from), given, is_text: true }
     }
 
     /// Names only the key with exactly these bytes.
     pub fn bytes(bytes: impl AsRef<[u8]>) -> Self {
-        Self { bytes: Bytes::copy_from_slice(bytes.as_ref()), is_text: false }
+        let given = Bytes::copy_from_slice(bytes.as_ref());
+        Self { bytes: given.clone(), given, is_text: false }
     }
 
     /// Like [`bytes`](Self::bytes), for bytes in base64.
@@ -44,11 +52,11 @@ impl Key {
     }
 
     pub(crate) fn as_text(&self) -> Option<&str> {
-        std::str::from_utf8(&self.bytes).ok().filter(|_| self.is_text)
+        std::str::from_utf8(&self.given).ok().filter(|_| self.is_text)
     }
 
     pub(crate) fn sha256(&self) -> String {
-        digest(&SHA256, &self.bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+        digest(&SHA256, &self.given).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 }
 

@@ -16,14 +16,16 @@ pub struct Matcher {
     by_bytes: HashMap<Bytes, usize>,
     /// By canonical JSON.
     by_json: HashMap<String, usize>,
+    /// By the result of `folded`.
+    by_folded: HashMap<String, usize>,
 }
 
 /// How a stored key relates to the named key with this index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Match {
     Same(usize),
-    /// The stored key is an object, and the named one is only one of its fields.
-    Field(usize),
+    /// The stored key is another one. It has the named key as a field, or differs only in case or outer spaces.
+    Similar(usize),
 }
 
 impl Matcher {
@@ -32,7 +34,8 @@ impl Matcher {
         let mut matcher = Self::default();
         for (index, key) in keys.iter().enumerate() {
             matcher.by_bytes.insert(key.bytes.clone(), index);
-            matcher.add(index, forms::binary(key));
+            matcher.add(index, forms::plain(key));
+            matcher.by_folded.extend(key.as_text().map(|text| (folded(text), index)));
             matcher.by_json.extend(forms::as_json(key).into_iter().map(|json| (json, index)));
         }
         matcher
@@ -40,9 +43,9 @@ impl Matcher {
 
     /// Returns the index of the key that names `stored`. `decoded` is its JSON, if it has a schema.
     pub fn find(&self, stored: &[u8], decoded: Option<&str>) -> Option<usize> {
-        match self.compare(stored, decoded)? {
+        match self.compare_strictly(stored, decoded)? {
             Match::Same(index) => Some(index),
-            Match::Field(_) => None,
+            Match::Similar(_) => None,
         }
     }
 
@@ -54,6 +57,13 @@ impl Matcher {
     }
 
     pub(crate) fn compare(&self, stored: &[u8], decoded: Option<&str>) -> Option<Match> {
+        self.compare_strictly(stored, decoded).or_else(|| {
+            let text = decoded.or_else(|| std::str::from_utf8(stored).ok())?;
+            self.by_folded.get(&folded(text)).copied().map(Match::Similar)
+        })
+    }
+
+    fn compare_strictly(&self, stored: &[u8], decoded: Option<&str>) -> Option<Match> {
         if let Some(index) = self.by_bytes.get(stored) {
             return Some(Match::Same(*index));
         }
@@ -70,8 +80,12 @@ impl Matcher {
         let members = json::members(&json);
         let (name, index) = members.iter().find_map(|(name, it)| Some((name, *self.by_json.get(it.get())?)))?;
         let is_union = decoded.is_some() && members.len() == 1 && UNION_LABELS.contains(&name.as_str());
-        Some(if is_union { Match::Same(index) } else { Match::Field(index) })
+        Some(if is_union { Match::Same(index) } else { Match::Similar(index) })
     }
+}
+
+fn folded(text: &str) -> String {
+    text.trim_matches('"').trim().to_lowercase()
 }
 
 #[cfg(test)]
@@ -80,16 +94,17 @@ mod tests {
 
     #[test]
     fn key_matches_what_reads_like_it_and_nothing_else() {
-        let (same, field) = (Some(Match::Same(0)), Some(Match::Field(0)));
+        let (same, similar) = (Some(Match::Same(0)), Some(Match::Similar(0)));
         for (text, stored, decoded, wanted) in [
             ("ada", &b"ada"[..], None, same),
-            ("ada", b"Ada", None, None),
-            ("ada", b"ada ", None, None),
+            ("ada", b"Ada", None, similar),
+            ("ada", b"ada ", None, similar),
+            ("00000000-0000-0000-0000-0000000000ab", b"00000000-0000-0000-0000-0000000000AB", None, same),
             ("ada", br#""\u0061da""#, None, same),
             ("ada", b"?", Some(r#""ada""#), same),
             (r#""ada""#, b"?", Some(r#""ada""#), same),
             ("ada", b"?", Some(r#"{"string":"ada"}"#), same),
-            ("ada", b"?", Some(r#"{"id":"ada"}"#), field),
+            ("ada", b"?", Some(r#"{"id":"ada"}"#), similar),
             ("7", b"?", Some("7"), same),
             ("7", &7_i64.to_be_bytes(), None, same),
             ("007", &7_i64.to_be_bytes(), None, None),

@@ -64,7 +64,7 @@ pub struct Found {
     pub key: Key,
     /// Its bytes in these records.
     pub stored: Key,
-    /// How the bytes were read: `as given`, `binary`, `JSON`, or `schema` with an id.
+    /// How the bytes were read: `as given`, `binary`, `respelled`, or `schema` with an id.
     pub form: String,
     /// The partition.
     pub partition: i32,

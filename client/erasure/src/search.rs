@@ -47,7 +47,7 @@ pub(crate) struct Partition {
     schema_ids: Vec<i32>,
     /// Why a key with a schema could not be decoded.
     undecoded: Option<flowstone_registry::Error>,
-    /// For each named key, the JSON of a stored one that has it as a field.
+    /// For each named key, the text of a similar stored one.
     similar: BTreeMap<usize, String>,
 }
 
@@ -120,9 +120,14 @@ impl Search {
         }
         self.partitions.resize_with(metadata.partitions.len(), Partition::default);
         let Wanted { matcher, forms } = self.wanted();
-        let keys: Vec<Bytes> = self.keys.iter().map(|key| key.bytes.clone()).chain(forms.concat()).collect();
-        if keys.iter().map(|key| key.len() + 4).sum::<usize>() > FORMS_BYTES_MAX {
+        let mut keys: Vec<Bytes> = self.keys.iter().map(|key| key.bytes.clone()).chain(forms.concat()).collect();
+        let size = |keys: &[Bytes]| keys.iter().map(|key| key.len() + 4).sum::<usize>();
+        if size(&keys) > FORMS_BYTES_MAX {
             return Err(error(Code::MessageTooLarge, "the keys and their encodings exceed 4 MB; erase fewer at once"));
+        }
+        let similar: Vec<Bytes> = self.keys.iter().flat_map(forms::similar).map(Bytes::from).collect();
+        if size(&keys) + size(&similar) <= FORMS_BYTES_MAX {
+            keys.extend(similar);
         }
         let (topic_id, lists_encoded) = (self.topic_id.clone(), self.keys.iter().any(|key| key.as_text().is_some()));
         let request = pb::FindKeysRequest { topic_id, keys, lists_encoded, ..Default::default() };
@@ -134,7 +139,7 @@ impl Search {
     pub(crate) fn wanted(&self) -> Wanted {
         let mut wanted = Wanted { matcher: Matcher::new(&self.keys), forms: Vec::new() };
         for (index, key) in self.keys.iter().enumerate() {
-            let mut forms = [forms::binary(key), forms::encoded(key, &self.schemas)].concat();
+            let mut forms = [forms::plain(key), forms::encoded(key, &self.schemas)].concat();
             forms.sort();
             forms.dedup();
             wanted.matcher.add(index, forms.clone());
@@ -221,11 +226,13 @@ impl Search {
         })
     }
 
-    /// Names a stored key of which a named one is only a field. The sentence has both keys.
+    /// Names a stored key that is similar to a named one. The sentence has both keys.
     pub(crate) fn similar(&self) -> Option<String> {
         let (key, json) = self.partitions.iter().find_map(|partition| partition.similar.first_key_value())?;
         let (topic, key, json) = (self.topic.topic(), &self.keys[*key], Key::text(json));
-        Some(format!("in {topic}, `{key}` is only a field of keys such as {json}; to erase one, give all of its JSON"))
+        Some(format!(
+            "{topic} keeps keys that are similar to `{key}`, such as `{json}`; to erase one, name it as shown"
+        ))
     }
 
     /// Says that the brokers have looked only for the predicted forms.
@@ -297,10 +304,10 @@ impl Reader<'_> {
         match self.matcher.compare(&found.key, json) {
             Some(Match::Same(key)) => {
                 let form = match id {
-                    _ if found.key == self.keys[key].bytes => "as given".to_owned(),
+                    _ if found.key == self.keys[key].given => "as given".to_owned(),
                     _ if forms::binary(&self.keys[key]).contains(&found.key) => "binary".to_owned(),
                     Some(id) => format!("schema {id}"),
-                    None => "JSON".to_owned(),
+                    None => "respelled".to_owned(),
                 };
                 // A copy, so that the key does not keep the memory of its page.
                 let hit = partition.hits.entry(Bytes::copy_from_slice(&found.key));
@@ -308,7 +315,7 @@ impl Reader<'_> {
                 hit.records += found.records;
                 hit.last_tombstone = hit.last_tombstone.max(found.last_tombstone);
             }
-            Some(Match::Field(key)) => {
+            Some(Match::Similar(key)) => {
                 let shown = || json.map_or_else(|| String::from_utf8_lossy(&found.key).into_owned(), str::to_owned);
                 partition.similar.entry(key).or_insert_with(shown);
             }

@@ -51,7 +51,7 @@ pub(super) async fn status(call: Call) -> Answer {
     let receipt = run(&call, false, work).await?;
     fail_if_all_have(receipt.topics.iter().map(|topic| topic.error.as_ref()).collect())?;
     if receipt.is_never_erased() {
-        let message = "the keys were never erased from these topics, or no record of them was found";
+        let message = "records of the keys were never erased from these topics; a dry run shows whether there are any";
         return Err(Failure::new(ErrorCode::UnknownKey, message));
     }
     Ok(json(StatusCode::OK, &if omits_keys { receipt.without_keys() } else { receipt }))

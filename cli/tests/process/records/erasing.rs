@@ -69,13 +69,15 @@ fn encoded_keys_are_found_and_a_missed_one_is_not_called_done(broker: &Daemon) {
         .ok();
     let erase = |more: &[&str]| broker.run(&[&["key", "erase", "people"], more].concat());
 
+    erase(&["ADA", "--yes"]).fails(3, &["similar to `ADA`"]);
     erase(&["YWRh", "--base64", "--yes", "--wait"]).ok();
     erase(&["ada", "--status"]).fails(1, &["people has 2 records of key `ada` that no erasure covers"]);
     erase(&["ada", "--yes"]).ok();
-    erase(&["eve", "--yes"]).fails(3, &["only a field", "nothing was erased"]);
+    erase(&["eve", "--yes"]).fails(3, &["similar to `eve`", "nothing was erased"]);
     assert_eq!(values(broker, "people"), "json kept");
     erase(&[r#"{"id":"eve","shop":1}"#, "--yes"]).ok();
     assert_eq!(values(broker, "people"), "kept");
+    erase(&[r#"{"shop": 1, "id": "eve"}"#, "--status", "--wait"]).ok();
     assert_eq!(erase(&["nobody", "--yes", "-o", "json"]).json()["result"], "not_found");
     broker.feed(&["produce", "people", "-k", ":"], b"\0\0\0\0\x09\x06cyd:of another registry\n").ok();
     erase(&["cyd", "--yes"]).fails(3, &["cannot be decoded"]);

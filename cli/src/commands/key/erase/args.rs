@@ -2,6 +2,7 @@
 
 use crate::connect::registry::OtherRegistry;
 use crate::failure::{Failure, Outcome};
+use crate::output::stdio::say;
 use clap::Args;
 use flowstone_erasure::{Key, Request, key_file};
 use std::ffi::OsString;
@@ -93,6 +94,10 @@ impl EraseArgs {
         Ok(topics)
     }
 
+    pub(super) fn is_key_a_file(&self) -> bool {
+        self.key.as_ref().is_some_and(|key| Path::new(key).is_file())
+    }
+
     pub(super) fn keys(&self) -> Outcome<Vec<Key>> {
         let key = |text: &str| match self.base64 {
             true => Key::base64(text).map_err(|why| Failure::usage(format!("{why}; leave --base64 out for text"))),
@@ -100,6 +105,9 @@ impl EraseArgs {
         };
         let Some(path) = &self.keys_from else {
             let given = self.key.as_deref().unwrap_or_default();
+            if given.is_empty() && !self.base64 {
+                say(format_args!("warning: the key is empty; is a variable of the shell not set?"));
+            }
             let is_bytes = given.to_str().is_none() && !self.base64;
             return Ok(vec![if is_bytes { Key::bytes(given.as_bytes()) } else { key(&given.to_string_lossy())? }]);
         };

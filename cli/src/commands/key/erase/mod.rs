@@ -97,7 +97,10 @@ impl Run {
     async fn status(&self) -> Outcome {
         let receipt = self.look(!self.args.no_search).await;
         if receipt.is_never_erased() {
-            let message = format!("{}: never erased from {}, or no record was found", self.keys, self.args.topic);
+            let message = format!(
+                "records of {} were never erased from {}; --dry-run shows whether there are any",
+                self.keys, self.args.topic
+            );
             return Err(Failure::new(Exit::NotFound, message));
         }
         let receipt = if self.args.omit_keys { receipt.without_keys() } else { receipt };
@@ -139,6 +142,7 @@ impl Run {
         }
         let advice = match named.len() {
             1 if !report.had_records && self.eraser.status().await.had_records => "an erasure of it was begun before",
+            1 if self.args.is_key_a_file() => "for a file of keys, write --keys-from before it",
             1 => "check its spelling",
             _ => "they were erased before, or are spelled differently",
         };
