@@ -20,6 +20,21 @@ pub(crate) async fn several<T>(calls: Vec<BoxFuture<'_, T>>) -> Vec<T> {
     stream::iter(calls).buffered(AT_ONCE).collect().await
 }
 
+/// Returns the topic with its replicas. The usual advice for a missing one, to create it, would not help here.
+pub(crate) async fn metadata(topic: &Keys) -> Result<pb::TopicMetadata> {
+    match topic.metadata().await {
+        Err(error) if error.code() == ErrorCode::UnknownTopic => {
+            let name = topic.topic();
+            let why =
+                format!("there is no topic `{name}`; backups of a deleted one keep its records until they expire");
+            Err(flowstone_protocol::Error::new(flowstone_protocol::ErrorCode::UnknownTopic, why)
+                .with_topic(name)
+                .into())
+        }
+        other => other,
+    }
+}
+
 /// Returns one page of a search, and whether the broker has read its log. Otherwise each key with records counts one.
 pub(crate) async fn find(topic: &Keys, request: &pb::FindKeysRequest) -> Result<(pb::FindKeysResponse, bool)> {
     match topic.call_leader(request.partition, request).await {

@@ -35,7 +35,7 @@ type Told = std::result::Result<BTreeMap<usize, pb::ErasureStatus>, String>;
 impl Evidence {
     /// `begun` has the erasures that are known to be committed. After a restart, replicas may not have applied them yet.
     pub(crate) async fn of(topic: &Keys, keys: &[Key], begun: &Ends) -> Result<Self> {
-        let metadata = topic.metadata().await?;
+        let metadata = calls::metadata(topic).await?;
         let brokers: BTreeSet<i32> = metadata.partitions.iter().flat_map(|of| of.replicas.clone()).collect();
         let asking: Vec<_> = brokers.iter().map(|broker| ask(topic, &metadata, *broker, keys)).collect();
         let mut answers: BTreeMap<_, _> = brokers.into_iter().zip(join_all(asking).await).collect();

@@ -21,9 +21,6 @@ pub(crate) async fn add_copies(client: &Client, scope: &Scope, topic: &str, evid
         *first = erasure.index.max(*first);
         *last = last.filter(|_| erasure.tombstone_until.is_none()).map(|last| last.max(erasure.last_index));
     }
-    if steps.is_empty() {
-        return;
-    }
     let steps: Vec<_> = steps.into_iter().map(|(of, (first, last))| ErasedPartition::new(of, first, last)).collect();
     let copies = match client.erasure_copies(topic, &steps).await {
         Ok(copies) => copies,
@@ -64,7 +61,6 @@ pub(crate) fn add_unreached(scope: &Scope, to: &mut Receipt) {
     to.out_of_reach
         .extend(scope.left_out.iter().map(|topic| format!("the dead letters in {topic}, which were left out")));
     to.out_of_reach.push("what consumers have stored, also in other topics".to_owned());
-    to.out_of_reach.push("backups of topics that were deleted before the erasure".to_owned());
     to.out_of_reach.push("freed blocks and snapshots of disks, and the disks of former replicas".to_owned());
     let mut seen = std::collections::HashSet::new();
     to.out_of_reach.retain(|sentence| seen.insert(sentence.clone()));

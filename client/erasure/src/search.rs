@@ -114,7 +114,7 @@ impl Search {
     }
 
     async fn read(&mut self) -> Result<()> {
-        let metadata = self.topic.metadata().await?;
+        let metadata = calls::metadata(&self.topic).await?;
         if std::mem::replace(&mut self.topic_id, metadata.topic_id) != self.topic_id {
             self.partitions.clear();
         }
