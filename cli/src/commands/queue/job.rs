@@ -1,13 +1,19 @@
 //! `flowstone queue drop`, `reject` and `run-now`: change one unfinished job.
 
+use super::view::warn_of_topics;
 use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::output::stdio::{confirm, say};
+use crate::output::stdio::{confirm, say, would_ask};
 use crate::output::{self, Shown};
 use clap::Args;
-use flowstone_client::Admin;
-use flowstone_client::admin::{ChangeJob, ChangedJob, OpenJobState};
+use flowstone_client::admin::{ChangeJob, ChangedJob, OpenJobState, QueueDefinition, QueueDescription};
+use flowstone_client::{Client, Isolation, StartAt, StopAt};
+use flowstone_notation::preview;
+use std::time::Duration;
+
+/// Longest wait for the record of a preview.
+const PREVIEW_MAX: Duration = Duration::from_secs(3);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -24,6 +30,9 @@ The exit code is 3 if the job is finished already.";
 pub(crate) struct DropArgs {
     #[command(flatten)]
     job: JobFlags,
+    /// Only show the key and the value at this offset
+    #[arg(long)]
+    dry_run: bool,
     /// Do not ask for confirmation; it is only asked on a terminal
     #[arg(short, long)]
     yes: bool,
@@ -63,50 +72,85 @@ struct JobFlags {
     offset: i64,
 }
 
-pub(super) async fn drop(DropArgs { job, yes }: &DropArgs, common: &Common) -> Outcome {
-    let (admin, partition) = job.locate(common).await?;
+/// A job, and the connection to its cluster.
+struct Located {
+    client: Client,
+    queue: QueueDefinition,
+    topic: String,
+    partition: i32,
+    offset: i64,
+}
+
+pub(super) async fn drop(args: &DropArgs, common: &Common) -> Outcome {
+    let job = args.job.locate(common).await?;
+    if args.dry_run || would_ask(args.yes) {
+        say(format_args!("{}", job.preview().await));
+    }
+    if args.dry_run {
+        say(format_args!("dry run: this job would be dropped, if it is unfinished"));
+        return Ok(());
+    }
     confirm(
-        &format!("Drop the job at offset {} of partition {partition} from queue {}?", job.offset, job.queue),
-        *yes,
+        &format!("Drop this job from queue {}? Unlike `queue reject`, that cannot be undone.", args.job.queue),
+        args.yes,
     )?;
-    job.change(&admin, ChangeJob::drop(&job.queue, partition, job.offset), "is dropped", common).await
+    job.change(ChangeJob::drop(&job.queue.name, job.partition, job.offset), "is dropped", common).await
 }
 
-pub(super) async fn reject(RejectArgs { job, reason }: &RejectArgs, common: &Common) -> Outcome {
-    let (admin, partition) = job.locate(common).await?;
-    let change = ChangeJob::reject(&job.queue, partition, job.offset, reason);
-    job.change(&admin, change, "becomes a dead letter", common).await
+pub(super) async fn reject(args: &RejectArgs, common: &Common) -> Outcome {
+    let job = args.job.locate(common).await?;
+    let change = ChangeJob::reject(&job.queue.name, job.partition, job.offset, &args.reason);
+    job.change(change, "becomes a dead letter", common).await
 }
 
-pub(super) async fn run_now(RunNowArgs { job }: &RunNowArgs, common: &Common) -> Outcome {
-    let (admin, partition) = job.locate(common).await?;
-    job.change(&admin, ChangeJob::run_now(&job.queue, partition, job.offset), "is due now", common).await
+pub(super) async fn run_now(args: &RunNowArgs, common: &Common) -> Outcome {
+    let job = args.job.locate(common).await?;
+    warn_of_topics(&job.queue);
+    job.change(ChangeJob::run_now(&job.queue.name, job.partition, job.offset), "is due now", common).await
 }
 
 impl JobFlags {
-    /// Connects, and returns the job's partition. Without `-p` there must be no choice: each partition has the offset.
-    async fn locate(&self, common: &Common) -> Outcome<(Admin, i32)> {
-        let admin = connect(common).await?.admin();
-        if self.partition.is_none() {
-            let partitions = admin.describe_queue(&self.queue, 0).await?.partitions;
-            if partitions
-                .iter()
-                .any(|it| it.partition > 0 && self.topic.as_ref().is_none_or(|topic| *topic == it.topic))
-            {
-                return Err(Failure::usage("the topic has several partitions; name that of the job with -p"));
-            }
+    /// Fails unless the flags leave exactly one partition, since each partition has the offset.
+    async fn locate(&self, common: &Common) -> Outcome<Located> {
+        let client = connect(common).await?;
+        let QueueDescription { queue, partitions, .. } = client.admin().describe_queue(&self.queue, 0).await?;
+        let topic = match (&self.topic, &queue.topics[..]) {
+            (Some(topic), _) => topic.clone(),
+            (None, [only]) if queue.hidden_topics == 0 => only.name.clone(),
+            (None, _) => return Err(Failure::usage("the job's topic is not clear; name it with --topic")),
+        };
+        if self.partition.is_none() && partitions.iter().any(|it| it.partition > 0 && it.topic == topic) {
+            return Err(Failure::usage("the topic has several partitions; name that of the job with -p"));
         }
-        Ok((admin, self.partition.unwrap_or(0)))
+        Ok(Located { client, queue, topic, partition: self.partition.unwrap_or(0), offset: self.offset })
+    }
+}
+
+impl Located {
+    fn place(&self) -> String {
+        format!("{}/{} at offset {}", self.topic, self.partition, self.offset)
     }
 
-    async fn change(&self, admin: &Admin, change: ChangeJob, done: &str, common: &Common) -> Outcome {
-        let changed = admin.change_job(self.topic.iter().fold(change, ChangeJob::topic)).await?;
-        let place = format!("{}/{} at offset {}", changed.topic, changed.partition, changed.offset);
+    /// Returns a line with the job's key and value. A job that cannot be read can still be dropped.
+    async fn preview(&self) -> String {
+        let consumer =
+            self.client.consumer().partition(self.topic.as_str(), self.partition).isolation(Isolation::ReadUncommitted);
+        let consumer = consumer.start_at(StartAt::Offset(self.offset)).stop_at(StopAt::End);
+        let read = async { consumer.build().await?.next_record().await.transpose() };
+        match tokio::time::timeout(PREVIEW_MAX, read).await {
+            Ok(Ok(Some(record))) if record.offset == self.offset => preview::line(&record),
+            Ok(Ok(_)) => format!("{} has no record", self.place()),
+            Ok(Err(error)) => format!("{} cannot be read: {error}", self.place()),
+            Err(_) => format!("{} cannot be read now", self.place()),
+        }
+    }
+
+    async fn change(&self, change: ChangeJob, done: &str, common: &Common) -> Outcome {
+        let (place, changed) = (self.place(), self.client.admin().change_job(change.topic(&self.topic)).await?);
         let Some(before) = changed.before else {
-            let message = format!(
-                "{place} is no unfinished job of queue {}; `flowstone queue describe --open` lists jobs",
-                self.queue
-            );
+            let name = &self.queue.name;
+            let message =
+                format!("{place} is no unfinished job of queue {name}; `flowstone queue describe --open` lists jobs");
             return Err(Failure::new(Exit::NotFound, message));
         };
         say(format_args!("{place} {done}; it was {}", before.as_str()));

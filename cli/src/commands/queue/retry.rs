@@ -63,6 +63,10 @@ pub(super) async fn run(args: &RetryArgs, common: &Common) -> Outcome {
         report.done = Some(waiting_for(|| "retrying the dead letters".to_owned(), retrying).await?);
     }
     output::print(common.output, &report)?;
+    if let Retried { topic, retried: 0, retried_before: 0, refused: 0, .. } = report.result() {
+        let matching = if args.filter.is_some() { " that matches the filter" } else { "" };
+        say(format_args!("{topic} has no dead letter of this queue{matching}"));
+    }
     match report.result().refused {
         0 => Ok(()),
         refused => Err(Failure::failed(format!("{} cannot be retried", counted(refused, "dead letter")))),

@@ -231,6 +231,7 @@ impl Shown for Described {
             let known = partitions.iter().filter_map(|partition| Some((partition, partition.progress.as_ref()?)));
             let open = known.flat_map(|(partition, it)| it.open_jobs.iter().map(move |job| Open { partition, job }));
             parts.push(output::table_of(&Vec::from_iter(open), wide));
+            parts.extend(Some(partitions.iter().filter_map(unread).collect::<String>()).filter(|it| !it.is_empty()));
         }
         parts.extend((wide && !queue.configs.is_empty()).then(|| settings_table(queue)));
         let problems = problems(&self.described);
@@ -241,6 +242,12 @@ impl Shown for Described {
     fn name(&self) -> String {
         self.described.queue.name.clone()
     }
+}
+
+/// Returns a line that names the oldest job of a partition, if that is not among the open ones.
+fn unread(partition: &QueuePartition) -> Option<String> {
+    let progress = partition.progress.as_ref().filter(|it| it.lag > 0 && it.open.total() == 0)?;
+    Some(format!("{} has {} from offset {} on\n", partition.name(), counted(progress.lag, "unread job"), progress.next))
 }
 
 /// Says how near the fullest partition is to the `bound` of a hold.
@@ -255,6 +262,14 @@ fn problems(described: &QueueDescription) -> Vec<String> {
     let mut problems = topic_problems(queue);
     for partition in partitions {
         let place = partition.name();
+        if let Some(full) =
+            partition.progress.as_ref().filter(|it| queue.hold_bytes.is_some() && it.held_bytes >= queue.hold_bytes)
+        {
+            let oldest = full.lowest_unfinished;
+            problems.push(format!(
+                "{place} is full and refuses producers; finish or drop the job at offset {oldest}, or raise --hold"
+            ));
+        }
         problems.extend(match (&partition.progress, &partition.error) {
             (Some(progress), _) => progress.stall.as_ref().map(|stall| format!("{place} is stalled: {stall}")),
             (None, error) => Some(format!(

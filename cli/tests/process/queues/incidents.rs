@@ -9,6 +9,11 @@ fn paused_queue_delivers_nothing_and_its_jobs_can_be_changed() {
     site.run("queue pause mail").ok();
     site.run("queue take mail --idle 300ms").fails(1, &["queue mail is paused"]);
     site.run("queue list").fails(0, &["deliveries are paused"]);
+    site.run("queue alter mail --hold 10").ok();
+    site.progress_when(|progress| progress["held_bytes"].is_u64());
+    let text = site.run("queue describe mail --open").text();
+    assert!(text.contains("3 unread jobs from offset 0 on") && text.contains("jobs/0 is full"), "{text}");
+    site.run("queue drop mail --offset 0 --dry-run").fails(0, &[r#"value "dropped""#]);
     site.run("queue drop mail --offset 0").fails(0, &["jobs/0 at offset 0 is dropped"]);
     site.run("queue drop mail --offset 0").fails(3, &["no unfinished job"]);
     site.run("queue reject mail --offset 1 --reason typo").ok();
@@ -18,7 +23,7 @@ fn paused_queue_delivers_nothing_and_its_jobs_can_be_changed() {
     site.progress_when(|progress| progress["lag"] == 0);
     assert_eq!(site.run("consume dead -e --filter typo").text(), "rejected\n");
     let described = site.run("queue describe mail -o json").json();
-    assert!(described["dead_letters"] == 1 && described["queue"]["hold_bytes"] == 1 << 30, "{described}");
+    assert!(described["dead_letters"] == 1 && described["queue"]["hold_bytes"] == 10, "{described}");
 
     site.run("topic create wide -p 2").ok();
     site.run("queue alter mail --add-topic wide").ok();

@@ -97,6 +97,6 @@ function leftOut({ retried_before: before, refused, refusals, warnings }) {
     before > 0 && h('p.dim', `Retried before, and left out: ${count(before)}.`),
     refused > 0 && h('p', flag('warn', `${plural(refused, 'dead letter')} cannot be retried`)),
     refusals.slice(0, REFUSALS_MAX).map(({ partition, offset, reason }) => h('p.dim', `Partition ${partition}, offset ${offset}: ${sentence(reason)}`)),
-    warnings.map((warning) => h('p.dim', sentence(warning))),
+    warnings.map((warning) => h('p.warn', sentence(warning))),
   ];
 }

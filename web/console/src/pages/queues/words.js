@@ -70,6 +70,8 @@ export function openTotal(open) {
 /** @param {Schemas['Queue']} queue @returns {Cause[]} */
 export function queueCauses({ queue, partitions }) {
   const troubled = partitions.filter(({ progress }) => !progress || progress.stall);
+  const { hold_bytes: bound } = queue;
+  const full = partitions.filter(({ progress }) => bound !== null && (progress?.held_bytes ?? 0) >= bound);
   const more = troubled.length - CAUSES_MAX;
   /** @type {(title: string, text: string, action?: string[]) => Cause} */
   const warn = (title, text, action) => ({ level: 'warn', title, text, action });
@@ -77,6 +79,9 @@ export function queueCauses({ queue, partitions }) {
     ...queue.topics.filter((topic) => topic.topic_id === null).map(({ name }) => (
       warn(`Topic ${shown(name)} does not exist.`, 'If it is created again, the queue reads it from its start.')
     )),
+    ...full.slice(0, 1).map(({ topic, partition, progress }) => warn(
+      `The queue is full in ${plural(full.length, 'partition')}, so producers are refused.`,
+      `Finish or drop the oldest job, such as ${shown(topic)} / ${partition} @ ${progress?.lowest_unfinished}, or let the queue hold more.`)),
     ...troubled.slice(0, CAUSES_MAX).map(({ topic, partition, progress, error }) => (progress
       ? warn(`${shown(topic)} / ${partition} is stalled.`, sentence(progress.stall ?? ''))
       : warn(`The state of ${shown(topic)} / ${partition} is unknown.`, sentence(error ?? ''), ['Show partitions', href(['topics', topic, 'partitions'])])
