@@ -147,6 +147,9 @@ async fn certain_losses_get_warnings() {
     assert!(warns(61).await && !warns(59).await);
     assert!(set(&world, &[(HOLD, "1GiB")]).await.is_empty());
     assert!(!warns(61).await);
+    first_partition(&world, "mail", |it| it.held_bytes.is_some()).await;
+    assert!(set(&world, &[(HOLD, "9KiB")]).await.concat().contains("only 9 KiB"));
+    assert!(set(&world, &[(HOLD, "10")]).await.concat().contains("already holds"));
     assert!(set(&world, &[(HOLD, "0")]).await.concat().contains("without its hold"));
     alter_topic(&world, "jobs", &[("cleanup.policy", "compact")]).await;
     assert!(set(&world, &[]).await.concat().contains("`jobs` is compacted"));

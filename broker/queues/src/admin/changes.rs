@@ -46,7 +46,8 @@ pub fn create<'a>(
         plan(node, &change)?;
         change.topics = named_topics(node, &request.topics)?;
         let queue = changed(node, caller, change, request.validate_only).await?;
-        let warnings = node.table.with(|table| warnings::of(table, &queue));
+        let mut warnings = node.table.with(|table| warnings::of(table, &queue));
+        warnings.extend(warnings::of_bound(node, None, &queue).await);
         Ok(pb::CreateQueueResponse { queue: Some(definition(node, caller, &queue)), warnings })
     })
 }
@@ -68,7 +69,7 @@ pub fn alter<'a>(
         let before = find(node, &change.name)?;
         let queue = changed(node, caller, change, validate_only).await?;
         let mut warnings = node.table.with(|table| warnings::of(table, &queue));
-        warnings.extend(warnings::of_ended_hold(&before, &queue));
+        warnings.extend(warnings::of_bound(node, before.settings.hold_bytes, &queue).await);
         Ok(pb::AlterQueueResponse { queue: Some(definition(node, caller, &queue)), warnings })
     })
 }

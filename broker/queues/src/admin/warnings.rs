@@ -1,9 +1,22 @@
-//! Finds the ways in which a queue's settings and topics will lose jobs.
+//! Finds the ways in which a queue's settings and topics will lose jobs, or stop producers.
 
+use std::sync::Arc;
+
+use flowstone_broker_node::node::Node;
 use flowstone_coordination::config::queue::COPIES_DEAD_RECORDS;
 use flowstone_coordination::config::topic::TopicConfig;
+use flowstone_coordination::config::units::show_bytes;
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_coordination::metadata::table::MetadataTable;
+
+use super::calls::Wanted;
+use super::controller::find;
+use super::gather;
+
+/// A smaller bound of a hold probably lacks its unit.
+const USUAL_BOUND_MIN: u64 = 1 << 20;
+const HOLD_ENDS: &str =
+    "without its hold, the queue loses the unfinished jobs that are beyond their topic's retention within a minute";
 
 /// Returns sentences for the user who has created or changed `queue`.
 pub(super) fn of(table: &MetadataTable, queue: &Queue) -> Vec<String> {
@@ -27,9 +40,24 @@ pub(super) fn of(table: &MetadataTable, queue: &Queue) -> Vec<String> {
     warnings
 }
 
-/// Returns a sentence if the change from `before` to `after` ends a hold.
-pub(super) fn of_ended_hold(before: &Queue, after: &Queue) -> Option<String> {
-    let text =
-        "without its hold, the queue loses the unfinished jobs that are beyond their topic's retention within a minute";
-    (before.settings.hold_bytes.is_some() && after.settings.hold_bytes.is_none()).then(|| text.to_owned())
+/// Returns a sentence if a new bound of a hold loses jobs or stops producers. `before` is the earlier bound.
+pub(super) async fn of_bound(node: &Node, before: Option<u64>, queue: &Arc<Queue>) -> Option<String> {
+    let bound = match queue.settings.hold_bytes {
+        bound if bound == before => return None,
+        None => return Some(HOLD_ENDS.to_owned()),
+        Some(bound) => bound,
+    };
+    let shown = show_bytes(bound);
+    // Leaders measure only a hold that is stored, and so none that a dry run would begin.
+    if find(node, &queue.name).is_ok_and(|stored| stored.settings.hold_bytes.is_some()) {
+        let rows = gather::one(node, queue, Wanted { jobs_max: 0, with_lag: true }).await.partitions;
+        if let Some(full) = rows.iter().find(|row| row.held_bytes >= Some(bound)) {
+            return Some(format!(
+                "the queue already holds {shown} or more of {}/{}, so this bound refuses producers there at once",
+                full.topic, full.partition
+            ));
+        }
+    }
+    (bound < USUAL_BOUND_MIN)
+        .then(|| format!("the bound is only {shown}, so a few waiting jobs can stop the producers"))
 }
