@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_client::keys::ErasureState;
-use flowstone_client::{Client, Error, Result};
+use flowstone_client::{Client, Error, ErrorCode, Result};
 use flowstone_notation::moment::now_ms;
 use flowstone_protocol::ErrorCode as Code;
 use flowstone_registry::Registry;
@@ -118,7 +118,10 @@ impl Eraser {
             };
             let late = if dry_run { None } else { self.wait_for_queues(topic).await };
             let mut ends = Ends::new();
-            let error = erase_topic(&mut search, dry_run, &mut ends).await.err();
+            let mut error = erase_topic(&mut search, dry_run, &mut ends).await.err();
+            if !dry_run && error.is_none() && ends.is_empty() {
+                error = self.leave_status(topic).await.err();
+            }
             warnings.extend(search.limitation().filter(|_| error.is_none()));
             doubts.extend(search.undecoded().into_iter().chain(search.similar()));
             let (error, found) = (error.or_else(|| search.gap()).or(late), search.found());
@@ -145,6 +148,19 @@ impl Eraser {
             (true, false) => Outcome::Erasing,
         };
         Report { result, had_records, dry_run, topics, not_found, doubts, warnings }
+    }
+
+    /// Records the erasure of one key from one indexed topic, although it has found nothing. Scripts for release 0.3
+    /// wait until the status of such an erasure is done.
+    async fn leave_status(&self, topic: &Topic) -> Result<()> {
+        let is_only = self.scope.topics.iter().all(|it| it.sources.is_empty() == (it.name == topic.name));
+        if self.keys.len() > 1 || !is_only || !self.evidence(&topic.name).await?.erasures.is_empty() {
+            return Ok(());
+        }
+        match self.client.keys(&topic.name).erase(self.keys[0].given.clone()).await {
+            Err(error) if error.code() == ErrorCode::InvalidConfig => Ok(()),
+            erased => erased.map(drop),
+        }
     }
 
     async fn search(&self, topic: &Topic) -> Search {

@@ -1,6 +1,7 @@
 //! Tests `flowstone key erase` with several topics, encoded keys and dead letters.
 
 use crate::daemon::{Daemon, Setup};
+use crate::running::flowstone;
 use flowstone_test_support::blocking::until;
 use serde_json::json;
 
@@ -25,7 +26,9 @@ fn frozen_topic_is_named_and_the_rest_is_erased(broker: &Daemon) {
     broker.feed(&["produce", "shop-orders", "-k", ":", "-p", "0"], b"zoe:secret\nbob:kept\n").ok();
     broker.feed(&["produce", "shop-orders", "-k", ":", "-p", "1"], b"zoe:secret\n").ok();
     broker.feed(&["produce", "shop-frozen", "-k", ":"], b"zoe:secret\n").ok();
-    broker.run(&["queue", "work", "ship", "-n", "3", "--", "sh", "-c", "exit 65"]);
+    let worker =
+        flowstone(&["queue", "work", "ship", "--server", &broker.server, "-n", "3", "--", "sh", "-c", "exit 65"]);
+    assert!(worker.stderr.contains("3 rejected"), "{}", worker.stderr);
     until("the dead letters", || (values(broker, "dead").len() == 16).then_some(()));
     broker.run(&["group", "seek", "tables.sales", "--topic", "shop-orders", "--to", "start"]).ok();
     let erase = |more: &[&str]| {
