@@ -8,9 +8,6 @@ use serde_json::Value;
 use crate::error::Error;
 use crate::types::{Field, Kind};
 
-/// The property of a table that stores [`Columns::origins`].
-pub const ORIGINS_PROPERTY: &str = "flowstone.columns";
-
 /// The columns that every table has, in the order of their leaves in a file.
 pub(crate) const FIXED: [(&str, Kind); 9] = [
     ("_partition", Kind::Scalar(Scalar::Int)),
@@ -53,7 +50,7 @@ impl Columns {
         Self { fields: fields.collect(), last_id: 12, origins: Origins::new() }
     }
 
-    /// Reads the `fields` of a table's schema, its `last-column-id` and its [`ORIGINS_PROPERTY`].
+    /// Reads the `fields` of a table's schema, its `last-column-id` and its stored [`Self::origins`].
     ///
     /// # Errors
     /// If these are malformed, a column is required, or a column that every row has was dropped or changed.
@@ -70,7 +67,7 @@ impl Columns {
             return Err(Error::Schema("the id of a column is there twice, or is above `last-column-id`".into()));
         }
         let origins = serde_json::from_str(origins.unwrap_or("{}"))
-            .map_err(|error| Error::Schema(format!("the property `{ORIGINS_PROPERTY}` is malformed: {error}")))?;
+            .map_err(|error| Error::Schema(format!("the property `flowstone.columns` is malformed: {error}")))?;
         Ok(Self { fields, last_id, origins })
     }
 
@@ -84,32 +81,14 @@ impl Columns {
         self.last_id
     }
 
-    /// Returns the value of the [`ORIGINS_PROPERTY`]. It keeps a field in its column when either is renamed.
+    /// Returns text to store with the schema. It keeps a field in its column when either is renamed.
     pub fn origins(&self) -> String {
         serde_json::to_string(&self.origins).expect("numbers and strings are JSON")
-    }
-
-    /// Returns the id of a column at the top level.
-    pub fn id_of(&self, name: &str) -> Option<i32> {
-        self.fields.iter().find(|it| it.name == name).map(|it| it.id)
     }
 
     /// Returns the name and the type of each column at the top level.
     pub fn names_and_types(&self) -> Vec<(String, String)> {
         self.fields.iter().map(|it| (it.name.clone(), it.to_string())).collect()
-    }
-
-    /// Returns whether files that were written with `other` mean the same in a table with these columns. That is not
-    /// so if two writers have given one id to different fields.
-    pub fn covers(&self, other: &Self) -> bool {
-        fn covers(wide: &[Field], narrow: &[Field]) -> bool {
-            narrow.iter().all(|it| {
-                let same = wide.iter().find(|same| same.id == it.id);
-                same.is_some_and(|same| same.kind.holds(it.kind) && covers(&same.children, &it.children))
-            })
-        }
-        covers(&self.fields, &other.fields)
-            && other.origins.iter().all(|(id, marks)| self.origins.get(id).is_some_and(|it| it.is_superset(marks)))
     }
 }
 

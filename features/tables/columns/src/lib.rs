@@ -25,7 +25,7 @@ mod tests;
 mod types;
 mod writing;
 
-pub use columns::{Columns, ORIGINS_PROPERTY};
+pub use columns::Columns;
 pub use error::Error;
 pub use reading::{Rewriter, RowHead, scan};
 pub use rows::{Reading, Record, Rows};

@@ -59,17 +59,6 @@ fn different_fields_never_share_a_column() {
 }
 
 #[test]
-fn writers_that_give_one_id_to_different_fields_do_not_cover_each_other() {
-    let [a, wider, b] = [("a", "int"), ("a", "long"), ("b", "int")].map(|(name, of)| {
-        let mut table = Table::new();
-        table.put(1, &one_field(name, json!(of)), &json!({name: 1}));
-        table.rows.columns().clone()
-    });
-    assert!(wider.covers(&a) && a.covers(&Columns::new()));
-    assert!(!a.covers(&wider) && !a.covers(&b) && !Columns::new().covers(&a));
-}
-
-#[test]
 fn damaged_schema_is_refused_or_usable() {
     let mut table = Table::new();
     let sums =
