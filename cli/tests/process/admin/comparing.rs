@@ -162,9 +162,11 @@ fn restore_is_equal_and_each_kind_is_unknown_without_its_permission_and_differen
     assert_eq!(of(&clusters.compare("a b", 7), Kind::Records)["behind_by"], 1);
     clusters.shell("flowstone cluster compare b a").fails(1, &["differ in: records"]);
     clusters.compare("a b --topic odrers", 3);
-    clusters.shell("a key erase people nobody --yes; echo cy:3 | a produce people -k :").ok();
-    clusters.compare("a b --topic people", 1);
-    assert_eq!(of(&clusters.compare("a b --topic people --records", 7), Kind::Erasures)["verdict"], "equal");
+    // Only a log that has lost records stores the erasure of a key that it lacks.
+    clusters.shell("a topic trim orders 0 1 --yes; b topic trim orders 0 1 --yes").ok();
+    clusters.shell("a key erase orders nobody --yes; echo cy:3 | a produce people -k :").ok();
+    clusters.compare("a b --topic orders", 1);
+    assert_eq!(of(&clusters.compare("a b --topic orders --records", 7), Kind::Erasures)["verdict"], "equal");
 
     cases().for_each(|(_, (_, plant, _))| drop(clusters.shell(plant).ok()));
     let reports = ["a b --records", &through_kafka].map(|arguments| clusters.compare(arguments, 1));
