@@ -22,6 +22,7 @@ fn paused_queue_delivers_nothing_and_its_jobs_can_be_changed() {
     assert_eq!(site.run("queue take mail -n 1").text(), "early\n");
     site.progress_when(|progress| progress["lag"] == 0);
     assert_eq!(site.run("consume dead -e --filter typo").text(), "rejected\n");
+    site.run("queue retry mail --dry-run").fails(0, &["can then stop producers"]);
     let described = site.run("queue describe mail -o json").json();
     assert!(described["dead_letters"] == 1 && described["queue"]["hold_bytes"] == 10, "{described}");
 

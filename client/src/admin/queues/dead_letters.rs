@@ -59,7 +59,7 @@ pub struct Retried {
     pub refused: u64,
     /// Up to 20 of the refused letters.
     pub refusals: Vec<RefusedLetter>,
-    /// Sentences about records that were left out.
+    /// Sentences about records that were left out, and about a pause or a hold of the queue.
     pub warnings: Vec<String>,
 }
 
@@ -124,12 +124,16 @@ async fn ends<'a>(admin: &Admin, topic: &'a str) -> Result<Vec<(&'a str, i32, Of
 #[inline(never)]
 fn plan<'a>(admin: &'a Admin, queue: &'a str, selects: &'a mut Selects<'_>) -> BoxFuture<'a, Result<RetryPlan>> {
     Box::pin(async move {
-        let topic = admin.describe_queue(queue, 0).await?.queue.dead_letter_topic.ok_or_else(|| {
+        let definition = admin.describe_queue(queue, 0).await?.queue;
+        let topic = definition.dead_letter_topic.clone().ok_or_else(|| {
             let message = format!("queue {queue} has no dead-letter topic; to run dropped jobs again, seek the queue");
             Error::new(ErrorCode::InvalidRequest, message)
         })?;
         let (selected, mut expected) = select(admin, queue, &topic, selects).await?;
         let letters = ask(admin, queue, &selected, true, &mut expected).await?;
+        if !letters.is_empty() {
+            expected.warnings.extend(consequences(&definition));
+        }
         let (mut scan, mut sample) = (Scan::new(&admin.cluster)?, Vec::new());
         for &(partition, offset) in &letters[..letters.len().min(SAMPLE_MAX)] {
             let mut keep = |letter: RecordRef<'_>| {
@@ -140,6 +144,14 @@ fn plan<'a>(admin: &'a Admin, queue: &'a str, selects: &'a mut Selects<'_>) -> B
         }
         Ok(RetryPlan { expected, sample, queue: queue.to_owned(), letters })
     })
+}
+
+/// Returns a warning for each setting of `queue` that gives a retry an effect which users may not expect.
+fn consequences(queue: &QueueDefinition) -> impl Iterator<Item = String> {
+    const PAUSED: &str = "the queue is paused, so retried jobs wait until it is resumed";
+    const HOLDS: &str = "the queue holds its jobs, and all records after a retried job count towards its bound again; \
+                         an old job can then stop producers until it is finished, unless you raise the bound first";
+    [queue.is_paused.then_some(PAUSED), queue.hold_bytes.map(|_| HOLDS)].into_iter().flatten().map(str::to_owned)
 }
 
 /// Returns the selected letters of `queue` in ascending order, and a result that tells what was left out. A job that
