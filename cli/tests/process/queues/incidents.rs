@@ -35,7 +35,7 @@ fn paused_queue_delivers_nothing_and_its_jobs_can_be_changed() {
 fn dead_letters_return_to_their_own_queue_once() {
     let site = Site::with_queue("--dead-letters dead", "gone\nann\nbob\n");
     let reject = |queue: &str, count: u32| {
-        site.run(&format!("queue work {queue} -n {count} -- false")).fails(0, &["rejected"]);
+        site.worker_of(queue, &format!("-n {count}"), &["false"]).end().fails(0, &["rejected after"]);
         site.progress_when(|progress| progress["lag"] == 0);
     };
     let retry = |flags: &str| {

@@ -53,8 +53,12 @@ impl Site {
 
     /// Starts a worker of `mail` in the site's folder.
     fn worker(&self, flags: &str, command: &[&str]) -> Running {
+        self.worker_of("mail", flags, command)
+    }
+
+    fn worker_of(&self, queue: &str, flags: &str, command: &[&str]) -> Running {
         let mut worker = program();
-        worker.args(["queue", "work", "mail", "--server", &self.broker.server]).args(flags.split_whitespace());
+        worker.args(["queue", "work", queue, "--server", &self.broker.server]).args(flags.split_whitespace());
         worker.arg("--").args(command).current_dir(self.folder.path()).env("FLOWSTONE_JOB_KEY", "inherited");
         Running::spawn(worker)
     }
