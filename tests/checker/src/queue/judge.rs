@@ -43,7 +43,10 @@ impl History {
 
     fn check_deliveries(&self, record: &Record, verdict: &mut Verdict) {
         let max = self.rules.deliveries_max;
-        let count = record.deliveries.iter().map(|it| it.count).fold(record.deliveries.len() as u32, u32::max);
+        // A last attempt that was interrupted may be repeated: beside another job, or after a change of leader.
+        let is_counted = |it: &&Delivery| it.count < max || matches!(it.answer, Some((Answer::Confirmed, _)));
+        let counted = record.deliveries.iter().rev().skip(1).filter(is_counted).count() + 1;
+        let count = record.deliveries.iter().map(|it| it.count).fold(counted as u32, u32::max);
         if count > max {
             verdict.add(Kind::TooManyDeliveries, record.place, format!("it came {count} times; the limit is {max}"));
         }
