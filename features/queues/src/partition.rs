@@ -25,13 +25,13 @@ mod unlocking;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flowstone_deliveries::{DeliveryState, Generation, Loaded, Phase, QueueId, Returned};
+use flowstone_deliveries::{DeliveryState, Generation, Loaded, Phase, QueueId, Returned, Transaction};
 use flowstone_protocol::{Error, Offset, Term};
 use flowstone_random::Random;
 use flowstone_storage::Erasures;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
-use self::accepts::Accepts;
+use self::accepts::{Accepted, Accepts};
 use self::blocks::Blocks;
 use self::handles::Request;
 use self::letters::Letters;
@@ -132,6 +132,7 @@ impl Partition {
             expiry_check_at: None,
             locks_changed_at: now.monotonic,
         };
+        let mut accepted = Accepted::new();
         for (offset, mut record) in open {
             if is_injected(Bug::ForgetOpenKeys) {
                 record.key = None;
@@ -143,8 +144,8 @@ impl Partition {
                     record.phase = Phase::Locked { id, is_kafka: false };
                     Some(context.rules.lock)
                 }
-                Phase::Accepting { .. } => {
-                    partition.accepts.add(offset, now);
+                Phase::Accepting { producer, epoch, .. } => {
+                    accepted.entry(Transaction { producer, epoch }).or_default().push(offset);
                     None
                 }
                 Phase::Waiting { until, length_ms } => {
@@ -165,6 +166,7 @@ impl Partition {
             }
         }
         partition.expiry_check_at = (partition.open.locked() > 0).then(|| now.monotonic + context.rules.lock);
+        partition.accepts.add(accepted, now);
         partition.open.pack();
         partition.memory.set(partition.open.len());
         partition
@@ -284,10 +286,15 @@ impl Partition {
     }
 
     fn finish(&mut self, offset: Offset, context: &mut Context<'_>) {
+        self.forget(offset, context);
+        self.rounds.changed(offset);
+    }
+
+    /// Removes an open record from the memory only.
+    fn forget(&mut self, offset: Offset, context: &mut Context<'_>) {
         context.workers.unlocked(self.open.remove(offset, context.rules).holder);
         self.letters.remove(offset);
         self.unchecked.remove(&offset);
-        self.rounds.changed(offset);
     }
 
     /// Finishes a record that the log no longer has.

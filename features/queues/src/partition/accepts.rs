@@ -11,29 +11,41 @@ use flowstone_protocol::Offset;
 
 use super::{Context, Partition};
 use crate::attempts::Failure;
-use crate::effects::{Effect, Now};
+use crate::effects::{Counts, Effect, Now};
 
 /// Time between two checks, if no marker is reported.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// Time after which a transaction is reported as overdue, and between two such reports.
 const OVERDUE: Duration = Duration::from_secs(60);
 
+/// The records that transactions have accepted.
+pub(super) type Accepted = BTreeMap<Transaction, Vec<Offset>>;
+
 #[derive(Debug, Default)]
 pub(super) struct Accepts {
-    /// The records whose accepts are committed entries, and since when this leader knows that.
-    pending: BTreeMap<Offset, Duration>,
-    /// Those of the check that runs.
-    checking: Vec<Offset>,
+    /// The accepts whose entries are committed, apart from those of the check that runs.
+    pending: Vec<Group>,
+    checking: Vec<Group>,
     check_at: Duration,
     reported_at: Duration,
 }
 
+/// Records of one transaction. One marker decides them all, so a check asks only for the first.
+#[derive(Debug)]
+struct Group {
+    transaction: Transaction,
+    offsets: Vec<Offset>,
+    /// Since when this leader waits for the marker.
+    since: Duration,
+}
+
 impl Accepts {
-    pub(super) fn add(&mut self, offset: Offset, now: Now) {
-        if self.pending.is_empty() {
-            self.check_at = now.monotonic + CHECK_EVERY;
+    pub(super) fn add(&mut self, accepted: Accepted, now: Now) {
+        let since = now.monotonic;
+        if self.pending.is_empty() && self.checking.is_empty() {
+            self.check_at = since + CHECK_EVERY;
         }
-        self.pending.insert(offset, now.monotonic);
+        self.pending.extend(accepted.into_iter().map(|(transaction, offsets)| Group { transaction, offsets, since }));
     }
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
@@ -47,7 +59,7 @@ impl Partition {
         if let Some(&Phase::Locked { id, .. }) = self.open.get(offset).map(|open| &open.record.phase) {
             let phase = Phase::Accepting { id, producer: transaction.producer, epoch: transaction.epoch };
             self.change(offset, context, |open| (open.record.phase, open.deadline) = (phase, None));
-            self.rounds.accepting(offset);
+            self.rounds.accepting(transaction, offset);
         }
     }
 
@@ -59,21 +71,33 @@ impl Partition {
     pub(super) fn check_accepts(&mut self, context: &mut Context<'_>) {
         let (accepts, now) = (&mut self.accepts, context.now.monotonic);
         if accepts.wake_at().is_some_and(|at| at <= now) {
-            (accepts.checking, accepts.check_at) = (accepts.pending.keys().copied().collect(), now + CHECK_EVERY);
-            context.effects.push(Effect::Check { slot: self.slot, term: self.term, offsets: accepts.checking.clone() });
+            (accepts.checking, accepts.check_at) = (std::mem::take(&mut accepts.pending), now + CHECK_EVERY);
+            let offsets = accepts.checking.iter().map(|group| group.offsets[0]).collect();
+            context.effects.push(Effect::Check { slot: self.slot, term: self.term, offsets });
         }
     }
 
     pub(crate) fn checked(&mut self, fates: Vec<Fate>, context: &mut Context<'_>) {
-        for (offset, fate) in std::mem::take(&mut self.accepts.checking).into_iter().zip(fates) {
+        for (group, fate) in std::mem::take(&mut self.accepts.checking).into_iter().zip(fates) {
             match fate {
-                Fate::Pending => continue,
-                Fate::Committed => self.finish_accepted(offset, context),
-                Fate::Aborted => self.fail(offset, None, Failure::Interrupted, context),
+                Fate::Pending => self.accepts.pending.push(group),
+                Fate::Committed => self.forget_committed(&group.offsets, context),
+                Fate::Aborted => {
+                    group.offsets.into_iter().for_each(|it| self.fail(it, None, Failure::Interrupted, context))
+                }
             }
-            self.accepts.pending.remove(&offset);
         }
         self.report_overdue(context);
+    }
+
+    /// Removes records that a marker has finished. That needs no entry, which would delay the next locks by a flush.
+    fn forget_committed(&mut self, offsets: &[Offset], context: &mut Context<'_>) {
+        for run in offsets.chunk_by(|a, b| a.next() == *b) {
+            run.iter().for_each(|offset| self.forget(*offset, context));
+            self.free_blocks(run[0]..run[run.len() - 1].next());
+        }
+        let counts = Counts { accepted: offsets.len() as u64, ..Counts::default() };
+        context.effects.push(Effect::Counted { tp: self.slot.tp, counts });
     }
 
     fn report_overdue(&mut self, context: &mut Context<'_>) {
@@ -82,10 +106,8 @@ impl Partition {
             return;
         }
         self.accepts.reported_at = now;
-        let overdue = self.accepts.pending.iter().filter(|(_, since)| now >= **since + OVERDUE);
-        let overdue: BTreeMap<_, _> = overdue
-            .filter_map(|(offset, since)| Some((self.open.get(*offset)?.record.phase.transaction()?, now - *since)))
-            .collect();
+        let waits = self.accepts.pending.iter().map(|group| (group.transaction, now - group.since));
+        let overdue: BTreeMap<_, _> = waits.filter(|(_, wait)| *wait >= OVERDUE).collect();
         let report = |(transaction, pending)| Effect::Overdue { slot, transaction, pending };
         context.effects.extend(overdue.into_iter().map(report));
     }

@@ -5,13 +5,14 @@
 use std::collections::VecDeque;
 use std::iter::Peekable;
 
-use flowstone_deliveries::RangeWriter;
+use flowstone_deliveries::{RangeWriter, Transaction};
 use flowstone_protocol::internal::delivery_range::State;
 use flowstone_protocol::internal::{Deliveries, DeliveryRange};
 use flowstone_protocol::{Error, Offset};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use prost::Message;
 
+use super::accepts::Accepted;
 use super::{Context, Partition};
 use crate::delivery::{Delivery, Job};
 use crate::effects::{Counts, Effect};
@@ -49,7 +50,7 @@ struct Round {
     answers: Vec<(WorkerId, u64, Vec<Refusal>)>,
     verdicts: Vec<(u64, Vec<Verdict>)>,
     dying: Vec<Offset>,
-    accepting: Vec<Offset>,
+    accepting: Accepted,
     counts: Counts,
 }
 
@@ -87,8 +88,8 @@ impl Rounds {
         self.collecting.dying.push(offset);
     }
 
-    pub(super) fn accepting(&mut self, offset: Offset) {
-        self.collecting.accepting.push(offset);
+    pub(super) fn accepting(&mut self, transaction: Transaction, offset: Offset) {
+        self.collecting.accepting.entry(transaction).or_default().push(offset);
     }
 
     pub(super) fn handled(&mut self, request: u64, verdicts: Vec<Verdict>) {
@@ -180,7 +181,7 @@ impl Partition {
         confirm(answers, context);
         report(verdicts, context);
         counts.delivered = self.send(deliveries, context);
-        accepting.into_iter().for_each(|offset| self.accepts.add(offset, context.now));
+        self.accepts.add(accepting, context.now);
         dying.retain(|offset| self.is_dying(*offset));
         dying.into_iter().for_each(|offset| self.letters.add(offset));
         if counts != Counts::default() {

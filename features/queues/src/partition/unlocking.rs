@@ -228,7 +228,7 @@ impl Partition {
         self.unlock(offset, context, |open| open.record.deliveries = open.record.deliveries.saturating_sub(1));
     }
 
-    pub(super) fn finish_accepted(&mut self, offset: Offset, context: &mut Context<'_>) {
+    fn finish_accepted(&mut self, offset: Offset, context: &mut Context<'_>) {
         self.finish(offset, context);
         self.rounds.counts().accepted += 1;
     }

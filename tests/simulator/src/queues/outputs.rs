@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flowstone_coordination::transactions::commands::AdditionKind;
 use flowstone_coordination::transactions::state::TransactionVersion::V2;
 use flowstone_protocol::{
-    BatchHeader, Compression, LeaderEpoch, Marker, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence,
+    BatchHeader, Compression, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence,
     TopicPartition,
 };
 use flowstone_queues::{Generation, Outcome, Transaction};
@@ -76,6 +76,13 @@ impl World {
                 mark(&caller, producer, commit, partitions).await;
             }
         });
+    }
+
+    /// Checks that a job which a replica calls committed has had its commit marker.
+    pub(super) fn on_accept_committed(&mut self, generation: Generation, tp: TopicPartition, offset: Offset) {
+        if !self.transcripts.of(tp).has_gap && !self.queueing.ledger.is_finished(generation, tp, offset) {
+            self.fail(&format!("queue: a record is skipped, since no commit has finished offset {offset} of {tp}"));
+        }
     }
 
     /// Returns whether an output still waits for its marker.

@@ -9,8 +9,8 @@ use flowstone_coordination::partition_machine::{QueueCommand, QueueReply};
 use flowstone_deliveries::Loaded;
 use flowstone_protocol::{BatchHeader, Compression, Error, Offset, RecordBatchBuilder, Term, TopicPartition};
 use flowstone_queues::{
-    Block, Counts, Departure, Dispatcher, Effect, Generation, Handling, Letter, Now, Parsing, QueueId, Reach, Rules,
-    Settlement, Slot, Start, WorkerId, WorkerKind,
+    Block, Counts, Departure, Dispatcher, Effect, Fate, Generation, Handling, Letter, Now, Parsing, QueueId, Reach,
+    Rules, Settlement, Slot, Start, WorkerId, WorkerKind,
 };
 use flowstone_replication::ReadRequest;
 use futures::channel::mpsc;
@@ -251,6 +251,14 @@ impl Server {
         });
     }
 
+    fn checked(&mut self, slot: Slot, offsets: Vec<Offset>, fates: Vec<Fate>) {
+        let Some(&Served { generation, .. }) = self.served.get(&slot.tp).filter(|it| it.slot == slot) else { return };
+        for (offset, _) in offsets.into_iter().zip(&fates).filter(|(_, fate)| **fate == Fate::Committed) {
+            self.host.process.tell(move |world| world.on_accept_committed(generation, slot.tp, offset));
+        }
+        self.dispatcher.checked(slot, fates, self.now());
+    }
+
     fn poll(&mut self) {
         let (written, mut counts) = (self.written.take(), Counts::default());
         for effect in self.dispatcher.poll(self.now()) {
@@ -308,10 +316,10 @@ impl Server {
                 process.tell(move |world| world.on_settled_jobs(worker, request, result, &loads));
             }
             Effect::Check { slot, term, offsets } => {
-                let command = QueueCommand::Fates { queue: QUEUE, term, offsets };
+                let command = QueueCommand::Fates { queue: QUEUE, term, offsets: offsets.clone() };
                 let ask = async move |host: Host| host.command_queues(slot.tp, command).await;
                 self.call(ask, move |server, reply| match reply {
-                    Ok(QueueReply::Fates(fates)) => server.dispatcher.checked(slot, fates, server.now()),
+                    Ok(QueueReply::Fates(fates)) => server.checked(slot, offsets, fates),
                     other => server.fail(slot, &other.expect_err("only these two answers exist")),
                 });
             }
