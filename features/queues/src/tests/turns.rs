@@ -102,7 +102,8 @@ fn record_that_must_come_alone_is_not_starved_by_a_backlog() {
     let mut rig = three(Rules { deliveries_max: 2, ..RULES });
     rig.produce(0, ["-"; 100]);
     rig.join(2, WorkerKind::Stream);
-    rig.ask(1, 1);
+    rig.join(3, WorkerKind::Stream);
+    rig.ask(3, 1);
     rig.pass(LOCK - SECOND);
     let (busy, less_busy) = (rig.ask(1, 3), rig.ask(2, 2));
     rig.pass(SECOND);
