@@ -14,6 +14,8 @@ CATALOG += ["org.eclipse.jetty.ee10:jetty-ee10-servlet:12.1.12"]
 SPARK = ["org.apache.spark:spark-sql_2.13:4.1.3", f"org.apache.iceberg:iceberg-spark-runtime-4.1_2.13:{VERSION}"]
 SINK = [jvm.LOGGER, *(f"org.apache.iceberg:iceberg-{part}:{VERSION}" for part in ("kafka-connect", "parquet", "orc"))]
 SINK += [f"org.apache.kafka:connect-runtime:{jvm.KAFKA_VERSION}", *HADOOP]
+# Iceberg needs a newer version than Connect brings.
+SINK += ["com.fasterxml.jackson.core:jackson-annotations:2.22"]
 
 
 def program(name: str, artifacts: list[str]) -> str:
