@@ -47,9 +47,18 @@ impl Topic {
         )))
     }
 
-    /// Returns whether the topic keeps only each key's newest records.
-    pub(crate) fn is_compacted(&self) -> bool {
-        self.description.configs.iter().any(|it| it.key == "cleanup.policy" && it.value.contains("compact"))
+    /// Returns a warning for each lost range of these partitions that the table has not passed yet.
+    pub(crate) fn losses_ahead(&self, progress: &Progress, partitions: &[i32]) -> Vec<String> {
+        let lost = self.description.partitions.iter().flat_map(|partition| &partition.lost);
+        lost.filter(|it| partitions.contains(&it.partition))
+            .filter(|it| it.end_offset.unwrap_or(it.first_offset + 1) > progress.position(it.partition).offset)
+            .map(|it| format!("the table cannot get what partition {} has lost: {}", it.partition, it.text))
+            .collect()
+    }
+
+    /// Returns true also if this user may not see the topic's settings.
+    pub(crate) fn may_be_compacted(&self) -> bool {
+        self.description.configs.iter().all(|it| it.key != "cleanup.policy" || it.value.contains("compact"))
     }
 }
 

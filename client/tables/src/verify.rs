@@ -76,7 +76,7 @@ pub async fn verify(client: &Client, table: &Table, version: &Version) -> Result
         topic::scan(client, info, from, end, |it| tally.add_record(it.offset(), may_be_dropped(it.timestamp())))
             .await?;
         let behind = (info.last_stable_offset - end).max(0);
-        results.push(Verified { behind, ..tally.finish(if topic.is_compacted() { end } else { from }) });
+        results.push(Verified { behind, ..tally.finish(if topic.may_be_compacted() { end } else { from }) });
     }
     results.extend(tallies.into_values().map(|tally| tally.finish(0)));
     Ok(results)

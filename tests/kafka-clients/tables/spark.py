@@ -34,8 +34,8 @@ def table_stays_exact_beside_spark(context: Context) -> None:
         expect_equal(erasure.wait(), 1, "the erasure's exit code")
         expect_in(cause, erasure.errors())
 
-    add(1)
     add(2)
+    add(1)
     sql(f"CALL system.rewrite_data_files(table => '{NAME}', options => map('rewrite-all', 'true'))")
     sql(f"CALL system.rewrite_manifests('{NAME}')")
     sql(f"CALL system.expire_snapshots('{NAME}', TIMESTAMP '2999-01-01 00:00:00', 1)")

@@ -37,7 +37,7 @@ pub(super) struct Writer<'a> {
     pub(super) goals: BTreeMap<i32, i64>,
     /// Starts a round of upkeep.
     pub(super) upkeep: watch::Sender<()>,
-    /// The warnings about columns that were given.
+    /// The warnings about columns and losses that were given.
     pub(super) warned: BTreeSet<String>,
     pub(super) stop: watch::Receiver<bool>,
 }
@@ -91,7 +91,7 @@ impl Writer<'_> {
                 return Ok(ControlFlow::Break(()));
             }
 
-            let was_idle = pending.unread(&ends) == 0;
+            let was_idle = pending.unread(if self.settings.is_once { &self.goals } else { &ends }) == 0;
             let pause = self.fill(&mut reader, &mut pending, &ends).await?;
             (has_committed, is_settled) = (pending.has_moved(), true);
             version = match self.commit(&mut pending).await? {
@@ -130,7 +130,7 @@ impl Writer<'_> {
     }
 
     /// Compares the table with the topic, and shows the lag. Returns whether `ends` are now the topic's.
-    async fn look(&self, version: &Version, partitions: &[i32], ends: &mut BTreeMap<i32, i64>) -> Result<bool> {
+    async fn look(&mut self, version: &Version, partitions: &[i32], ends: &mut BTreeMap<i32, i64>) -> Result<bool> {
         self.group.show(&version.progress).await;
         // A writer that is done may end before the group has given it any partition.
         let is_done = self.is_done(version);
@@ -147,6 +147,9 @@ impl Writer<'_> {
             topic => topic?,
         };
         topic.check(&version.progress, is_own)?;
+        for loss in topic.losses_ahead(&version.progress, partitions) {
+            self.warn_once(loss);
+        }
         *ends = topic.offsets.iter().map(|it| (it.partition, it.last_stable_offset)).collect();
         let own = topic.offsets.iter().filter(|it| partitions.contains(&it.partition));
         let lag = own.map(|it| it.high_watermark - version.progress.position(it.partition).offset).sum();
@@ -226,11 +229,17 @@ impl Writer<'_> {
         let bad = pending.first_bad.as_ref().map(|place| {
             format!("bad records: {}, the first at {place}; their rows have `_raw` and `_error`", pending.bad_records)
         });
-        let new = pending.rows.take_warnings().into_iter().filter(|warning| self.warned.insert(warning.clone()));
-        for warning in new.chain(bad) {
+        pending.rows.take_warnings().into_iter().for_each(|warning| self.warn_once(warning));
+        if let Some(warning) = bad {
             self.monitor.tell(Event::Warning(&warning));
         }
         self.monitor.tell(Event::Committed(pending.count, version));
+    }
+
+    fn warn_once(&mut self, warning: String) {
+        if self.warned.insert(warning.clone()) {
+            self.monitor.tell(Event::Warning(&warning));
+        }
     }
 
     async fn start_again(&self, refusal: Refusal) -> Result<ControlFlow<()>> {

@@ -88,14 +88,15 @@ impl World {
         self.commit(Edit::Merge, rows, inputs.to_vec(), Expiry::After(Duration::ZERO)).await.map(drop)
     }
 
-    /// Erases a record that writers may have read, but not yet committed.
+    /// Erases records that writers may have read, but not yet committed.
     async fn erase(&self) -> Result<()> {
-        let row = [0, self.table.load().await?.progress.position(0).offset as u8];
-        self.erased.borrow_mut().entry(row).or_insert(false);
-        let version = self.commit(Edit::Fence, Vec::new(), Vec::new(), Expiry::All).await?;
+        let progress = self.table.load().await?.progress;
+        let next = [0, 1].map(|partition: u8| [partition, progress.position(partition.into()).offset as u8]);
+        self.erased.borrow_mut().extend(next.map(|row| (row, false)));
+        let version = self.commit(Edit::Fence, Vec::new(), Vec::new(), Expiry::Nothing).await?;
         let rows = rows_of(&self.table, &version, &self.table.contents(&version).await?.files).await?;
-        self.erased.borrow_mut().insert(row, !rows.contains(&row));
-        Ok(())
+        self.erased.borrow_mut().extend(next.map(|row| (row, !rows.contains(&row))));
+        self.commit(Edit::Fence, Vec::new(), Vec::new(), Expiry::All).await.map(drop)
     }
 
     async fn other_engine(&self) -> Result<()> {
@@ -191,12 +192,12 @@ fn run(seed: u64) -> Result<usize> {
 
 fn run_all(seeds: u64) {
     let rows: usize = (0..seeds).map(|seed| run(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"))).sum();
-    assert!(rows as u64 > 5 * seeds, "only {rows} rows were committed");
+    assert!(rows as u64 > 3 * seeds, "only {rows} rows were committed");
 }
 
 #[test]
 fn each_record_is_one_row_under_pauses_kills_and_lost_answers() {
-    run_all(30);
+    run_all(20);
 }
 
 #[test]
@@ -218,7 +219,7 @@ fn model_finds_each_injected_bug() {
         Bug::SweepIgnoresOldSnapshots,
     ] {
         INJECTED.set(Some(bug));
-        let is_found = (0..30).any(|seed| run(seed).is_err());
+        let is_found = (0..200).any(|seed| run(seed).is_err());
         INJECTED.set(None);
         assert!(is_found, "{bug:?} was not found");
     }

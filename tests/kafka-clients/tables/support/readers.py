@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import os
 import sys
 from typing import Any
 
@@ -19,6 +20,8 @@ Row = dict[str, Any]
 def library(name: str) -> Any:
     if (folder := str(packages.pip(*PACKAGES))) not in sys.path:
         sys.path.insert(0, folder)
+        # polars then finds the files through pyiceberg, and reads them itself.
+        os.environ["POLARS_ICEBERG_PLANNER"] = "pyiceberg"
     return importlib.import_module(name)
 
 
