@@ -118,11 +118,17 @@ async fn restored_queue_is_paused_knows_its_retried_letters_and_has_no_pending_a
     let world = with_archive(archive.path()).await;
     let restores = client(&world).await.archive();
     soon("a restore", restores.restore_cluster(RestoreCluster::new(&cluster_id))).await.expect("restored");
-    first_partition(&world, "mail", |it| it.lag == 1).await;
+    first_partition(&world, "mail", |it| it.open_jobs.iter().map(|job| job.offset).eq([1])).await;
     assert!(described(&world, "mail", |_| true).await.queue.is_some_and(|queue| queue.is_paused));
     let letters = retry(&world, &[0, 1, 2], false).await.expect("answered");
     let (before, now) = (pb::LetterOutcome::RetriedBefore, pb::LetterOutcome::Retried);
     assert_eq!(Vec::from_iter(letters.iter().map(pb::RetriedLetter::outcome)), [before, before, now]);
     set_paused(&world, false).await.expect("resumed");
-    assert_jobs(&world, &jobs, &[("mail", &["pending", "dead", "new"])]).await;
+    let mut worker = Worker::join(&world, 1, "mail").await;
+    // The spare credit lets the queue pass the marker, which the estimated lag of an archived log takes for a job.
+    worker.credit(3);
+    let rest = worker.delivered(2).await;
+    assert_eq!((values(&rest), rest[0].deliveries), (vec!["pending", "dead"], 1));
+    worker.accept(&rest).await;
+    finished(&world, "mail").await;
 }

@@ -158,9 +158,6 @@ async fn level_4_refuses_all_handles_and_its_dead_letters_are_retried_after_the_
     create_topic(&world, "dead", 1, &[]).await;
     create_queue(&world, "mail", &["jobs"], &[(DEAD_LETTERS, "dead")]).await.expect("created");
     put(&world, &jobs, &["old"]).await;
-    world.kill(1).await;
-    world.install(1, 5);
-    world.start(1).await;
 
     let mut worker = Worker::join(&world, 1, "mail").await;
     let (job, producer) = (worker.take(1).await, Transactor::begin(&world, "worker", 60_000).await.expect("begun"));
@@ -175,10 +172,13 @@ async fn level_4_refuses_all_handles_and_its_dead_letters_are_retried_after_the_
     worker.settle(&job, JobOutcome::Reject).await;
     finished(&world, "mail").await;
 
-    until("level 5", async || {
-        world.any().admin.finish_upgrade(pb::FinishUpgradeRequest::default()).await.map_err(|status| status.to_string())
-    })
-    .await;
+    drop(worker);
+    world.stop(1).await;
+    world.ended(1).await;
+    world.install(1, 5);
+    world.start(1).await;
+    until("level 5", async || set_paused(&world, false).await.map_err(|error| error.to_string())).await;
+    finished(&world, "mail").await;
     assert_eq!(outcomes(&world, &[0], false).await, [Retried]);
     work(&world, &["old"], JobOutcome::Accept).await;
 }
