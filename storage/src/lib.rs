@@ -78,11 +78,12 @@ pub use erasure::{ErasedKey, Erasure, ErasureChange, Erasures, Finding, KeyHash}
 pub use error::{OpenError, ReadError, StorageError};
 pub use hard_state::{HardState, HardStateDamage, HardStateFile};
 pub use journal::{Journal, JournalConfig, JournalMetrics, OVERLAPPING_FLUSHES_MAX};
-pub use log::holds::QueueHold;
 pub use log::log_start::LogStart;
 pub use log::offload::ArchiveConfig;
 pub use log::retention::RetentionConfig;
-pub use log::{Appended, EntryBody, EntryMeta, FlushDone, FlushGroup, FlushJob, Log, LogConfig, LogEntry, NewLog};
+pub use log::{
+    Appended, EntryBody, EntryMeta, FlushDone, FlushGroup, FlushJob, Log, LogConfig, LogEntry, NewLog, QueueHold,
+};
 pub use read::archived::ArchivedRead;
 pub use read::range::{Range, RangeTicket};
 pub use read::visible_records::{AbortedRecords, VisibleFromEnd, WALKED_BATCHES_MAX};

@@ -24,7 +24,7 @@ mod entry;
 pub(crate) mod epochs;
 mod flush;
 mod flush_group;
-pub(crate) mod holds;
+mod holds;
 pub(crate) mod journaled;
 pub(crate) mod log_start;
 pub(crate) mod offload;
@@ -45,8 +45,8 @@ use flowstone_protocol::control::ControlFormat;
 use flowstone_protocol::{LeaderEpoch, Offset, RaftIndex, Term};
 
 use self::age::Ahead;
-pub use self::config::LogConfig;
 pub(crate) use self::config::OpenLog;
+pub use self::config::{LogConfig, QueueHold};
 pub use self::create::NewLog;
 pub use self::entry::{Appended, EntryBody, EntryMeta, LogEntry};
 use self::epochs::Epochs;

@@ -121,7 +121,7 @@ fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     broker.run(&["archive", "enable"]).ok();
     broker.run(&["backup", "create"]).ok();
     create_mirror_topic(&broker);
-    broker.run(&["queue", "create", "q", "--topic", "t"]).ok();
+    broker.run(&["queue", "create", "q", "--topic", "t", "--hold", "1GiB"]).ok();
     // Cause an error, so that the metric for errors has a value.
     broker.run(&["topic", "delete", "nothing", "--yes"]).fails(3, &["nothing"]);
     ask_for_missing_topic(kafka);
@@ -131,6 +131,8 @@ fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     while ![
         "flowstone_group_lag{",
         "flowstone_queue_stalled_partitions{",
+        "flowstone_queue_held_bytes{",
+        "flowstone_queue_oldest_open_seconds{",
         "flowstone_kafka_errors_total{",
         "flowstone_autopilot_broker_load{",
     ]

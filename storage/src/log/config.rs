@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use super::holds::QueueHold;
+use flowstone_protocol::Offset;
+
 use super::offload::ArchiveConfig;
 use crate::compaction::CompactionConfig;
 use crate::disk::Disk;
@@ -34,6 +35,21 @@ pub struct LogConfig {
     pub archive: Option<ArchiveConfig>,
     /// The queues that hold their jobs in this log.
     pub holds: Arc<[QueueHold]>,
+}
+
+/// A queue whose unfinished records retention must not delete. The replica enforces it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueHold {
+    /// Id of the queue.
+    pub queue: u64,
+    /// Name of the queue, for errors.
+    pub name: String,
+    /// Generation of `start`. A stored state of the queue with a lower one is about to be replaced.
+    pub generation: u64,
+    /// Where the queue begins; `None` for the log start.
+    pub start: Option<Offset>,
+    /// Size of the held part of the log at which producers are refused.
+    pub bytes_max: u64,
 }
 
 impl LogConfig {

@@ -1,37 +1,19 @@
-//! Holds: the queues for which retention waits, and the size of what they keep.
+//! Measures the part of a log that a queue keeps from retention.
 
 use flowstone_protocol::Offset;
 
 use super::Log;
 use crate::catalog::ArchivedObject;
-use crate::read::RecordCount;
-
-/// A queue whose unfinished records retention must not delete. The replica enforces it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct QueueHold {
-    /// Id of the queue.
-    pub queue: u64,
-    /// Name of the queue, for errors.
-    pub name: String,
-    /// Generation of `start`. A stored state of the queue with a lower one is about to be replaced.
-    pub generation: u64,
-    /// Where the queue begins; `None` for the log start.
-    pub start: Option<Offset>,
-    /// Size of the held part of the log at which producers are refused.
-    pub bytes_max: u64,
-}
 
 impl Log {
-    /// Returns whether the log may have a record at `from` or later. Never blocks on the disk.
+    /// Returns whether the log has a record at `from` or later; true if an index cannot be read. An estimate could keep
+    /// an empty queue full, so this may wait for the disk, once for each sealed segment.
     pub fn may_have_records_from(&mut self, from: Offset) -> bool {
-        let (from, end) = (from.max(self.log_start), self.end_offset);
-        // The count of a part of an object is an estimate.
-        let is_archived = || self.catalog.objects_from(from).iter().any(|it| it.records > 0 && it.records_end > from);
-        from < end && (is_archived() || !matches!(self.records_between(from, end), Ok(RecordCount::Exact(0))))
+        from < self.end_offset && !self.records_end_below(self.end_offset).is_ok_and(|end| end <= Some(from))
     }
 
     /// Returns the size of the log from `from` to its end, also of offloaded batches. Returns 0 if that part has no
-    /// record. Never blocks on the disk, so the share of the first object or sealed segment may be an estimate.
+    /// record. The share of the first object or sealed segment may be an estimate.
     pub fn held_bytes(&mut self, from: Offset) -> u64 {
         if !self.may_have_records_from(from) {
             return 0;
