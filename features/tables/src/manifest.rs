@@ -6,7 +6,7 @@ use crate::avro::{self, Datum, Output, Parsed};
 use crate::metadata::Metadata;
 
 /// The only columns whose bounds are in manifests, with the size of a bound. So no key or value stays in a manifest.
-pub(crate) const BOUNDED: [(&str, usize); 3] = [("_partition", 4), ("_offset", 8), ("_time", 8)];
+pub(crate) const BOUNDED: [(&str, usize); 3] = [("_partition_id", 4), ("_offset", 8), ("_time", 8)];
 /// The branch of a union with null that has a value.
 const PRESENT: i64 = 1;
 
@@ -29,7 +29,7 @@ pub struct DataFile {
 /// The lowest and the highest value of three columns in a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
-    /// Of `_partition`.
+    /// Of `_partition_id`.
     pub partition: [i64; 2],
     /// Of `_offset`.
     pub offset: [i64; 2],

@@ -10,7 +10,7 @@ use crate::types::{Field, Kind};
 
 /// The columns that every table has, in the order of their leaves in a file.
 pub(crate) const FIXED: [(&str, Kind); 9] = [
-    ("_partition", Kind::Scalar(Scalar::Int)),
+    ("_partition_id", Kind::Scalar(Scalar::Int)),
     ("_offset", Kind::Scalar(Scalar::Long)),
     ("_time", Kind::Scalar(Scalar::Timestamp)),
     ("_key", Kind::Scalar(Scalar::Bytes)),

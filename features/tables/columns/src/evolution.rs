@@ -14,6 +14,19 @@ use crate::types::{Field, Kind};
 
 /// Maximum id of a column. Each row costs time and memory for each column of the table.
 const ID_MAX: i32 = 10_000;
+/// The names of Iceberg's metadata columns. Spark refuses to read a table's own column with such a name.
+const RESERVED: [&str; 10] = [
+    "_file",
+    "_pos",
+    "_deleted",
+    "_spec_id",
+    "_partition",
+    "_change_type",
+    "_change_ordinal",
+    "_commit_snapshot_id",
+    "_row_id",
+    "_last_updated_sequence_number",
+];
 
 /// The column that takes a value, and those that take its parts, in the order of the value's tokens.
 #[derive(Debug)]
@@ -112,14 +125,17 @@ impl Change {
             let name = name.to_lowercase();
             fields.iter().find(|it| it.name.to_lowercase() == name)
         };
-        let Some(taken) = holder(&wanted) else { return wanted };
+        let cause = match holder(&wanted) {
+            Some(it) => format!("the column `{path}{}` ({it}) has another type or belongs to another field", it.name),
+            None if path.is_empty() && RESERVED.contains(&&*wanted.to_lowercase()) => {
+                "Iceberg reserves its name".into()
+            }
+            None => return wanted,
+        };
         let is_free = |name: &String| holder(name).is_none() && members.iter().all(|it| it.name != *name);
         let name = (2..u32::MAX).map(|number| format!("{wanted}_{number}")).find(is_free).expect("few names are taken");
-        self.warnings.push(format!(
-            "the field `{path}{}` gets the new column `{path}{name}`, because the column `{path}{}` ({taken}) has \
-             another type or belongs to another field",
-            member.name, taken.name
-        ));
+        self.warnings
+            .push(format!("the field `{path}{}` gets the new column `{path}{name}`, because {cause}", member.name));
         name
     }
 }

@@ -23,7 +23,7 @@ const HEAD: [usize; 6] = [PARTITION, OFFSET, TIME, KEY, TOMBSTONE, ERROR];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RowHead<'a> {
-    /// `_partition`.
+    /// `_partition_id`.
     pub partition: i32,
     /// `_offset`.
     pub offset: i64,
@@ -103,7 +103,7 @@ fn heads(leaves: [&Leaf; HEAD.len()]) -> Result<Vec<RowHead<'_>>, Error> {
             let (is_tombstone, is_bad) = (matches!(tombstone, Some(Integer(1))), error.is_some());
             Ok(RowHead { partition: partition as i32, offset, time_micros, key, is_tombstone, is_bad })
         }
-        _ => Err(Error::File("a row lacks `_partition`, `_offset` or `_time`, so it is not from the topic".into())),
+        _ => Err(Error::File("a row lacks `_partition_id`, `_offset` or `_time`, so it is not from the topic".into())),
     };
     leaves[0].entries().map(head).collect()
 }

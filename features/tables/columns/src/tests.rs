@@ -73,7 +73,7 @@ fn rows(file: &DataFile) -> Vec<Value> {
 
 /// As [`rows`], without the columns that every row sets.
 fn fields(file: &DataFile) -> Value {
-    let usual = ["_partition", "_offset", "_time", "_headers", "_schema_id", "_tombstone"];
+    let usual = ["_partition_id", "_offset", "_time", "_headers", "_schema_id", "_tombstone"];
     let mut rows = rows(file);
     rows.iter_mut().for_each(|row| row.as_object_mut().unwrap().retain(|name, _| !usual.contains(&name.as_str())));
     rows.into()

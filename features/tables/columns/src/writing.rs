@@ -24,7 +24,7 @@ pub struct DataFile {
     pub bytes: Bytes,
     /// Number of rows.
     pub rows: u64,
-    /// Bounds of `_partition`.
+    /// Bounds of `_partition_id`.
     pub partitions: (i32, i32),
     /// Bounds of `_offset`.
     pub offsets: (i64, i64),

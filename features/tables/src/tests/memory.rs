@@ -93,7 +93,7 @@ impl Files for Memory {
 
 /// Returns a schema with the bounded columns, and then these.
 pub(super) fn schema(more: &[&str]) -> Value {
-    let names = ["_partition", "_offset", "_time"].iter().chain(more);
+    let names = ["_partition_id", "_offset", "_time"].iter().chain(more);
     json!({ "type": "struct", "fields": Vec::from_iter(names.zip(1..).map(|(name, id)| json!({ "id": id, "name": name }))) })
 }
 

@@ -56,7 +56,7 @@ def rows(table: Table) -> list[Row]:
     """Returns all rows by partition and offset, after checking that the readers agree on each value."""
 
     def ordered(arrow: Any) -> list[Row]:
-        return sorted(map(_plain, arrow.to_pylist()), key=lambda row: (row["_partition"], row["_offset"]))
+        return sorted(map(_plain, arrow.to_pylist()), key=lambda row: (row["_partition_id"], row["_offset"]))
 
     opened, options = pyiceberg(table), None
     if table.lake.endpoint:

@@ -54,7 +54,9 @@ fn different_fields_never_share_a_column() {
     table.put(3, &one_field("City", json!("string")), &json!({"City": "c"}));
     table.put(4, &one_field("_offset", json!("long")), &json!({"_offset": 9}));
     table.put(5, &one_field("card", json!(["int", "string"])), &json!({"card": 1}));
-    let rows = json!([{"card": "a"}, {"city": "b"}, {"City_2": "c"}, {"_offset_2": 9}, {"card_2": "1"}]);
+    table.put(6, &one_field("_deleted", json!("int")), &json!({"_deleted": 1}));
+    let rows =
+        json!([{"card": "a"}, {"city": "b"}, {"City_2": "c"}, {"_offset_2": 9}, {"card_2": "1"}, {"_deleted_2": 1}]);
     assert_eq!(table.merged(), rows);
 }
 
