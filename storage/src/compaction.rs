@@ -406,14 +406,10 @@ impl Log {
     pub fn remove_replaced(&mut self) {
         let Self { disk, dir, compaction, .. } = self;
         let Some(pending) = &mut compaction.pending else { return };
-        pending.replaced.retain(|files| {
-            if Arc::strong_count(files) > 1 {
-                return true;
-            }
-            // Ignore failures: the next opening removes the files.
-            let _ = remove_files(&**disk, dir, files.name);
-            false
-        });
+        // A file that cannot be removed stays listed. So the next call tries again, and no erasure counts as done.
+        pending
+            .replaced
+            .retain(|files| Arc::strong_count(files) > 1 || remove_files(&**disk, dir, files.name).is_err());
     }
 }
 

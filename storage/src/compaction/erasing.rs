@@ -4,17 +4,20 @@
 //! have such records. Segments of the Raft log are always rewritten, because cleaned segments must come first. At last
 //! it has the journal drop its copies, and stores how far the log is erased. How far it is compacted does not change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_protocol::record::cleaning::Cleaned;
 use flowstone_protocol::{Offset, RaftIndex};
 
+use super::writer::remove_files;
 use super::{Cleaner, Compaction, CompactionLimits, Input, Phase, Stepped};
 use crate::erasure::{ErasureChange, Erasures};
 use crate::error::StorageError;
 use crate::journal::Journal;
 use crate::log::Log;
+use crate::segment::segment_name::SegmentName;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
 /// What a pass that erases needs besides the state of any pass.
@@ -28,6 +31,8 @@ pub(super) struct Erasing {
     /// Whether neighbouring segments may become one. Each erasure closes a segment, so they would pile up otherwise.
     may_join: bool,
     journal: Option<Arc<Journal>>,
+    /// The segments that the log knew when the pass began; `None` once all other cleaned ones are removed.
+    known: Option<BTreeSet<SegmentName>>,
 }
 
 impl Log {
@@ -43,7 +48,7 @@ impl Log {
 
     /// Returns the index up to which the log's files and the journal have done all steps of the erasures.
     pub fn erased_to(&self) -> RaftIndex {
-        // A reader may keep a replaced segment on the disk.
+        // A reader or a failing disk may keep a replaced segment on the disk.
         if self.compaction.pending().replaced.is_empty() {
             self.compaction.cleaning.erased_to
         } else {
@@ -102,7 +107,9 @@ impl Log {
         self.compaction.pending_mut().has_erased = true;
         let cleaner = Cleaner::erasing(self.compaction.cleaning.cleanness(), erasures.clone());
         let may_join = !expires && self.config.archive.is_none_or(|archive| archive.local.time.is_none());
-        let erasing = Erasing { erasures, from: offsets.start, to, may_join, journal: self.journal() };
+        let replaced = self.compaction.pending().replaced.iter().map(|files| files.name);
+        let known = Some(self.sealed.iter().map(|segment| segment.name).chain(replaced).collect());
+        let erasing = Erasing { erasures, from: offsets.start, to, may_join, journal: self.journal(), known };
         Some(Compaction { erasing: Some(erasing), phase: Phase::Searching, ..self.pass(cleaner, limits, inputs) })
     }
 }
@@ -115,8 +122,22 @@ impl Erasing {
 }
 
 impl Compaction {
+    /// Removes the outputs that failed passes and repairs have left. They would keep their records until the next opening.
+    fn remove_leftovers(&mut self) -> Result<(), StorageError> {
+        let Some(known) = self.erasing.as_mut().and_then(|erasing| erasing.known.take()) else { return Ok(()) };
+        // The file `compacted` may name one of them.
+        self.busy.rewrite_if_unsure(&self.cleaning, &self.disk, &self.dir)?;
+        let files = self.disk.read_dir(&self.dir).map_err(StorageError::io("list", &self.dir))?;
+        let segments = files.iter().filter_map(|file| SegmentName::of_log_file(file));
+        for name in segments.filter(|name| name.is_cleaned() && !known.contains(name)) {
+            remove_files(&*self.disk, &self.dir, name)?;
+        }
+        Ok(())
+    }
+
     /// Reads about `bytes_max` bytes of cleaned segments, and marks those that have erased records.
     pub(super) fn search(&mut self, bytes_max: u64) -> Result<u64, StorageError> {
+        self.remove_leftovers()?;
         let Some(Erasing { erasures, from, .. }) = &self.erasing else { unreachable!("only an erasure searches") };
         let (erasures, from, mut bytes) = (erasures.clone(), *from, 0);
         while bytes < bytes_max {

@@ -13,10 +13,11 @@ use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::record::records;
 use flowstone_protocol::{Compression, ControlType, Offset, RaftIndex, RecordBatchBuilder, Term, Timestamp};
 use flowstone_random::Random;
-use flowstone_storage::sim_disk::Crash;
+use flowstone_storage::segment_name::SegmentName;
+use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{
     Checkpoint, Compaction, CompactionConfig, CompactionLimits, Disk, EntryBody, ErasedKey, ErasureChange, Erasures,
-    Finding, KeyHash, Log, LogConfig, LogEntry, Read, Settled, SimDisk,
+    Finding, KeyHash, Log, LogConfig, LogEntry, OpenMode, Read, Settled, SimDisk,
 };
 
 use crate::source::{self, DIR, NOW};
@@ -276,7 +277,7 @@ fn pass_rewrites_only_segments_with_the_key_and_a_repair_is_erased_again() {
     assert!(before.len() > 5 && before[0] != after[0] && before[1..4] == after[1..4], "{before:?} {after:?}");
 
     // The source of the repair has not applied the erasure.
-    let first = flowstone_storage::segment_name::SegmentName::of_log_file(&after[0]).unwrap();
+    let first = SegmentName::of_log_file(&after[0]).unwrap();
     let mut repair = run.log.copy_segment(first).unwrap();
     repair.append(unerased.bytes, unerased.cleanness).unwrap();
     run.log.copied(&mut repair);
@@ -296,6 +297,26 @@ fn no_pass_begins_before_it_can_finish_an_erasure() {
     source::checkpoint(&mut run.log);
     assert!(run.begin_erasure().is_none(), "the second record is in the active segment");
     run.finish();
+}
+
+#[test]
+fn neither_a_failed_removal_nor_the_output_of_a_failed_pass_keeps_a_record() {
+    for removals in 0..8 {
+        let mut run = Run::new(0);
+        (0..5).for_each(|_| run.write(vec!["ada".into()], true));
+        run.erase("ada".into());
+        run.seal();
+        let output = SegmentName { cleaned: 9, base_offset: Offset::new(3), first_index: RaftIndex::new(5) };
+        let leftover = Path::new(DIR).join(output.log_file());
+        run.sim.open(&leftover, OpenMode::CreateNew).unwrap();
+        run.sim.fail(Operation::Remove, removals);
+        let mut pass = run.begin_erasure().unwrap();
+        while pass.step(1 << 20).inspect(|_| run.log.compacted(&mut pass)).is_ok_and(|step| !step.is_done) {}
+        drop(pass);
+        run.sim.cancel_faults();
+        run.finish();
+        assert_eq!(run.sim.bytes(&leftover), None);
+    }
 }
 
 #[test]

@@ -39,6 +39,8 @@ impl Plan {
             plan.archive = Some(ArchivePlan::without_backups(&mut random));
             plan.faults.extend([Fault::StoreDown, Fault::StoreSlow]);
         }
+        // A log that writes alone does not use the journal.
+        plan.groups = 1 + usize::from(plan.journal_bytes > 0 && random.one_in(2));
         plan.erasures = Some(ErasurePlan {
             is_compacted: plan.archive.is_none() && random.one_in(3),
             tombstones_kept: Duration::from_millis(random.one_of(&[0, 1_000, 1_000_000])),

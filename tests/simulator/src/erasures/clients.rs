@@ -24,11 +24,16 @@ impl World {
     pub(crate) fn start_erasure_clients(&mut self) {
         let Some(plan) = self.plan.erasures else { return };
         let tp = Kind::Records.first();
+        let partitions = self.plan.groups as i32;
         self.add_finite_caller(async move |caller| {
             while has_turn(&caller, 150).await {
-                let batch = caller.with(|world| world.new_erasable(RecordBatchBuilder::new(Compression::None))).await;
-                // The transcript tells whether it was stored.
-                drop(caller.call(To::Leader(tp), async move |host| host.produce(tp, batch).await));
+                // Only the first partition is erased and judged.
+                for tp in (0..partitions).map(|number| Kind::Records.partition(number)) {
+                    let batch =
+                        caller.with(|world| world.new_erasable(RecordBatchBuilder::new(Compression::None))).await;
+                    // The transcript tells whether it was stored.
+                    drop(caller.call(To::Leader(tp), async move |host| host.produce(tp, batch).await));
+                }
             }
         });
         self.add_finite_caller(async move |caller| {
