@@ -3,31 +3,25 @@
 //! | module | job |
 //! |---|---|
 //! | `clients` | producers, readers, and the operator who erases |
+//! | `plan`, `ledger` | the settings; what was written and erased |
 //! | `judge` | searches reads, disks and objects for erased records, and reads for missing ones |
 
 mod clients;
 mod judge;
+pub(crate) mod ledger;
+pub(crate) mod plan;
 
 use std::time::Duration;
 
 use flowstone_random::Random;
 
-pub(crate) use self::judge::ErasureLedger;
+use self::plan::ErasurePlan;
 use crate::archive::ArchivePlan;
 use crate::plan::{Fault, Plan};
 use crate::world::World;
 
 /// Time in which all erasures must be done once the faults have ended.
 const DONE_WITHIN: Duration = Duration::from_secs(60);
-
-/// Settings of a run with erasures.
-#[derive(Debug, Clone, Copy)]
-pub struct ErasurePlan {
-    /// Whether the topic is compacted. Otherwise it gets transactions.
-    pub is_compacted: bool,
-    /// Time for which an erasure's tombstone stays.
-    pub tombstones_kept: Duration,
-}
 
 impl Plan {
     /// Derives random settings from a seed, for a short run with erasures.

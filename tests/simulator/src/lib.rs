@@ -62,7 +62,7 @@ pub use archive::{ArchivePlan, Begun, Loss};
 pub use autopilot::AutopilotPlan;
 pub use combined::plan::{CombinedPlan, Focus};
 pub use counts::Counts;
-pub use erasures::ErasurePlan;
+pub use erasures::plan::ErasurePlan;
 pub use index::{Cleanup, IndexPlan};
 pub use mirror::{MirrorPlan, Promotion};
 #[doc(hidden)]

@@ -12,7 +12,7 @@ use super::archive::ArchivePlan;
 use super::autopilot::AutopilotPlan;
 use super::combined::plan::{CombinedPlan, Focus};
 use super::coordination::METADATA;
-use super::erasures::ErasurePlan;
+use super::erasures::plan::ErasurePlan;
 use super::groups::{Kind, RESTORED_IDS};
 use super::index::{Cleanup, IndexPlan};
 use super::mirror::MirrorPlan;

@@ -27,7 +27,7 @@ use super::broker::{Running, SimBroker, broker_id, broker_index};
 use super::clients::{Client, Operation};
 use super::combined::ledger::Effects;
 use super::counts::Counts;
-use super::erasures::ErasureLedger;
+use super::erasures::ledger::ErasureLedger;
 use super::faults::{Behind, Strikes};
 use super::groups::{Group, Kind};
 use super::index::KeyLog;

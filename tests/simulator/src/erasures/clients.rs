@@ -8,8 +8,8 @@ use flowstone_protocol::{BatchHeader, Compression, Error, Offset, RecordBatchBui
 use flowstone_replication::{Acks, Permit, Produce, ReadRequest};
 use flowstone_storage::{ErasureChange, KeyHash, ReadBytes};
 
-use super::ErasurePlan;
-use super::judge::{ErasureLedger, Promise};
+use super::ledger::{ErasureLedger, Promise};
+use super::plan::ErasurePlan;
 use crate::broker::host::Host;
 use crate::broker::process::reply_to;
 use crate::clients::appending::transact;

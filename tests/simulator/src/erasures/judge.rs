@@ -3,13 +3,14 @@
 //! The judge does not ask the list of erasures which records are erased. They are all that a key had when an
 //! acknowledged request began.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use flowstone_protocol::{BatchHeader, Offset, RaftIndex, RecordBatchBuilder, Timestamp};
+use flowstone_protocol::{BatchHeader, Offset, RaftIndex, RecordBatchBuilder};
 use flowstone_storage::data_dir::SET_ASIDE_NAME;
 use flowstone_storage::{ArchivedObject, ReadBytes};
 
+use super::ledger::{NO_VALUE, Promise};
 use crate::groups::Kind;
 use crate::world::World;
 
@@ -17,50 +18,12 @@ const KEYS: u64 = 24;
 /// A value is this and a unique number of four bytes, so that it can be found in any file.
 const VALUE: &[u8] = b"<value>";
 
-const NO_VALUE: u32 = u32::MAX;
-
-/// What was written, and what was erased.
-#[derive(Debug, Default)]
-pub(crate) struct ErasureLedger {
-    /// The keys and values of each batch, by its timestamp and checksum. A tombstone has [`NO_VALUE`].
-    batches: BTreeMap<(Timestamp, u32), Vec<(Bytes, u32)>>,
-    values: u32,
-    /// Offset below which each key may lose its records, because a request may have taken effect.
-    allowed: BTreeMap<Bytes, Offset>,
-    pub(super) promises: Vec<Promise>,
-    /// The broker, its life, its progress and the number of promises at each search of a disk.
-    searched: BTreeSet<(usize, u64, RaftIndex, usize)>,
-}
-
-/// An acknowledged erasure.
-#[derive(Debug)]
-pub(super) struct Promise {
-    pub(super) key: Bytes,
-    /// The high watermark when the request began.
-    pub(super) end: Offset,
-    /// The step for which the status waits; 0 if there was nothing to erase.
-    pub(super) index: RaftIndex,
-}
-
 /// How far a replica says that it has erased.
 struct Progress {
     disk_to: RaftIndex,
     archived_to: RaftIndex,
     objects: Vec<ArchivedObject>,
     has_expired: bool,
-}
-
-impl ErasureLedger {
-    pub(super) fn add_tombstones(&mut self, header: &BatchHeader, keys: Vec<Bytes>) {
-        self.batches.insert((header.max_timestamp, header.crc), keys.into_iter().map(|key| (key, NO_VALUE)).collect());
-    }
-
-    pub(super) fn allow(&mut self, keys: Vec<Bytes>, end: Offset) {
-        for key in keys {
-            let allowed = self.allowed.entry(key).or_default();
-            *allowed = end.max(*allowed);
-        }
-    }
 }
 
 fn values_in(bytes: &[u8]) -> impl Iterator<Item = u32> {
