@@ -113,8 +113,9 @@ pub(super) async fn alter(args: &AlterArgs, common: &Common) -> Outcome {
         && !args.unset.iter().chain(settings.iter().map(|(key, _)| key)).any(|key| key == COPIES_RECORDS)
     {
         // The flag promises copies, which a queue of Kafka's clients does not make by default.
-        let configs = admin.alter_queue(AlterQueue::new(name).validate_only(true)).await.map(|queue| queue.configs);
-        if !configs.iter().flatten().any(|it| it.key == COPIES_RECORDS && it.source == ConfigSource::Topic) {
+        let check = AlterQueue::new(name).unset(DEAD_LETTERS).validate_only(true);
+        let present = admin.alter_queue(args.removed_topics.iter().fold(check, AlterQueue::remove_topic)).await?;
+        if !present.configs.iter().any(|it| it.key == COPIES_RECORDS && it.source == ConfigSource::Topic) {
             settings.push((COPIES_RECORDS.to_owned(), "true".to_owned()));
         }
     }
