@@ -47,7 +47,7 @@ pub(super) async fn of_bound(node: &Node, before: Option<u64>, queue: &Arc<Queue
         None => return Some(HOLD_ENDS.to_owned()),
         Some(bound) => bound,
     };
-    let shown = show_bytes(bound);
+    let shown = if bound.is_multiple_of(1 << 10) { show_bytes(bound) } else { format!("{bound} bytes") };
     // Leaders measure only a hold that is stored, and so none that a dry run would begin.
     if find(node, &queue.name).is_ok_and(|stored| stored.settings.hold_bytes.is_some()) {
         let rows = gather::one(node, queue, Wanted { jobs_max: 0, with_lag: true }).await.partitions;
