@@ -125,6 +125,11 @@ impl Eraser {
             warnings.extend(search.limitation().filter(|_| error.is_none()));
             doubts.extend(search.undecoded().into_iter().chain(search.similar()));
             let (error, found) = (error.or_else(|| search.gap()).or(late), search.found());
+            if found.is_empty() && error.is_none() {
+                let mut unsearched = places::unsearched(&self.client, &name).await;
+                unsearched.retain(|warning| !warnings.contains(warning));
+                warnings.extend(unsearched);
+            }
             if !ends.is_empty() {
                 self.begun.entry(name.clone()).or_default().extend(ends);
             }

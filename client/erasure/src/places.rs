@@ -42,6 +42,15 @@ pub(crate) async fn add_copies(client: &Client, scope: &Scope, topic: &str, evid
     to.out_of_reach.extend(copies.out_of_reach);
 }
 
+/// Names the copies that a search of `topic` does not cover, such as backups of a deleted topic with its name.
+pub(crate) async fn unsearched(client: &Client, topic: &str) -> Vec<String> {
+    // This only adds to a report. A receipt shows such a failure.
+    let Ok(copies) = client.erasure_copies(topic, &[]).await else { return Vec::new() };
+    let kept = copies.places.iter().find(|it| it.records != PlaceState::Done);
+    let kept = kept.map(|it| format!("copies of {topic} such as {} {}: {}", it.kind.as_str(), it.name, it.detail));
+    kept.into_iter().chain(copies.out_of_reach).map(|place| format!("the search does not cover {place}")).collect()
+}
+
 /// Adds the tables that are filled from `topic`.
 pub(crate) async fn add_tables(client: &Client, topic: &str, to: &mut Receipt) {
     let (groups, missing) = match client.admin().survey_groups(Some(topic)).await {
