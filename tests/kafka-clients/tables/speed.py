@@ -40,7 +40,7 @@ def cost_of_a_row(context: Context) -> str:
 
     def copy(count: int) -> str:
         while orders.count < count:
-            orders.write(min(50_000, count - orders.count))
+            orders.write(min(50_000, count - orders.count), version=2)
         table = Table(context, cluster, directory(context), "orders")
         writer = table.writer()
         writer.wait_until("all rows", lambda: sum(map(int, re.findall(r"committed (\d+)", writer.errors()))) == count)
