@@ -127,8 +127,9 @@ async fn unreadable_partition_does_not_block_others() {
     assert_eq!(leaders().await, Some(vec![-1, 1]));
 
     // The partition recovers without a restart as soon as its segment is readable.
-    std::fs::remove_dir(&segment).expect("removed");
-    std::fs::rename(&aside, &segment).expect("moved back");
+    // It returns in one step, since an attempt that finds no segment at all takes its records for lost.
+    let here = rustix::fs::CWD;
+    rustix::fs::renameat_with(here, &aside, here, &segment, rustix::fs::RenameFlags::EXCHANGE).expect("moved back");
     while leaders().await != Some(vec![1, 1]) {}
     until("it is opened again", async || world.produce(&topic, 0, batch(&["after"])).await.ok()).await;
     assert_eq!(world.values(&topic, 0, 0).await, ["before", "after"]);
