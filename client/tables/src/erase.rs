@@ -42,7 +42,7 @@ pub struct Eraser {
     schemas: Option<Schemas>,
     /// Schemas that stored keys name, and that the registry was not asked for yet.
     unloaded: BTreeSet<SchemaId>,
-    /// Paths of the files that do not have the keys.
+    /// Paths of the files that do not have the keys, or are listed as unreached.
     clean: BTreeSet<String>,
     erased: Erased,
 }
@@ -98,6 +98,7 @@ impl Eraser {
             );
         }
         self.fence(Expiry::Nothing).await?;
+        let used = self.patience.repeat(|| self.table.used()).await?;
         let mut outage = self.patience.clone();
         loop {
             let searched = self.clean.len();
@@ -110,8 +111,15 @@ impl Eraser {
         }
         let version = self.fence(Expiry::All).await?;
         for path in self.patience.repeat(|| self.table.sweep()).await? {
-            if self.has_keys(&version, &path).await? {
+            if !self.has_keys(&version, &path).await? {
+                continue;
+            }
+            // Another table may use the file: one that a catalog has renamed keeps its folder.
+            if used.iter().any(|own| own.rsplit('/').next() == path.rsplit('/').next()) {
                 self.table.delete(&version, &path).await?;
+            } else {
+                let what = "has the keys, and is no file of this table; delete it if no other table uses it";
+                self.erased.unreached.push(format!("{path} {what}"));
             }
         }
         for (holder, paths) in self.table.held(&version, version.sweep_limit).await? {
@@ -140,10 +148,21 @@ impl Eraser {
             return Err(ErrorKind::Stopped.because(Refusal::DeleteFiles));
         }
         for file in contents.files {
-            let (bytes, found) = self.search(&version, &file.path).await?;
-            if !found.is_empty() {
-                is_clean = false;
-                self.rewrite(file, bytes, &found).await?;
+            match self.search(&version, &file.path).await {
+                Ok((_, found)) if found.is_empty() => {}
+                Ok((bytes, found)) => {
+                    is_clean = false;
+                    self.rewrite(file, bytes, &found).await?;
+                }
+                // A lost or damaged file must not keep the keys in the others.
+                Err(error) if matches!(error.kind(), ErrorKind::NoFile | ErrorKind::Stopped) => {
+                    is_clean = false;
+                    if self.table.contents(&self.table.load().await?).await?.files.contains(&file) {
+                        self.erased.unreached.push(error.to_string());
+                        self.clean.insert(file.path);
+                    }
+                }
+                Err(error) => return Err(error),
             }
         }
         Ok(is_clean)

@@ -77,10 +77,17 @@ impl Catalog for Folder {
         now_ms: i64,
     ) -> Request<'_, ()> {
         Box::pin(async move {
-            let is_of_catalog = |key: &String| key.ends_with(".metadata.json") && number_of(key).is_none();
-            if self.files.list("metadata/").await?.iter().any(is_of_catalog) {
-                let message = format!("{} has a table of a catalog; give that catalog's URL", self.location);
-                return Err(ErrorKind::Stopped.because(message));
+            // In this order, the files of a writer that has just created the table come with its version.
+            let (data, metadata) = (self.files.list("data/").await?, self.files.list("metadata/").await?);
+            if newest(&metadata).is_some() {
+                return Ok(());
+            }
+            let stop = |what: &str| Err(ErrorKind::Stopped.because(format!("{} has {what}", self.location)));
+            if metadata.iter().any(|key| key.ends_with(".metadata.json")) {
+                return stop("a table of a catalog; give that catalog's URL");
+            }
+            if !data.is_empty() {
+                return stop("data files, but no metadata; restore its folder `metadata`, or choose another `--table`");
             }
             self.write(1, &Metadata::new(uuid, self.location.clone(), schema, properties, now_ms)).await
         })

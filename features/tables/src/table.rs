@@ -70,7 +70,11 @@ impl Table {
 
     /// Returns the content of the file at `path`.
     pub async fn read(&self, version: &Version, path: &str) -> Result<Bytes> {
-        self.files.get(names::key(&version.metadata, path)?).await
+        const REMEDY: &str = "if another attempt fails too, restore the file from a copy, or write a new table";
+        self.files.get(names::key(&version.metadata, path)?).await.map_err(|error| match error.kind() {
+            ErrorKind::NoFile => ErrorKind::NoFile.because(format!("{error}; {REMEDY}")),
+            _ => error,
+        })
     }
 
     /// Stores a Parquet file for a later commit. `version` should be recent, or the file may be below the sweep limit.
@@ -105,6 +109,12 @@ impl Table {
             }
         }
         Ok(contents)
+    }
+
+    /// Returns the paths of the files that any snapshot of the newest version uses.
+    pub async fn used(&self) -> Result<BTreeSet<String>> {
+        let table = self.load().await?.metadata;
+        self.used_by(&table, table.snapshots.iter().collect()).await
     }
 
     /// Returns what still keeps files after all snapshots below `sequence` were to expire, with those files' paths.
@@ -213,7 +223,7 @@ impl Table {
     }
 
     /// Returns the paths of all files that these snapshots use.
-    pub(crate) async fn used_by(&self, table: &Metadata, snapshots: Vec<&Snapshot>) -> Result<BTreeSet<String>> {
+    async fn used_by(&self, table: &Metadata, snapshots: Vec<&Snapshot>) -> Result<BTreeSet<String>> {
         let mut used = BTreeSet::new();
         for snapshot in snapshots {
             used.insert(snapshot.manifest_list.clone());

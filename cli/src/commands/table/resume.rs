@@ -4,8 +4,8 @@ use super::describe::effect;
 use super::lake::{Existing, patience};
 use crate::command_line::args::Common;
 use crate::connect::connect;
-use crate::failure::Outcome;
-use crate::output::stdio::{confirm, say};
+use crate::failure::{Failure, Outcome};
+use crate::output::stdio::{confirm, say, would_ask};
 use crate::output::{self, List, Row};
 use clap::{ArgGroup, Args};
 use flowstone_table_client::Topic;
@@ -43,7 +43,7 @@ pub(crate) struct ResumeArgs {
     #[arg(long)]
     dry_run: bool,
 
-    /// Do not ask for confirmation
+    /// Do not ask for confirmation. Without a terminal, --at requires it
     #[arg(short, long)]
     yes: bool,
 }
@@ -78,6 +78,10 @@ pub(super) async fn run(args: &ResumeArgs, common: &Common) -> Outcome {
         say(format_args!("retention has not passed the table {name}, so nothing was changed"));
     } else if args.dry_run {
         say(format_args!("dry run: the table {name} would go on at these offsets"));
+    } else if args.at.is_some() && !args.yes && !would_ask(args.yes) {
+        return Err(Failure::usage(
+            "nothing was changed: gaps and second rows stay, so without a terminal --at needs --yes",
+        ));
     } else {
         confirm(&format!("Let the table {name} go on at these offsets?"), args.yes)?;
         resume::commit(&table, &topic, advances, &patience(common)).await?;

@@ -22,8 +22,9 @@ fn erased_key_leaves_all_files_and_a_late_writer_does_not_bring_it_back() {
     site.run("key erase t k1 --yes --wait").ok();
     site.run("table verify t").fails(1, &["first at offset 1"]);
     site.edit_metadata(|it| it["refs"]["audit"] = json!({ "type": "tag", "snapshot-id": it["current-snapshot-id"] }));
-    site.run("table erase t k1 --yes").fails(1, &["erased 1 row", "the tag `audit`"]);
-    assert!(old.exists() && !foreign.exists());
+    site.run("table erase t k1 --yes").fails(1, &["erased 1 row", "the tag `audit`", "spark.parquet has the keys"]);
+    assert!(old.exists());
+    std::fs::remove_file(foreign).expect("a file that another table may use stays");
     site.edit_metadata(|it| it["refs"] = json!({ "main": it["refs"]["main"] }));
     site.run("table erase t k1 --yes").ok();
 
@@ -34,8 +35,11 @@ fn erased_key_leaves_all_files_and_a_late_writer_does_not_bring_it_back() {
     assert_eq!(site.copy(), 2);
     site.expect_rows("", 4);
 
+    let lost = site.data_files().remove(0);
     site.feed("schema create t-key - --format avro", "\"string\"").ok();
     site.feed("produce t -k = --key-schema latest", "\"ada\"=1\n\"bob\"=2\n").ok();
     site.copy();
     assert_eq!(site.run("table erase t ada --yes -o json").json()["rows"], json!([1]));
+    std::fs::remove_file(lost).expect("removed");
+    site.run("table erase t bob --yes").fails(1, &["erased 1 row", "restore the file"]);
 }

@@ -27,7 +27,8 @@ fn retention_and_another_topic_id_stop_until_resume() {
     {
         site.run(&format!("table resume t {choice}")).fails(code, &[says]);
     }
-    site.run("table resume t --at start").ok();
+    site.run("table resume t --at start").fails(2, &["--yes"]);
+    site.run("table resume t --at start --yes").ok();
     assert_eq!((site.copy(), site.describe()["rows"].take()), (9.into(), 13.into()));
     site.run("table describe t --sql").fails(0, &["has gone back", "has gaps"]);
 }
@@ -51,7 +52,7 @@ fn log_that_has_lost_copied_records_stops_until_resume() {
     site.restart();
     site.produce(5);
     site.run("table run t --once").fails(1, &["rows that the topic has lost"]);
-    site.run("table resume t --at 0=2").ok();
+    site.run("table resume t --at 0=2 --yes").ok();
     assert_eq!(site.copy(), 6);
 }
 
@@ -72,4 +73,7 @@ fn table_that_is_dropped_replaced_or_of_another_topic_stops() {
     std::fs::rename(site.path("dropped/metadata/v2.metadata.json"), site.path("lake/t/metadata/v3.metadata.json"))
         .expect("moved");
     Ended::of(writer).fails(1, &["was replaced"]);
+
+    std::fs::remove_dir_all(site.path("lake/t/metadata")).expect("removed");
+    site.run("table run t --once").fails(1, &["data files, but no metadata"]);
 }

@@ -70,7 +70,7 @@ impl Upkeep {
             let old = upkeep::take_older(&mut contents.files, time_ms);
             let rows: i64 = old.iter().map(|file| file.rows).sum();
             if !old.is_empty() && self.commit(Edit::DropBefore(time_ms), old, Vec::new()).await? {
-                self.monitor.tell(Event::Note(&format!("dropped {rows} rows that are older than `--keep`")));
+                self.monitor.tell(Event::Note(&format!("rows dropped for being older than `--keep`: {rows}")));
             }
         }
         let (bytes_max, mut outcome) = (4 * self.settings.commit_bytes as i64, Ok(()));
