@@ -5,7 +5,7 @@
 //! | `server` | a broker's shell around the dispatcher |
 //! | `producers` | writes jobs, and seeks |
 //! | `workers` | works on jobs, and fails in every way |
-//! | `outputs` | accepts jobs inside transactions, and counts their outputs |
+//! | `transacting`, `outputs` | accepts jobs inside transactions, and counts their outputs |
 //! | `operator` | pauses, changes single jobs, and sends dead letters back |
 //! | `connections` | carries messages between workers and servers |
 //! | `judge` | judges deliveries and answers by what workers can see |
@@ -20,6 +20,7 @@ mod operator;
 mod outputs;
 mod producers;
 mod server;
+mod transacting;
 mod workers;
 
 use std::collections::BTreeMap;
