@@ -182,8 +182,8 @@ fn command_gets_headers_and_knows_a_tombstone() {
 #[test]
 fn command_that_is_stopped_with_its_worker_keeps_its_only_attempt_unless_it_has_crashed() {
     let site = Site::with_queue("--attempts 1 --lock 1h", "a\n");
-    // The worker gets its signal before the command ends, or after.
-    let later = "setsid sh -c \"echo > apart; while kill -0 $$; do :; done; kill $PPID\" & until test -e apart; do :; done; kill $$";
+    // The worker gets its signal before the command ends, or after. A write to the ended command's stderr would be fatal.
+    let later = "setsid sh -c \"echo > apart; while kill -0 $$ 2>/dev/null; do :; done; kill $PPID\" & until test -e apart; do :; done; kill $$";
     for script in ["kill $PPID $$", "kill $PPID; exit 1", later] {
         site.work("", script).end().fails(0, &["0 rejected, 0 released, 1 given back"]);
     }
