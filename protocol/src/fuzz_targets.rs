@@ -164,6 +164,9 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         // Keys
         KeyRequest, DescribeKeyIndexRequest, VerifyKeyIndexRequest, EraseKeyRequest, DescribeErasureRequest,
         ListErasuresRequest, FindKeysRequest, EraseKeysRequest, DescribeErasuresRequest,
+        // Copies
+        DescribeCopiesRequest, RegisterMirrorRequest, ForgetMirrorRequest, ReadErasuresRequest, RepeatErasuresRequest,
+        GetErasureProgressRequest,
     }
     peer {
         HelloRequest, StreamMessage, PullRequest, RegisterRequest, BrokerHeartbeatRequest, ForwardRequest, ReportRequest,
