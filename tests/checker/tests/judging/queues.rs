@@ -173,7 +173,7 @@ fn job_needs_one_output_exactly_if_it_is_accepted() {
 
 #[test]
 fn last_attempt_may_be_repeated_only_if_it_was_interrupted() {
-    let repeated = |end: &str| kinds(&judged(&format!("get 0.1, get 0.2, get 0.3, {end}, done 0.3, drained"), true));
+    let repeated = |end: &str| kinds(&judged(&format!("get 0.1, get 0.2, get 0.3, {end}, done 0.3"), true));
     assert_eq!(repeated("crash 2"), []);
     assert_eq!(repeated("release 0.3, ok 0.3"), [Kind::TooManyDeliveries]);
 }
