@@ -83,6 +83,7 @@ pub use log::offload::ArchiveConfig;
 pub use log::retention::RetentionConfig;
 pub use log::{
     Appended, EntryBody, EntryMeta, FlushDone, FlushGroup, FlushJob, Log, LogConfig, LogEntry, NewLog, QueueHold,
+    QueueHolds,
 };
 pub use read::archived::ArchivedRead;
 pub use read::range::{Range, RangeTicket};

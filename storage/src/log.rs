@@ -46,7 +46,7 @@ use flowstone_protocol::{LeaderEpoch, Offset, RaftIndex, Term};
 
 use self::age::Ahead;
 pub(crate) use self::config::OpenLog;
-pub use self::config::{LogConfig, QueueHold};
+pub use self::config::{LogConfig, QueueHold, QueueHolds};
 pub use self::create::NewLog;
 pub use self::entry::{Appended, EntryBody, EntryMeta, LogEntry};
 use self::epochs::Epochs;
@@ -121,7 +121,7 @@ pub struct Log {
     /// Number of bytes that were appended since the last large append; the maximum if there was none.
     pub(crate) small_bytes: u32,
     /// Message of the first failed write or flush. Once it is set, the log accepts no writes.
-    pub(crate) poison: Option<Box<str>>,
+    pub(crate) poison: Option<Arc<String>>,
     /// How long the log has held records whose timestamps are in the future. Retention and compaction use this time as
     /// the age of those records (see `age.rs`). `None` if there are no such records.
     pub(crate) ahead: Option<Box<Ahead>>,
@@ -270,7 +270,7 @@ impl Log {
 
     /// Returns the message of the failure that made the log refuse all writes, or `None` if the log is writable.
     pub fn poisoned(&self) -> Option<&str> {
-        self.poison.as_deref()
+        self.poison.as_deref().map(String::as_str)
     }
 
     /// Returns whether the log refuses all writes because of an earlier failure.

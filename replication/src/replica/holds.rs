@@ -1,7 +1,5 @@
 //! Enforces the holds of queues on the leader: retention stops at their oldest job, and producers at their bound.
 
-use std::sync::Arc;
-
 use flowstone_protocol::{Error, ErrorCode, Offset};
 use flowstone_storage::QueueHold;
 
@@ -22,7 +20,7 @@ impl<M: Machine> Replica<M> {
         if self.log().config().holds.is_empty() {
             return Ok(());
         }
-        let holds = Arc::clone(&self.log().config().holds);
+        let holds = self.log().config().holds.clone();
         for hold in holds.iter() {
             let oldest = self.lowest_unfinished(hold);
             let bytes = self.raft.log_mut().held_bytes(oldest);

@@ -34,7 +34,25 @@ pub struct LogConfig {
     /// Settings for the archive. `None` if the log's records are not copied there.
     pub archive: Option<ArchiveConfig>,
     /// The queues that hold their jobs in this log.
-    pub holds: Arc<[QueueHold]>,
+    pub holds: QueueHolds,
+}
+
+/// The holds of one log. Most logs have none, and then need only one word for them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QueueHolds(Option<Arc<Vec<QueueHold>>>);
+
+impl From<Vec<QueueHold>> for QueueHolds {
+    fn from(holds: Vec<QueueHold>) -> Self {
+        Self((!holds.is_empty()).then(|| Arc::new(holds)))
+    }
+}
+
+impl std::ops::Deref for QueueHolds {
+    type Target = [QueueHold];
+
+    fn deref(&self) -> &[QueueHold] {
+        self.0.as_deref().map_or(&[], Vec::as_slice)
+    }
 }
 
 /// A queue whose unfinished records retention must not delete. The replica enforces it.
@@ -97,7 +115,7 @@ impl Default for LogConfig {
             segment_batches_max: 1 << 18,
             compaction: None,
             archive: None,
-            holds: Arc::default(),
+            holds: QueueHolds::default(),
         }
     }
 }

@@ -33,7 +33,7 @@ impl Log {
 
     /// Returns whether the log refuses writes because a write or a flush found no disk space in spite of a reservation.
     pub fn ran_out_of_space(&self) -> bool {
-        self.poison.as_deref().is_some_and(names_full_disk)
+        self.poison.as_deref().is_some_and(|cause| names_full_disk(cause))
     }
 
     fn reserve_leaving(&mut self, bytes: usize, headroom: u64) -> Result<(), StorageError> {

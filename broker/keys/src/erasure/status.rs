@@ -148,7 +148,7 @@ impl Progress {
             None if keys.has_index(tp.topic) => RaftIndex::default(),
             None => ALL,
         };
-        let (released_to, holder) = partition.holders.slowest().unwrap_or((ALL, String::new()));
+        let (released_to, holder) = partition.holders().slowest().unwrap_or((ALL, String::new()));
         let prefix = format!("{}-{}-", tp.topic, tp.partition);
         let folder = set_aside.iter().find(|name| name.starts_with(&prefix)).cloned();
         Ok(Self { erased, index_to, released_to, holder, folder })

@@ -4,7 +4,6 @@
 //! An outdated entry does no harm: the partition refuses batches of a transaction that a marker has already ended.
 
 use std::collections::HashMap;
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use flowstone_protocol::{LeaderEpoch, ProducerEpoch, ProducerId, TransactionNumber};
@@ -31,12 +30,6 @@ pub(crate) struct Confirmation {
 /// Cache of the open transactions that one partition has been added to, as confirmed by their coordinators.
 #[derive(Debug, Default)]
 pub(crate) struct AddedTransactions {
-    /// Created at the first transaction or queue, so that other partitions need less memory.
-    cache: OnceLock<Box<Cache>>,
-}
-
-#[derive(Debug, Default)]
-struct Cache {
     /// Each producer's confirmation, with the time at which it was cached. Never locked across an `await`.
     by_producer: Mutex<HashMap<ProducerId, (Confirmation, Instant)>>,
     inserted: Notify,
@@ -50,14 +43,14 @@ impl AddedTransactions {
         epoch: ProducerEpoch,
         leader_epoch: LeaderEpoch,
     ) -> Option<Confirmation> {
-        let (known, since) = *self.cache.get()?.by_producer.lock().get(&producer)?;
+        let (known, since) = *self.by_producer.lock().get(&producer)?;
         (known.epoch == epoch && known.leader_epoch == leader_epoch && since.elapsed() < ADDED_FOR).then_some(known)
     }
 
     /// Waits until [`Self::get`] finds a confirmation.
     pub(crate) async fn wait(&self, producer: ProducerId, epoch: ProducerEpoch, leader_epoch: LeaderEpoch) {
         loop {
-            let inserted = self.cache().inserted.notified();
+            let inserted = self.inserted.notified();
             if self.get(producer, epoch, leader_epoch).is_some() {
                 return;
             }
@@ -66,38 +59,29 @@ impl AddedTransactions {
     }
 
     pub(crate) fn insert(&self, producer: ProducerId, confirmation: Confirmation) {
-        let cache = self.cache();
-        let mut by_producer = cache.by_producer.lock();
+        let mut by_producer = self.by_producer.lock();
         if by_producer.len() >= ADDED_MAX {
             by_producer.clear();
         }
         by_producer.insert(producer, (confirmation, Instant::now()));
         drop(by_producer);
-        cache.inserted.notify_waiters();
+        self.inserted.notify_waiters();
     }
 
     /// Removes a producer's ended transaction from this partition's cache of open transactions. The producer's next
     /// batch is then checked with the transaction coordinator.
     pub(crate) fn remove(&self, producer: ProducerId) {
-        if let Some(cache) = self.cache.get() {
-            cache.by_producer.lock().remove(&producer);
-        }
+        self.by_producer.lock().remove(&producer);
     }
 
     /// Wakes the receivers of [`Self::markers`].
     pub(crate) fn marked(&self) {
-        if let Some(cache) = self.cache.get() {
-            cache.marked.send_replace(());
-        }
+        self.marked.send_replace(());
     }
 
     /// Returns a receiver that changes with each marker that this broker writes into the partition.
     pub(crate) fn markers(&self) -> watch::Receiver<()> {
-        self.cache().marked.subscribe()
-    }
-
-    fn cache(&self) -> &Cache {
-        self.cache.get_or_init(Box::default)
+        self.marked.subscribe()
     }
 }
 

@@ -7,7 +7,7 @@ use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::queues::{Queue, QueueTable};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{PartitionId, TopicId, TopicPartition};
-use flowstone_storage::QueueHold;
+use flowstone_storage::{QueueHold, QueueHolds};
 
 /// The holds that this broker's replicas have. Followers have them too, so a new leader needs no message.
 #[derive(Debug, Default)]
@@ -15,7 +15,7 @@ pub(super) struct GivenHolds {
     /// The queues at the last reconciliation.
     pub(super) queues: Arc<QueueTable>,
     /// Lacks the replicas without a hold.
-    given: HashMap<TopicPartition, Arc<[QueueHold]>>,
+    given: HashMap<TopicPartition, QueueHolds>,
 }
 
 impl GivenHolds {
@@ -35,9 +35,9 @@ impl GivenHolds {
         table: &Published<MetadataTable>,
         topic: &Topic,
         tp: TopicPartition,
-    ) -> (Arc<[QueueHold]>, bool) {
+    ) -> (QueueHolds, bool) {
         let holds = table.with(|table| holds_of(table.queue_table(), topic, tp.partition));
-        let before = if holds.is_empty() { self.given.remove(&tp) } else { self.given.insert(tp, Arc::clone(&holds)) };
+        let before = if holds.is_empty() { self.given.remove(&tp) } else { self.given.insert(tp, holds.clone()) };
         let have_changed = before.unwrap_or_default() != holds;
         (holds, have_changed)
     }
@@ -48,7 +48,7 @@ impl GivenHolds {
 }
 
 /// Returns the holds of one partition.
-fn holds_of(queues: &QueueTable, topic: &Topic, partition: PartitionId) -> Arc<[QueueHold]> {
+fn holds_of(queues: &QueueTable, topic: &Topic, partition: PartitionId) -> QueueHolds {
     let hold = |queue: &Arc<Queue>| {
         let (bytes_max, start) = (queue.settings.hold_bytes?, queue.start_in(topic, partition)?);
         let (name, generation) = (queue.name.clone(), start.generation.0);
@@ -59,6 +59,5 @@ fn holds_of(queues: &QueueTable, topic: &Topic, partition: PartitionId) -> Arc<[
         // No queue has the id 0, so this holds the whole log.
         holds.push(QueueHold { queue: 0, name: String::new(), generation: 0, start: None, bytes_max: u64::MAX });
     }
-    // The default allocates nothing.
-    if holds.is_empty() { Arc::default() } else { holds.into() }
+    holds.into()
 }

@@ -34,8 +34,8 @@ pub struct OpenPartition {
     pub replica: Replica,
     /// Committed state of the replica's state machine.
     pub view: MachineView,
-    pub holders: Holders,
-    pub(crate) added: AddedTransactions,
+    /// Created at the first transaction, queue or erasure, so that other partitions need less memory.
+    extras: OnceLock<Box<(AddedTransactions, Holders)>>,
     /// Set when a client first writes or reads a batch, so an idle partition has none.
     pub(crate) counters: OnceLock<Box<PartitionCounters>>,
     /// Replicas of the partition's Raft group, with their brokers. Updated when the cluster metadata changes.
@@ -60,8 +60,7 @@ impl OpenPartition {
             replica_id,
             replica,
             view: MachineView::Records,
-            holders: Holders::default(),
-            added: AddedTransactions::default(),
+            extras: OnceLock::new(),
             counters: OnceLock::new(),
             peers: RwLock::new(peers),
             config: RwLock::new(config.into()),
@@ -72,6 +71,14 @@ impl OpenPartition {
     #[must_use]
     pub(crate) fn viewed(self, view: MachineView) -> Self {
         Self { view, ..self }
+    }
+
+    pub(crate) fn added(&self) -> &AddedTransactions {
+        &self.extras.get_or_init(Box::default).0
+    }
+
+    pub fn holders(&self) -> &Holders {
+        &self.extras.get_or_init(Box::default).1
     }
 
     pub fn work(&self) -> Work {

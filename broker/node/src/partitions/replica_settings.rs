@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use flowstone_coordination::config::topic::{FlushPolicy, TopicConfig};
 use flowstone_replication::{FlushMode, LogConfig, Reconfigure, RetentionConfig};
-use flowstone_storage::{ArchiveConfig, QueueHold};
+use flowstone_storage::{ArchiveConfig, QueueHolds};
 
 use super::open::OpenPartition;
 
 /// Applies the topic's settings and the holds of its queues to an open replica.
-pub(super) fn apply_settings(partition: &OpenPartition, config: &Arc<TopicConfig>, holds: Arc<[QueueHold]>) {
+pub(super) fn apply_settings(partition: &OpenPartition, config: &Arc<TopicConfig>, holds: QueueHolds) {
     partition.replica.reconfigure(reconfigure(config, holds));
     partition.set_config(Arc::clone(config));
 }
 
-fn reconfigure(config: &TopicConfig, holds: Arc<[QueueHold]>) -> Reconfigure {
+fn reconfigure(config: &TopicConfig, holds: QueueHolds) -> Reconfigure {
     Reconfigure {
         log: log_config(config, holds),
         retention: retention(config),
@@ -23,7 +23,7 @@ fn reconfigure(config: &TopicConfig, holds: Arc<[QueueHold]>) -> Reconfigure {
     }
 }
 
-pub(super) fn log_config(config: &TopicConfig, holds: Arc<[QueueHold]>) -> LogConfig {
+pub(super) fn log_config(config: &TopicConfig, holds: QueueHolds) -> LogConfig {
     let local = RetentionConfig { time: config.local_retention, bytes: config.local_retention_bytes };
     LogConfig {
         archive: config.is_archived.then_some(ArchiveConfig { local }),

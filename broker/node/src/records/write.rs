@@ -334,7 +334,7 @@ impl<T: Send + 'static> Writer<T> {
             return self.append_now(checked, None, permit);
         }
         let leader_epoch = checked.partition.replica.status().leader_epoch();
-        if let Some(confirmation) = checked.partition.added.get(producer, epoch, leader_epoch) {
+        if let Some(confirmation) = checked.partition.added().get(producer, epoch, leader_epoch) {
             return self.append_now(checked, confirmation.number, permit);
         }
         let addition = Addition {
@@ -350,9 +350,9 @@ impl<T: Send + 'static> Writer<T> {
             let added = tokio::select! {
                 biased;
                 // The marker of the producer's previous transaction may arrive after this batch, and confirm it.
-                () = partition.added.wait(producer, epoch, leader_epoch) => Ok(()),
+                () = partition.added().wait(producer, epoch, leader_epoch) => Ok(()),
                 added = add_partitions::add_for_batch(&node, addition) => {
-                    added.map(|number| partition.added.insert(producer, Confirmation { epoch, number, leader_epoch }))
+                    added.map(|number| partition.added().insert(producer, Confirmation { epoch, number, leader_epoch }))
                 }
             };
             (partition, added)
@@ -397,7 +397,7 @@ impl<T: Send + 'static> Writer<T> {
             }
             // The coordinator's answer may have arrived after the marker of its transaction.
             if produced.as_ref().is_err_and(|error| error.code == ErrorCode::ConcurrentTransactions) {
-                partition.added.remove(producer);
+                partition.added().remove(producer);
             }
             answer(sender, produced.map_err(|error| node.explain(error, &partition).into()));
         });

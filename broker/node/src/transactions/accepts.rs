@@ -34,9 +34,9 @@ pub fn add_partition<'a>(
         let leader_epoch = partition.replica.status().leader_epoch();
         tokio::select! {
             biased;
-            () = partition.added.wait(producer, epoch, leader_epoch) => Ok(()),
+            () = partition.added().wait(producer, epoch, leader_epoch) => Ok(()),
             added = add_for_batch(node, addition(transaction, Some(partition.tp))) => {
-                added.map(|number| partition.added.insert(producer, Confirmation { epoch, number, leader_epoch }))
+                added.map(|number| partition.added().insert(producer, Confirmation { epoch, number, leader_epoch }))
             }
         }
     })
@@ -44,7 +44,7 @@ pub fn add_partition<'a>(
 
 /// Returns a receiver that changes when this broker has written a marker into `partition`.
 pub fn markers(partition: &OpenPartition) -> watch::Receiver<()> {
-    partition.added.markers()
+    partition.added().markers()
 }
 
 /// Returns the broker that coordinates a transactional id, as far as this broker knows.

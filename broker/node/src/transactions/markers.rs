@@ -99,16 +99,16 @@ pub(super) async fn mark(
         let leader_epoch = partition.replica.status().leader_epoch();
         let (open, confirmation) =
             (Arc::clone(&partition), Confirmation { epoch: decision.epoch, number: None, leader_epoch });
-        let appended = Reply::new(move |_| open.added.insert(decision.producer, confirmation));
+        let appended = Reply::new(move |_| open.added().insert(decision.producer, confirmation));
         partition.replica.marker_then(marker, appended, Reply::from(sender));
     } else {
         partition.replica.marker(marker, Reply::from(sender));
     }
     let written = receiver.await.unwrap_or_else(|_| Err(Error::shutting_down()));
     if decision.number.is_some() {
-        partition.added.remove(decision.producer);
+        partition.added().remove(decision.producer);
     }
-    partition.added.marked();
+    partition.added().marked();
     written
 }
 

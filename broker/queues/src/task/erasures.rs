@@ -25,7 +25,7 @@ impl Task {
     /// Begins to follow the erasures of a partition that was just loaded.
     pub(super) fn follow_erasures(&mut self, slot: Slot) {
         let partition = self.partitions[&slot.tp].partition();
-        let holder = partition.holders.register(format!("the queue `{}`", self.queue.name), &partition.replica);
+        let holder = partition.holders().register(format!("the queue `{}`", self.queue.name), &partition.replica);
         let none = RaftIndex::new(0);
         self.led(slot.tp).kept = Some(Kept { holder, reported_to: none, recalled_to: none, writes_letters: false });
         self.erasures_changed(slot);
