@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use flowstone_archive::env::timeout;
 use flowstone_backoff::Backoff;
-use flowstone_protocol::{Error, ErrorCode, Offset, Term};
+use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, Term};
 use flowstone_replication::{ReadAnswer, ReadRequest, ReplicaStatus, Role};
 use flowstone_storage::Cleanness;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
@@ -125,6 +125,15 @@ impl<'a> Follower<'a> {
             self.fitted = present;
             return Ok(Next::Continue);
         }
+        // Or by a shorter one. A log that is only behind has no batch of a later epoch than the index's last.
+        if lag < 0
+            && checked_in.is_none()
+            && status.last_stable_offset > status.local_start()
+            && self.epoch_before(status.last_stable_offset).await? > span.epoch
+            && !self.fits_log(generation, &span, true).await?
+        {
+            return Ok(Next::Continue);
+        }
         if lag <= 0 {
             if !has_caught_up {
                 shared.change(|state| state.has_caught_up |= state.generation == generation);
@@ -173,12 +182,8 @@ impl<'a> Follower<'a> {
         if span.is_empty() || is_injected(Bug::KeepRunsOfOtherLog) {
             return Ok(true);
         }
-        if !is_ahead {
-            let answer = shared.receive(shared.read_batch(span.to.plus(-1))).await?;
-            let first = |answer: &ReadAnswer| batches(answer).next().transpose().map(|it| it.map(|(header, _)| header));
-            if shared.parse(answer, first).await?.ok_or_else(|| behind(shared))?.leader_epoch == span.epoch {
-                return Ok(true);
-            }
+        if !is_ahead && self.epoch_before(span.to).await? == span.epoch {
+            return Ok(true);
         }
         shared.change(|state| {
             if state.generation == generation {
@@ -189,6 +194,14 @@ impl<'a> Follower<'a> {
             }
         });
         Ok(false)
+    }
+
+    /// Returns the epoch of the log's batch that holds the offset before `end`.
+    async fn epoch_before(&self, end: Offset) -> Result<LeaderEpoch, Error> {
+        let shared = self.shared;
+        let answer = shared.receive(shared.read_batch(end.plus(-1))).await?;
+        let first = |answer: &ReadAnswer| batches(answer).next().transpose().map(|it| it.map(|(header, _)| header));
+        Ok(shared.parse(answer, first).await?.ok_or_else(|| behind(shared))?.leader_epoch)
     }
 
     /// Reads the next batches into the table.

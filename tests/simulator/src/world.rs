@@ -641,7 +641,11 @@ impl World {
             let agrees = |index: &usize| {
                 known[*index].is_some_and(|(term, _)| log.term_at(RaftIndex::new(*index as u64)) == Some(term))
             };
-            let cut = match (0..end).rev().find(agrees) {
+            // Retention may have left the log only entries that were never committed.
+            let differs = |index: &usize| {
+                known[*index].is_some() && log.term_at(RaftIndex::new(*index as u64)).is_some() && !agrees(index)
+            };
+            let cut = match (0..end).rev().find(agrees).or_else(|| (1..end).find(differs).map(|index| index - 1)) {
                 // A log that continues a backup skips one index.
                 _ if from == who.replica => {
                     Cut { index: log.checkpoint().applied.get() - 1, offset: log.checkpoint().end_offset_at_applied }
