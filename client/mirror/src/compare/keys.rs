@@ -56,6 +56,8 @@ struct Key {
     mirror: Option<Digest>,
     /// Whether the source still has that record, or a later one.
     is_at_source: bool,
+    /// Whether the source has a record of the key behind the mirror's end.
+    is_replaced: bool,
     /// Whether the tail has a value for the key.
     has_new_value: bool,
     /// The offset of a value in the head that is later than all the mirror has of the key.
@@ -69,7 +71,9 @@ impl Key {
     /// earlier values first, so a source that has only those has lost the later one. A known loss explains that.
     fn unexplained(&self, lost: &LostKeys) -> Option<Offset> {
         let is_explained = self.is_at_source || self.mirror.is_some_and(|last| lost.may_be_lost(last.offset));
-        self.lacking.filter(|offset| !lost.may_be_back(*offset)).or(self.earlier.filter(|_| !is_explained))
+        // Each replica compacts by itself. The one that was copied may have removed a replaced value that this one has.
+        let lacking = self.lacking.filter(|offset| !self.is_replaced && !lost.may_be_back(*offset));
+        lacking.or(self.earlier.filter(|_| !is_explained))
     }
 }
 
@@ -192,7 +196,7 @@ impl Keys {
     /// Notes a record of the source behind the mirror's end.
     fn note_new(&mut self, record: &Record) {
         let Some(key) = self.entry(record) else { return };
-        key.is_at_source = true;
+        (key.is_at_source, key.is_replaced) = (true, true);
         if !is_tombstone(record) {
             key.has_new_value = true;
         } else if key.has_new_value || key.mirror.is_some_and(|last| !last.is_tombstone) {

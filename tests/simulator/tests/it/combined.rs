@@ -20,6 +20,18 @@ fn seeds_with_all_features_hold() {
     }
 }
 
+#[test]
+fn rare_courses_hold() {
+    let _recording = panics::record();
+    for (seed, course) in [
+        (1475, "a survivor's log begins with entries that were never committed"),
+        (1871, "a follower's index is ahead of a recovered log"),
+        (4237, "a mirror's source gets a leader that has compacted less"),
+    ] {
+        assert_eq!(World::new(Plan::combined(seed)).run().broken, None, "{course}");
+    }
+}
+
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 mod injected_bugs {
     use flowstone_simulator::{Plan, World};
