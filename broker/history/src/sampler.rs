@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use flowstone_broker_node::groups::shown_lag::TopicLag;
+use flowstone_broker_node::groups::shown_lag::{ShownLag, TopicLag};
 use flowstone_broker_node::metrics::latencies::LatencyCounts;
 use flowstone_broker_node::metrics::topics::Traffic;
 use flowstone_broker_node::node::Node;
@@ -25,13 +25,31 @@ pub(crate) struct Sampler {
     /// Number of records that each queue had finished with each outcome, by the queue's id.
     queues: HashMap<u64, [u64; 4]>,
     latencies: LatencyCounts,
+    largest_lag: LargestLag,
+}
+
+/// The largest lag of this broker's groups at the last sample in which all were known, in seconds.
+#[derive(Debug, Default)]
+struct LargestLag(f32);
+
+impl LargestLag {
+    /// Returns the largest of `lags`, in which NaN is unknown. An incomplete sample can prove a rise, but no fall and no
+    /// zero; for those the result is NaN.
+    fn sample(&mut self, lags: &[f32], lacks_groups: bool) -> f32 {
+        let largest = lags.iter().copied().fold(0.0, f32::max);
+        if lacks_groups || lags.iter().any(|lag| lag.is_nan()) {
+            return if largest > self.0 { largest } else { f32::NAN };
+        }
+        self.0 = largest;
+        largest
+    }
 }
 
 impl Sampler {
     /// Creates the sampler of a broker that has served nothing up to the end of `tick`.
     pub(crate) fn new(tick: Tick) -> Self {
-        let (topics, groups, queues, latencies) = Default::default();
-        Self { tick, has_seen_traffic: false, topics, groups, queues, latencies }
+        let (topics, groups, queues, latencies, largest_lag) = Default::default();
+        Self { tick, has_seen_traffic: false, topics, groups, queues, latencies, largest_lag }
     }
 
     /// Returns the sample of `tick`. Its rates are the means since the previous sample.
@@ -39,16 +57,17 @@ impl Sampler {
         let seconds = ((tick - self.tick).max(1) * TICK_MS) as f32 / 1_000.0;
         self.tick = tick;
         let topics = self.topics(node, seconds);
-        let groups = self.groups(node, seconds);
+        let lag = node.groups.lag();
+        let groups = self.groups(&lag, seconds);
         let queues = self.queues(queues, seconds);
         let total = |series: usize| topics.iter().fold(0.0, |total, (_, values)| total + values[series]);
         let latencies = node.metrics.write_latencies.counts();
         let p99 = latencies.quantile_since(&self.latencies, 0.99).map_or(f32::NAN, |it| it.as_secs_f32());
         self.latencies = latencies;
-        // `max` ignores NaN, so the result is unknown only if the lag of all groups is.
-        let lag_seconds = groups.iter().map(|(_, values)| values[1]).reduce(f32::max);
         // Without a majority, a broker has no groups because it cannot coordinate them.
-        let lag_seconds = lag_seconds.unwrap_or(if node.control.controller().is_some() { 0.0 } else { f32::NAN });
+        let lacks_groups = node.control.controller().is_none() || node.groups.has_groups_beyond(&lag);
+        let lags: Vec<f32> = groups.iter().map(|(_, values)| values[1]).collect();
+        let lag_seconds = self.largest_lag.sample(&lags, lacks_groups);
         Sample { broker: [total(0), total(1), total(2), total(3), p99, lag_seconds], topics, groups, queues }
     }
 
@@ -86,8 +105,8 @@ impl Sampler {
     }
 
     /// Returns the values of the groups that this broker coordinates, each for all its topics together.
-    fn groups(&mut self, node: &Node, seconds: f32) -> Vec<(Arc<str>, Values)> {
-        let (lag, before) = (node.groups.lag(), std::mem::take(&mut self.groups));
+    fn groups(&mut self, lag: &ShownLag, seconds: f32) -> Vec<(Arc<str>, Values)> {
+        let before = std::mem::take(&mut self.groups);
         let of_group = |topics: &[TopicLag]| {
             let name = &topics[0].group;
             let records = topics.iter().map(|topic| topic.records).sum::<Option<u64>>();
@@ -101,5 +120,25 @@ impl Sampler {
             (Arc::clone(name), [records, age, rate, 0.0, 0.0, 0.0])
         };
         lag.topics.chunk_by(|a, b| a.group == b.group).map(of_group).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn largest_lag_falls_only_if_all_groups_are_known() {
+        let mut largest = LargestLag::default();
+        let samples: [(&[f32], bool); 6] = [
+            (&[], true),
+            (&[60.0, 1.0], false),
+            (&[f32::NAN, 1.0], false),
+            (&[1.0], true),
+            (&[70.0, f32::NAN], false),
+            (&[], false),
+        ];
+        let shown = samples.map(|(lags, lacks_groups)| largest.sample(lags, lacks_groups));
+        assert_eq!(format!("{shown:?}"), "[NaN, 60.0, NaN, NaN, 70.0, 0.0]");
     }
 }

@@ -97,7 +97,7 @@ impl Admin {
         Box::pin(async move {
             let request = request(&of, span);
             let (answers, missing) = answers_of("the history", self.ask_each_broker(&request).await?).await?;
-            Ok(History { missing, ..combine::combine(&of, &answers) })
+            Ok(combine::combine(&of, &answers, missing))
         })
     }
 }

@@ -217,7 +217,7 @@ impl Follower {
             true => summed(self.led.values().flat_map(|(_, places)| places), name).into(),
             false => self.node.groups.lag().topics,
         };
-        *self.node.groups.lag.write() = ShownLag { at, topics };
+        *self.node.groups.lag.write() = ShownLag { at, topics, covered: self.led.keys().copied().collect() };
     }
 
     /// Reloads the groups' positions from each partition of `__consumer_offsets` that has changed. Returns whether

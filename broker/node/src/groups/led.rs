@@ -131,6 +131,11 @@ impl GroupCoordinators {
         self.lag.read().clone()
     }
 
+    /// Returns whether `lag` lacks groups that this broker has taken over since it was computed.
+    pub fn has_groups_beyond(&self, lag: &ShownLag) -> bool {
+        self.all().iter().any(|led| lag.covered.binary_search(&led.partition.tp).is_err() && led.counts().0 > 0)
+    }
+
     /// Returns the number of groups and the number of members that this broker coordinates.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let all = self.all();

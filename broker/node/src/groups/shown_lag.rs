@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_protocol::{Timestamp, TopicId};
+use flowstone_protocol::{Timestamp, TopicId, TopicPartition};
 
 /// How far a consumer group is behind in one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,11 +26,13 @@ pub struct ShownLag {
     pub(super) at: Timestamp,
     /// Sorted by group and topic id.
     pub topics: Arc<[TopicLag]>,
+    /// The partitions of `__consumer_offsets` whose groups are included, sorted.
+    pub(super) covered: Arc<[TopicPartition]>,
 }
 
 impl Default for ShownLag {
     fn default() -> Self {
-        Self { at: Timestamp::NONE, topics: Arc::default() }
+        Self { at: Timestamp::NONE, topics: Arc::default(), covered: Arc::default() }
     }
 }
 

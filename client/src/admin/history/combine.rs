@@ -1,6 +1,6 @@
 //! Puts the histories of several brokers on one time axis, and adds them up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_protocol::pb;
 
@@ -12,11 +12,33 @@ struct Sum<'a> {
     series: BTreeMap<&'a str, Vec<Option<f32>>>,
     /// Time before which one of the brokers has dropped its share.
     dropped_until_ms: i64,
+    /// The points at which a broker was down, or did not know the lag of its groups.
+    lacks_lag: BTreeSet<i64>,
 }
 
-/// Combines the answers of the brokers, which `answers` has by their ids.
-pub(super) fn combine(of: &HistoryOf, answers: &BTreeMap<i32, pb::ReadHistoryResponse>) -> History {
-    let Some(axis) = axis(answers) else { return History::default() };
+impl Sum<'_> {
+    /// Makes gaps where the lag seems to fall, or to be 0, while a broker's share is unknown. A rise is true without it.
+    fn hide_unproved_lag(&mut self, lacks_broker: bool) {
+        for (_, totals) in self.series.iter_mut().filter(|(name, _)| matches!(**name, "lag" | "lag_seconds")) {
+            let mut last_complete = 0.0_f32;
+            for (point, total) in (0_i64..).zip(totals) {
+                if lacks_broker || self.lacks_lag.contains(&point) {
+                    *total = total.filter(|total| *total > last_complete);
+                } else {
+                    last_complete = total.unwrap_or(last_complete);
+                }
+            }
+        }
+    }
+}
+
+/// Combines the answers of the brokers, which `answers` has by their ids. `missing` names the other brokers.
+pub(super) fn combine(
+    of: &HistoryOf,
+    answers: &BTreeMap<i32, pb::ReadHistoryResponse>,
+    missing: Vec<String>,
+) -> History {
+    let Some(axis) = axis(answers) else { return History { missing, ..History::default() } };
     let (step, points) = (i64::from(axis.step_ms), axis.points as usize);
     // The number in the key sorts brokers by id.
     let mut sums: BTreeMap<(i32, &str), Sum<'_>> = BTreeMap::new();
@@ -30,9 +52,18 @@ pub(super) fn combine(of: &HistoryOf, answers: &BTreeMap<i32, pb::ReadHistoryRes
             for (series, values) in answer.series.iter().zip(item.values.chunks(points)) {
                 let totals = sum.series.entry(&series.name).or_insert_with(|| vec![None; points]);
                 add(totals, values, shift, series.is_rate);
+                if *of == HistoryOf::Cluster && series.name == "lag_seconds" {
+                    // Before its first value, the broker may not have existed.
+                    let since_first = (0..).zip(values).skip_while(|(_, value)| value.is_nan());
+                    let gaps = since_first.filter(|(_, value)| value.is_nan());
+                    sum.lacks_lag.extend(gaps.map(|(point, _)| shift.saturating_add(point)));
+                }
             }
         }
         starts.extend(answer.starts_ms.iter().map(|&at| BrokerStart { broker, at }));
+    }
+    if matches!(of, HistoryOf::Cluster | HistoryOf::Queues(_)) {
+        sums.values_mut().for_each(|sum| sum.hide_unproved_lag(!missing.is_empty()));
     }
     starts.sort_unstable_by_key(|start| (start.at, start.broker));
     let item = |((broker, name), sum): ((i32, &str), Sum<'_>)| {
@@ -49,7 +80,7 @@ pub(super) fn combine(of: &HistoryOf, answers: &BTreeMap<i32, pb::ReadHistoryRes
         HistoryItem { name, series: series.collect() }
     };
     let items = sums.into_iter().map(item).collect();
-    History { first_ms: axis.first_ms, step_ms: axis.step_ms, points: axis.points, items, starts, missing: Vec::new() }
+    History { first_ms: axis.first_ms, step_ms: axis.step_ms, points: axis.points, items, starts, missing }
 }
 
 /// Returns the answer whose time axis is used for all. It is the median one, so one wrong clock does not move the axis.
@@ -99,7 +130,7 @@ mod tests {
     }
 
     fn cluster<const N: usize>(answers: [pb::ReadHistoryResponse; N]) -> (i64, Vec<Option<f64>>, Vec<Option<f64>>) {
-        let history = combine(&HistoryOf::Cluster, &(1..).zip(answers).collect());
+        let history = combine(&HistoryOf::Cluster, &(1..).zip(answers).collect(), Vec::new());
         let series = &history.items[0].series;
         (history.first_ms, series["bytes"].clone(), series["lag"].clone())
     }
@@ -121,5 +152,17 @@ mod tests {
     fn share_that_a_broker_has_dropped_makes_a_gap() {
         let (_, bytes, _) = cluster([answer(100, [1.0; 3], 0), answer(100, [GAP, 1.0, 5.0], 115)]);
         assert_eq!(bytes, [None, None, Some(6.0)]);
+    }
+
+    #[test]
+    fn lag_has_a_gap_where_it_seems_to_fall_without_a_broker() {
+        let lag = |brokers: &[[f32; 3]], missing: &[String]| {
+            let mut answers: BTreeMap<i32, _> = (1..).zip(brokers.iter().map(|it| answer(100, *it, 0))).collect();
+            answers.values_mut().for_each(|answer| answer.series[1].name = "lag_seconds".into());
+            combine(&HistoryOf::Cluster, &answers, missing.to_vec()).items[0].series["lag_seconds"].clone()
+        };
+        assert_eq!(lag(&[[60.0, GAP, GAP], [0.0, 1.0, 70.0]], &[]), [Some(60.0), None, Some(70.0)]);
+        assert_eq!(lag(&[[0.0, 0.0, 70.0]], &["broker 2".to_owned()]), [None, None, Some(70.0)]);
+        assert_eq!(lag(&[[9.0, 0.0, 0.0], [GAP, GAP, 0.0]], &[]), [Some(9.0), Some(0.0), Some(0.0)], "a new broker");
     }
 }
