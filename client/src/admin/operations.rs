@@ -83,6 +83,8 @@ pub struct BrokerHealth {
     pub id: i32,
     /// Whether the controller receives heartbeats from the broker.
     pub state: BrokerState,
+    /// Whether the broker has not answered this check, although it still counts as alive, as just after a crash.
+    pub unreachable: bool,
     /// Whether the broker's replicas are being moved to other brokers.
     pub draining: bool,
     /// Whether the broker is much slower than its peers. A [note](ClusterHealth::notes) has the measured times.
@@ -576,6 +578,7 @@ impl BrokerHealth {
                 pb::BrokerState::Dead | pb::BrokerState::Unspecified => BrokerState::Dead,
             },
             id: broker.broker_id,
+            unreachable: broker.unreachable,
             draining: broker.draining,
             degraded: notes.iter().any(|note| note.kind == "degraded" && note.broker_id == broker.broker_id),
             maintenance_until_ms: broker.maintenance_until_ms,

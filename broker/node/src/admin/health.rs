@@ -250,6 +250,7 @@ fn broker_health(
     pb::BrokerHealth {
         broker_id: broker.id.get(),
         state: state.into(),
+        unreachable: is_silent,
         draining: broker.draining,
         address: broker.client_address.clone(),
         peer_address: broker.peer_address.clone(),

@@ -134,6 +134,7 @@ impl Row for BrokerHealth {
             BrokerState::Alive => "alive",
             _ => "dead",
         };
+        let unreachable = if self.unreachable { ",unreachable" } else { "" };
         let draining = if self.draining { ",draining" } else { "" };
         let degraded = if self.degraded { ",degraded" } else { "" };
         let maintenance = if self.maintenance_until_ms.is_some() { ",maintenance" } else { "" };
@@ -143,7 +144,7 @@ impl Row for BrokerHealth {
         let disk = |bytes| if self.disk_total_bytes > 0 { output::bytes(bytes) } else { "-".to_owned() };
         vec![
             self.id.to_string(),
-            format!("{state}{draining}{degraded}{maintenance}"),
+            format!("{state}{unreachable}{draining}{degraded}{maintenance}"),
             self.address.clone(),
             self.replicas.to_string(),
             self.leaders.to_string(),
@@ -243,11 +244,10 @@ impl Row for ProblemGroup<'_> {
 
 impl Shown for ClusterHealth {
     fn table(&self, wide: bool) -> String {
-        let alive = self.brokers.iter().filter(|broker| broker.state == BrokerState::Alive).count();
         let mut pairs = vec![
             ("healthy", if self.is_healthy() { "yes" } else { "no" }.to_owned()),
             ("controller", output::or_none(self.controller)),
-            ("brokers", format!("{alive} of {} alive", self.brokers.len())),
+            ("brokers", count_brokers(&self.brokers)),
             ("partitions", self.partitions_total.to_string()),
             ("under-replicated", self.under_replicated.to_string()),
             ("leaderless", self.leaderless.to_string()),
@@ -285,6 +285,15 @@ impl Shown for ClusterHealth {
 
     fn name(&self) -> String {
         self.partitions.iter().map(Row::name).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Counts as alive only the brokers that have answered.
+fn count_brokers(brokers: &[BrokerHealth]) -> String {
+    let alive = brokers.iter().filter(|broker| broker.state == BrokerState::Alive && !broker.unreachable).count();
+    match brokers.iter().filter(|broker| broker.unreachable).count() {
+        0 => format!("{alive} of {} alive", brokers.len()),
+        unreachable => format!("{alive} of {} alive, {unreachable} unreachable", brokers.len()),
     }
 }
 
