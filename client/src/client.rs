@@ -194,6 +194,7 @@ impl Client {
 
 impl ClientBuilder {
     /// Sets a name for this program, which the brokers show in their logs and metrics. It must be printable ASCII.
+    /// [Quotas](crate::security::Quota) for this client id apply to the program.
     pub fn client_id(mut self, client_id: impl Into<String>) -> Self {
         self.client_id = client_id.into();
         self

@@ -154,3 +154,6 @@ pub const AUTOPILOT_HISTORY: u32 = 5;
 /// Minimum feature level for the registry settings `compatibilityPolicy` and `validateNewSchemas`, the topic setting
 /// `flowstone.schema.formats`, Protobuf texts with entry messages, and schemas that reach more than 100 others.
 pub const SCHEMA_OPTIONS: u32 = 5;
+
+/// Minimum feature level at which client ids have quotas. Older brokers cannot read these records of the metadata.
+pub const CLIENT_QUOTAS: u32 = 5;

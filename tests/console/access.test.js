@@ -29,6 +29,7 @@ unit('the form of a quota changes only what differs', () => {
   for (const values of [{}, { bytes_in: '0' }, { bytes_in: '10Mbit' }, { requests: '1.5' }, { requests: '5kB' }, { bytes_in: '99999999999GB' }]) {
     assert.throws(() => quotaChange(values), JSON.stringify(values));
   }
+  assert.equal(entityOf('ClientId:app@User:ann'), 'ClientId:app@User:ann');
   assert.deepEqual(['ann', '10.0.0.7', '::1', 'User:10.0.0.7'].map(entityOf), ['User:ann', 'Ip:10.0.0.7', 'Ip:::1', 'User:10.0.0.7']);
 });
 

@@ -8,7 +8,8 @@ use flowstone_broker_net::sockets::receiving::PUBLIC;
 use flowstone_broker_node::access::{Access, Caller, Usage};
 use flowstone_broker_node::cluster::relay::relayed_caller;
 use flowstone_protocol::{Error, ErrorCode};
-use http::header::AUTHORIZATION;
+use http::HeaderMap;
+use http::header::{AUTHORIZATION, USER_AGENT};
 use http::request::Parts;
 
 /// Returns the connection on which a gRPC call arrived, after checking that it uses TLS if required.
@@ -54,7 +55,7 @@ pub(super) async fn authenticate(access: &Access, connection: &ConnectionCalls, 
         return Ok(());
     }
     let origin = connection.origin();
-    let caller = match (connection.relayed(), bearer_token(call)) {
+    let mut caller = match (connection.relayed(), bearer_token(call)) {
         (Some(client), _) => relayed_caller(access, client)?,
         (None, Some(token)) if access.expects_tokens(&origin) => access.with_token(&origin, token).await?,
         _ => access.caller(&origin)?,
@@ -67,6 +68,7 @@ pub(super) async fn authenticate(access: &Access, connection: &ConnectionCalls, 
         }
         connection.mark_authenticated();
     }
+    caller.set_client_id(client_id(&call.headers).unwrap_or_default());
     let wait = caller.throttle(Usage::Requests, 1);
     if !wait.is_zero() {
         tokio::time::sleep(wait).await;
@@ -79,4 +81,32 @@ pub(super) async fn authenticate(access: &Access, connection: &ConnectionCalls, 
 fn bearer_token(call: &Parts) -> Option<&str> {
     let (scheme, token) = call.headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
+}
+
+/// Returns the id in the header `client-id`, or the one that the Rust client puts into its user agent, in parentheses.
+fn client_id(headers: &HeaderMap) -> Option<&str> {
+    if let Some(id) = headers.get("client-id") {
+        return id.to_str().ok();
+    }
+    let agent = headers.get(USER_AGENT)?.to_str().ok()?.strip_prefix("flowstone-client/")?;
+    Some(agent.split_once('(')?.1.rsplit_once(')')?.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_id_is_read_from_its_header_or_from_our_user_agent() {
+        for (name, value, expected) in [
+            ("client-id", "app", Some("app")),
+            ("user-agent", "flowstone-client/0.1.0 (app (2)) tonic/0.14.9", Some("app (2)")),
+            ("user-agent", "flowstone-client/0.1.0 tonic/0.14.9", None),
+            ("user-agent", "grpc-python/1.70.0 grpc-c/45.0.0 (linux; chttp2)", None),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(name, http::HeaderValue::from_static(value));
+            assert_eq!(client_id(&headers), expected, "{value}");
+        }
+    }
 }

@@ -289,7 +289,7 @@ impl Connection {
         let Some(Arrived { header, body, bytes, reserved, at }) = self.next.take_if(may_start) else { return Ok(()) };
         let RequestHeader { api, version, correlation_id: id, .. } = header;
         if api != ApiKey::ApiVersions {
-            if !self.session.admit(api)? {
+            if !self.session.admit(api, &self.client_id)? {
                 return Ok(());
             }
             self.throttle = Throttle::charge(self.session.caller(), Usage::Requests, 1);

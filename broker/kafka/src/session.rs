@@ -73,8 +73,9 @@ impl Session {
 
     /// Returns whether a request to `api` may start on this connection; `false` if the client's login is no longer
     /// valid. Fails if a login is required and the client never logged in, or if the user's connection quota is
-    /// exhausted.
-    pub(super) fn admit(&mut self, api: ApiKey) -> Result<bool, Closed> {
+    /// exhausted. The request's `client_id` selects its quotas.
+    pub(super) fn admit(&mut self, api: ApiKey, client_id: &str) -> Result<bool, Closed> {
+        self.caller.set_client_id(client_id);
         if self.revoked.is_none() {
             self.caller.require_login().map_err(|_| Closed::NeedsLogin(api))?;
             self.accept_caller()?;

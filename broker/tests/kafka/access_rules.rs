@@ -199,7 +199,7 @@ async fn quotas_of_users_addresses_and_defaults_are_set_described_and_removed() 
     assert!(values(client, Some((("client-id", None), 2)), false).await.is_empty());
 
     for (entry, reason) in [
-        (quota(&[ada, ("client-id", Some("app"))], RATE, Some(1.0)), "a client can choose any id"),
+        (quota(&[ada, ("client-id", Some("app"))], "connections", Some(1.0)), "has no client id"),
         (quota(&[ada, address], RATE, Some(1.0)), "exactly one"),
         (quota(&[("user", Some("*"))], RATE, Some(1.0)), "--entity-default"),
         (quota(&[("ip", Some("example"))], RATE, Some(1.0)), "example"),
@@ -219,6 +219,14 @@ async fn quotas_of_users_addresses_and_defaults_are_set_described_and_removed() 
     assert_eq!(alter(client, quota(&[ada], "request_percentage", None), false).await.error_code, Code::NONE);
     assert_eq!(alter(client, quota(&[ada], RATE, None), false).await.error_code, Code::NONE);
     assert_eq!(values(client, Some((("user", None), 2)), false).await, [3_000.0]);
+
+    let app = ("client-id", Some("app"));
+    for entry in [quota(&[app], RATE, Some(5_000.0)), quota(&[ada, app], RATE, Some(6_000.0))] {
+        assert_eq!(alter(client, entry, false).await.error_code, Code::NONE);
+    }
+    assert_eq!(values(client, Some((app, 0)), false).await, [5_000.0, 6_000.0]);
+    assert_eq!(values(client, Some((app, 0)), true).await, [5_000.0]);
+    assert_eq!(values(client, Some((ada, 0)), false).await, [6_000.0]);
 }
 
 /// Returns a request entry that sets the SCRAM-SHA-256 password of `user` to `pencil`. Salt and iteration count are

@@ -43,6 +43,13 @@ async fn producer_over_its_quota_is_answered_told_to_pause_and_paused() {
     bob.send(9, &ProduceRequest { acks: 0, ..produce(2_000) }).await;
     assert_eq!(bob.sees("orders").await, Code::NONE);
     assert!(began.elapsed() >= Duration::from_secs(1));
+
+    for (entity, is_paused) in [("ClientId:other", false), ("ClientId:test", true)] {
+        let quotas = vec![pb::Quota { entity: entity.into(), key: "producer_byte_rate".into(), value: Some(1_000) }];
+        secured.security().alter_quotas(pb::AlterQuotasRequest { quotas, validate_only: false }).await.expect("set");
+        let response = Client::certified(&secured, ROOT).await.call(9, &produce(100_000)).await;
+        assert_eq!(response.throttle_time_ms > 0, is_paused, "{entity}");
+    }
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! `flowstone quota`: limits the bytes, requests and connections of users and addresses.
+//! `flowstone quota`: limits the bytes, requests and connections of users, client ids and addresses.
 
 use crate::command_line::args::Common;
 use crate::connect::connect;
@@ -25,16 +25,25 @@ Examples:
   flowstone quota set billing --in 10MB --out 50MB
   flowstone quota set 'User:*' --requests 1000          each user without such a limit of its own
   flowstone quota set 10.0.0.7 --connections 100
-  flowstone quota set 'Ip:*' --connection-rate 20       each address without such a limit of its own";
+  flowstone quota set 'Ip:*' --connection-rate 20       each address without such a limit of its own
+  flowstone quota set ClientId:import --in 5MB          all clients with this id together, also without logins
+  flowstone quota set 'ClientId:*' --in 20MB            each client id without such a limit of its own
+  flowstone quota set ClientId:import@User:billing --in 1MB
 
-/// Limit the traffic and connections of users and addresses
+For each limit, the first of these that has it applies to a client:
+  1. ClientId:ID@User:NAME, ClientId:*@User:NAME, User:NAME
+  2. the same three with User:*, if the client has logged in
+  3. ClientId:ID, ClientId:*
+The limit of its address applies as well. Client ids have no limits on connections.";
+
+/// Limit the traffic and connections of users, client ids and addresses
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub(crate) enum QuotaCommand {
     /// Set limits; limits that are not given stay as they are
     #[command(after_help = SET_EXAMPLES)]
     Set(SetArgs),
-    /// Remove the limits that the flags name, or all limits of the user or address if no flag is given
+    /// Remove the limits that the flags name, or all limits of WHO if no flag is given
     #[command(after_help = "Examples:\n  flowstone quota unset billing\n  flowstone quota unset billing --in")]
     Unset(UnsetArgs),
     /// List the limits
@@ -45,7 +54,7 @@ pub(crate) enum QuotaCommand {
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("limit").required(true).multiple(true))]
 pub(crate) struct SetArgs {
-    /// Name of a user, or an IP address; 'User:*' and 'Ip:*' set the default for each user and each address
+    /// Name of a user, an IP address, ClientId:ID or ClientId:ID@User:NAME; 'User:*', 'Ip:*' and 'ClientId:*' set defaults
     #[arg(value_name = "WHO", value_parser = entity)]
     entity: String,
     /// Bytes written per second: 500kB, 10MB, 1GiB
@@ -67,7 +76,7 @@ pub(crate) struct SetArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct UnsetArgs {
-    /// Name of a user, an IP address, 'User:*' or 'Ip:*'
+    /// Name of a user, an IP address, or any WHO of `flowstone quota list`
     #[arg(value_name = "WHO", value_parser = entity)]
     entity: String,
     /// The limit on bytes written
@@ -91,14 +100,30 @@ pub(crate) struct UnsetArgs {
 const KINDS: [QuotaKind; 5] =
     [QuotaKind::BytesIn, QuotaKind::BytesOut, QuotaKind::Requests, QuotaKind::Connections, QuotaKind::ConnectionRate];
 
-/// Parses a user or an IP address, and returns `User:NAME` or `Ip:ADDRESS`.
+/// Splits `ClientId:ID` or `ClientId:ID@User:NAME` into the id and the user's principal.
+pub(crate) fn client_id_and_user(entity: &str) -> Option<(&str, Option<&str>)> {
+    let rest = entity.strip_prefix("ClientId:")?;
+    Some(rest.find("@User:").map_or((rest, None), |at| (&rest[..at], Some(&rest[at + 1..]))))
+}
+
+/// Parses a user, a client id or an IP address, and returns it as brokers list it.
 pub(crate) fn entity(text: &str) -> Result<String, String> {
+    match (client_id_and_user(text), text.split_once(':')) {
+        (Some(("", _) | (_, Some("User:"))), _) => return Err("write ClientId:ID or ClientId:ID@User:NAME".to_owned()),
+        (Some(_), _) => return Ok(text.to_owned()),
+        (None, Some((kind, id))) if kind.replace(['-', '_', '.'], "").eq_ignore_ascii_case("clientid") => {
+            return Err(format!("did you mean `ClientId:{id}`?"));
+        }
+        (None, _) => {}
+    }
     let address = text.strip_prefix("Ip:");
     match (address.unwrap_or(text).parse::<IpAddr>(), address) {
         (Ok(address), _) => Ok(format!("Ip:{}", address.to_canonical())),
         (Err(_), Some("*")) => Ok(text.to_owned()),
         (Err(_), Some(_)) => Err("write one IP address after `Ip:`, or `*`".to_owned()),
-        (Err(_), None) => principal::parse_user(text).map_err(|_| "write the name of a user, or an IP address".into()),
+        (Err(_), None) => {
+            principal::parse_user(text).map_err(|_| "write the name of a user, an IP address, or ClientId:ID".into())
+        }
     }
 }
 
@@ -110,7 +135,7 @@ pub(crate) fn byte_rate(text: &str) -> Result<u64, String> {
     }
 }
 
-/// All limits of one user or address. All but `connections` are per second.
+/// All limits of one user, client id or address. All but `connections` are per second.
 #[derive(Debug, Default, Serialize)]
 struct Limits {
     entity: String,
@@ -153,7 +178,8 @@ pub(crate) async fn run(command: QuotaCommand, common: &Common) -> Outcome {
             let values = [args.bytes_in, args.bytes_out, args.requests, args.connections, args.connection_rate];
             let limits = KINDS.into_iter().zip(values).filter_map(|(kind, value)| Some((kind, value?)));
             security.set_quotas(&args.entity, limits).await?;
-            principal::note_if_unknown(&security, &args.entity).await;
+            let user = client_id_and_user(&args.entity).and_then(|(_, user)| user);
+            principal::note_if_unknown(&security, user.unwrap_or(&args.entity)).await;
             (args.entity, "set")
         }
         QuotaCommand::Unset(args) => {
@@ -208,5 +234,14 @@ mod tests {
             assert_eq!(entity(text).as_deref(), Ok(expected));
         }
         assert!(entity("Ip:10.0.0.0/8").is_err() && entity("Role:admin").is_err());
+    }
+
+    #[test]
+    fn client_id_is_told_from_user() {
+        for text in ["ClientId:app", "ClientId:*@User:ann", "User:ClientId:app"] {
+            assert_eq!(entity(text).as_deref(), Ok(text));
+        }
+        assert_eq!(entity("client-id:app"), Err("did you mean `ClientId:app`?".to_owned()));
+        assert!(entity("ClientId:").is_err() && entity("ClientId:app@User:").is_err());
     }
 }

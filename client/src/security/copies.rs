@@ -25,7 +25,7 @@ impl Security {
         self.cluster.call_admin(&request).await?.copied.into_iter().map(Acl::from_pb).collect()
     }
 
-    /// Returns the users and addresses whose quotas follow the source of a mirror.
+    /// Returns the users, client ids and addresses whose quotas follow the source of a mirror.
     ///
     /// # Errors
     /// As [`list_quotas`](Self::list_quotas).

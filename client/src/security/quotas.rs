@@ -1,8 +1,9 @@
-//! Quotas: limits on the traffic and the connections of a user or an IP address.
+//! Quotas: limits on the traffic and the connections of a user, a client id or an IP address.
 
 use std::net::IpAddr;
 
 use flowstone_protocol::pb;
+use flowstone_protocol::quota_entity::split_client_id;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
@@ -10,11 +11,13 @@ use super::{Security, principal, unknown};
 use crate::error::Result;
 use crate::quota_kind::QuotaKind;
 
-/// One limit of a user or an IP address.
+/// One limit of a user, a client id or an IP address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[non_exhaustive]
 pub struct Quota {
     /// `User:NAME` or `Ip:ADDRESS`. `User:*` and `Ip:*` apply to each user or address without such a limit of its own.
+    /// `ClientId:ID` is for the clients with that id, and `ClientId:ID@User:NAME` for those of one user. Each of these
+    /// names may be `*`, too.
     pub entity: String,
     /// Quantity that the quota limits, such as produced bytes per second.
     pub kind: QuotaKind,
@@ -23,7 +26,7 @@ pub struct Quota {
 }
 
 impl Security {
-    /// Sets the given limits for a user or an IP address. Limits that are not given stay unchanged. `entity` is a user
+    /// Sets the given limits of `entity`. Limits that are not given stay unchanged. `entity` is a user
     /// name, an IP address, or a string in the format of [`Quota::entity`].
     ///
     /// # Errors
@@ -36,8 +39,7 @@ impl Security {
         self.alter_quotas(limits.into_iter().map(|(kind, value)| change(entity.as_ref(), kind, Some(value))).collect())
     }
 
-    /// Removes the given kinds of quotas from `entity`, a user or an IP address. Removing a quota that is not set
-    /// succeeds.
+    /// Removes the given kinds of quotas from `entity`. Removing a quota that is not set succeeds.
     ///
     /// # Errors
     /// `INVALID_REQUEST` for an invalid entity.
@@ -49,7 +51,7 @@ impl Security {
         self.alter_quotas(kinds.into_iter().map(|kind| change(entity.as_ref(), kind, None)).collect())
     }
 
-    /// Sets and removes limits of `entity`, a user or an IP address, atomically. `None` removes a limit.
+    /// Sets and removes limits of `entity` atomically. `None` removes a limit.
     ///
     /// # Errors
     /// `INVALID_REQUEST` for an invalid entity or value.
@@ -96,6 +98,12 @@ impl Security {
 }
 
 fn change(entity: &str, kind: QuotaKind, value: Option<u64>) -> pb::Quota {
-    let entity = if entity.parse::<IpAddr>().is_ok() { format!("Ip:{entity}") } else { principal(entity) };
+    let entity = if entity.parse::<IpAddr>().is_ok() {
+        format!("Ip:{entity}")
+    } else if split_client_id(entity).is_some() {
+        entity.to_owned()
+    } else {
+        principal(entity)
+    };
     pb::Quota { entity, key: kind.as_str().to_owned(), value }
 }

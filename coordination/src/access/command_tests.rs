@@ -229,6 +229,44 @@ fn own_quota_replaces_the_default_key_by_key() {
 }
 
 #[test]
+fn quotas_of_client_ids_apply_in_kafkas_order() {
+    use super::SharedBy::{ClientId, User, UserAndClientId};
+
+    let order = [
+        ("ClientId:app@User:ann", UserAndClientId),
+        ("ClientId:*@User:ann", UserAndClientId),
+        ("User:ann", User),
+        ("ClientId:app@User:*", UserAndClientId),
+        ("ClientId:*@User:*", UserAndClientId),
+        ("User:*", User),
+        ("ClientId:app", ClientId),
+        ("ClientId:*", ClientId),
+    ];
+    let mut cluster = Cluster::at_level(5);
+    for (value, (entity, _)) in (1..).zip(order) {
+        cluster.quotas(&[(entity, "requests", Some(value))]).expect("valid");
+    }
+    assert_eq!(cluster.restored().access(), cluster.rules());
+    let others = [("User:ann", ""), ("User:bob", "x"), (ANONYMOUS, "app"), (ANONYMOUS, "x"), (ANONYMOUS, "")];
+    let limits = others.map(|(user, id)| cluster.rules().client_limit(user, id, QuotaKey::Requests).map(|it| it.0));
+    assert_eq!(limits, [Some(3), Some(5), Some(7), Some(8), None]);
+    for (value, (entity, shared_by)) in (1..).zip(order) {
+        assert_eq!(cluster.rules().client_limit("User:ann", "app", QuotaKey::Requests), Some((value, shared_by)));
+        cluster.quotas(&[(entity, "requests", None), (entity, "connections", None)]).expect("valid");
+    }
+    assert!(!cluster.rules().has_quotas());
+
+    for (entity, key, part) in [
+        ("ClientId:app", "connections", "a connection has no client id"),
+        ("ClientId:", "requests", "is empty"),
+        ("ClientId:app@User:", "requests", "is empty"),
+    ] {
+        refused(cluster.quotas(&[(entity, key, Some(1))]), ErrorCode::InvalidRequest, part);
+    }
+    refused(Cluster::at_level(4).quotas(&[("ClientId:*", "requests", Some(1))]), ErrorCode::Unsupported, "level 5");
+}
+
+#[test]
 fn full_cluster_accepts_replacements_but_no_additions() {
     let mut cluster = Cluster::new();
     let users: Vec<String> = (0..PRINCIPALS_MAX.max(QUOTA_ENTITIES_MAX)).map(|n| format!("User:{n}")).collect();

@@ -5,6 +5,7 @@ use std::fmt;
 
 use flowstone_protocol::internal::PrincipalRemoved;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
+use flowstone_protocol::quota_entity::split_client_id;
 use flowstone_protocol::{Error, ErrorCode, Offset, pb};
 
 use super::acl::Acl;
@@ -58,6 +59,14 @@ pub enum AccessCommand {
     },
 }
 
+impl AccessCommand {
+    /// Returns whether the command sets a quota of a client id.
+    pub(crate) fn limits_client_id(&self) -> bool {
+        let Self::Quotas(request) = self else { return false };
+        request.quotas.iter().any(|quota| quota.value.is_some() && split_client_id(&quota.entity).is_some())
+    }
+}
+
 impl fmt::Debug for AccessCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -80,7 +89,12 @@ impl fmt::Debug for AccessCommand {
 /// Returns the metadata records that carry out `command`. `applied` is the offset of the last record in the metadata
 /// log. A user whose credentials change gets `applied + 1` as the new `credential_version`, which invalidates earlier
 /// logins. Offsets only grow, so versions are never reused.
-pub(crate) fn decide(rules: &AccessRules, command: &AccessCommand, applied: Offset) -> Result<Vec<Kind>, Error> {
+pub(crate) fn decide(
+    rules: &AccessRules,
+    command: &AccessCommand,
+    applied: Offset,
+    feature_level: i32,
+) -> Result<Vec<Kind>, Error> {
     // Offsets only grow, so a user who is deleted and created again gets a new version.
     let new_version = applied.next().get().unsigned_abs();
     match command {
@@ -88,7 +102,7 @@ pub(crate) fn decide(rules: &AccessRules, command: &AccessCommand, applied: Offs
             alter_principals(rules, changes, *authority, random, new_version)
         }
         AccessCommand::Copy { request, login, random } => {
-            Ok(CopyPlan::new(rules, request, login).records(random, new_version))
+            Ok(CopyPlan::new(rules, request, login, feature_level).records(random, new_version))
         }
         AccessCommand::Acls(request) => alter_acls(rules, request),
         AccessCommand::Quotas(request) => alter_quotas(rules, request),
@@ -240,13 +254,20 @@ fn alter_quotas(rules: &AccessRules, request: &pb::AlterQuotasRequest) -> Result
                 key.as_str()
             )));
         }
+        if quota.value.is_some() && !entity.can_have(key) {
+            return Err(invalid(format!(
+                "`{entity}` cannot have the quota `{}`, because a connection has no client id; set it for a user or an \
+                 IP address",
+                key.as_str()
+            )));
+        }
         changed.entry(entity).or_insert_with_key(|entity| rules.quotas.get(entity)).set(key, quota.value);
     }
     changed.retain(|entity, limits| *limits != rules.quotas.get(entity));
     let added = changed.keys().filter(|entity| rules.quotas.get(entity).is_empty()).count();
     let removed = changed.values().filter(|limits| limits.is_empty()).count();
     let before = rules.quotas.count();
-    check_count("users and addresses with quotas", before, before + added - removed, QUOTA_ENTITIES_MAX)?;
+    check_count("users, client ids and addresses with quotas", before, before + added - removed, QUOTA_ENTITIES_MAX)?;
     if request.validate_only {
         return Ok(Vec::new());
     }

@@ -39,7 +39,7 @@ impl Copies {
         self.acls.of(mirror).collect()
     }
 
-    /// Returns the users and addresses whose quotas `mirror` has copied.
+    /// Returns the users, client ids and addresses whose quotas `mirror` has copied.
     pub fn quotas_of(&self, mirror: &str) -> Vec<String> {
         self.quotas.of(mirror).map(ToString::to_string).collect()
     }

@@ -22,7 +22,12 @@ impl<'a> CopyPlan<'a> {
     pub const PROBLEM_PREFIX: &'static str = "access: ";
 
     /// Compares a source's lists with the `rules` of the destination. `login` is the copier's user and its groups.
-    pub fn new(rules: &'a AccessRules, request: &'a pb::CopyAccessRequest, login: &'a [String]) -> Self {
+    pub fn new(
+        rules: &'a AccessRules,
+        request: &'a pb::CopyAccessRequest,
+        login: &'a [String],
+        feature_level: i32,
+    ) -> Self {
         let mut plan = Self::empty(rules, &request.mirror, login);
         (plan.is_whole, plan.replaces_own) = (request.is_whole, request.is_whole && request.replaces_own);
         let Some(lists @ pb::AccessLists { principals, acls, quotas }) = &request.lists else { return plan };
@@ -37,7 +42,7 @@ impl<'a> CopyPlan<'a> {
             }
         }
         if let Some(listed) = quotas {
-            quotas::compare(&mut plan, &listed.quotas);
+            quotas::compare(&mut plan, &listed.quotas, feature_level);
         }
         own::name_extra(&mut plan, lists, &request.password_users);
         plan.sort();

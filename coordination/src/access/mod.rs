@@ -40,6 +40,6 @@ pub use decision::Decision;
 pub use mode::Mode;
 pub use names::{ADMIN, ANONYMOUS, NAME_BYTES_MAX, UNKNOWN_GROUPS, VIEWER, check_principal};
 pub use principal::{ITERATIONS_MAX, ITERATIONS_MIN, Principal};
-pub use quota::QuotaKey;
+pub use quota::{QuotaKey, SharedBy};
 pub use resource::{Operation, Resource};
 pub use rules::{ACLS_MAX, AccessRules, PRINCIPALS_MAX, QUOTA_ENTITIES_MAX};

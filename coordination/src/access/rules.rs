@@ -14,7 +14,7 @@ use super::decision::Decision;
 use super::mode::Mode;
 use super::names::{ADMIN, ANONYMOUS, EVERY_USER, ROLE, UNKNOWN_GROUPS, VIEWER};
 use super::principal::Principal;
-use super::quota::{QuotaKey, QuotaTable};
+use super::quota::{QuotaKey, QuotaTable, SharedBy};
 use super::resource::{Operation, Resource};
 use crate::internal_topics::{InternalTopic, METADATA_TOPIC};
 
@@ -22,7 +22,7 @@ use crate::internal_topics::{InternalTopic, METADATA_TOPIC};
 pub const PRINCIPALS_MAX: usize = 10_000;
 /// Maximum number of ACLs.
 pub const ACLS_MAX: usize = 50_000;
-/// Maximum number of users and addresses that have quotas.
+/// Maximum number of users, client ids and addresses that have quotas.
 pub const QUOTA_ENTITIES_MAX: usize = 10_000;
 
 /// The cluster's access control state: the enforcement mode, users and groups, ACLs and quotas. Its `Debug` output
@@ -219,7 +219,7 @@ impl AccessRules {
         self.acls.iter()
     }
 
-    /// Returns all quotas: first those set for users, then those set for IP addresses.
+    /// Returns all quotas: those of users, then those of IP addresses, then those of client ids.
     pub fn quotas(&self) -> Vec<pb::Quota> {
         let quotas = self.quotas.iter().flat_map(|(entity, limits)| {
             limits.entries().map(move |(key, value)| pb::Quota {
@@ -237,13 +237,23 @@ impl AccessRules {
     }
 
     pub fn has_quotas(&self) -> bool {
-        self.quotas.count() > 0
+        !self.quotas.is_empty()
     }
 
     /// Returns the value of the quota `key` for a user such as `User:billing`. Falls back to the default for all users
     /// (`User:*`) if this user has no such quota.
     pub fn user_limit(&self, user: &str, key: QuotaKey) -> Option<u64> {
-        self.quotas.of_user(user, key)
+        self.client_limit(user, "", key).map(|(limit, _)| limit)
+    }
+
+    /// Returns the value of the quota `key` for a client of `user` with the client id `id`. As in Kafka, the first of
+    /// these entities that has the key applies, and an empty id matches no `ClientId`:
+    ///
+    /// 1. `ClientId:ID@User:NAME`, `ClientId:*@User:NAME`, `User:NAME`;
+    /// 2. the same three with `User:*`, if the client has logged in;
+    /// 3. `ClientId:ID`, `ClientId:*`.
+    pub fn client_limit(&self, user: &str, id: &str, key: QuotaKey) -> Option<(u64, SharedBy)> {
+        self.quotas.of_client(user, id, key)
     }
 
     /// Returns the value of the quota `key` for a client IP address. Falls back to the default for all addresses

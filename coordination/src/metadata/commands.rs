@@ -29,6 +29,7 @@ use flowstone_protocol::{
     BrokerId, ClusterId, DirectoryId, Error, ErrorCode, LeaderEpoch, PartitionId, ReplicaId, Timestamp, TopicId,
     TopicPartition,
 };
+use flowstone_storage::feature_level::CLIENT_QUOTAS;
 
 use super::archive::BackupId;
 use super::change::Mover;
@@ -416,10 +417,13 @@ fn decide_knowing(
         MetadataCommand::Access(command) => {
             access::check_level(table.feature_level(), "users, roles, ACLs and quotas")?;
             schemas::check_acls(table, &command)?;
+            if command.limits_client_id() {
+                super::upgrade::check_level(table, CLIENT_QUOTAS, "a quota for a client id")?;
+            }
             if let AccessCommand::Copy { request, .. } = &command {
                 check_access_copy(table, request)?;
             }
-            Ok((access::decide(table.access(), &command, table.applied())?, MetadataReply::Done))
+            Ok((access::decide(table.access(), &command, table.applied(), table.feature_level())?, MetadataReply::Done))
         }
         MetadataCommand::CreateTopic(create) => topics::create(table, usage, create, None),
         MetadataCommand::CreateAssignedTopic { topic, assigned } => {

@@ -33,6 +33,7 @@ const FEATURES: &[(i32, &str)] = &[
     (5, "moves that swap voters in one step"),
     (5, "remembering who has ordered a move"),
     (5, "a history of the autopilot that survives a change of controller"),
+    (5, "quotas for client ids"),
 ];
 
 /// Checks that the cluster has the feature level `needed`. `what` names the feature, in the singular.

@@ -45,7 +45,7 @@ pub(crate) fn cluster_restore(kind: Kind) -> Answer {
         | Kind::Roles
         | Kind::Acls
         | Kind::LostRanges => Carried,
-        Kind::Quotas => Partly("a user or an address that has quotas in the new cluster already keeps those"),
+        Kind::Quotas => Partly("a user, client id or address that has quotas in the new cluster already keeps those"),
         Kind::Records => ARCHIVED,
         Kind::Users => Partly("a user that the new cluster has already keeps its new password"),
         Kind::ClusterSettings => Partly(

@@ -42,7 +42,7 @@ kinds! {
     Users, "users", "users", "The users, their passwords, and whether they are disabled.";
     Roles, "roles", "roles", "The members of each role.";
     Acls, "acls", "ACLs", "The permissions and denials on every kind of resource.";
-    Quotas, "quotas", "quotas", "The limits of users and addresses.";
+    Quotas, "quotas", "quotas", "The limits of users, client ids and addresses.";
     ClusterSettings, "cluster_settings", "settings of the cluster", "All that `flowstone cluster config set` stores.";
     Erasures, "erasures", "erasures", "The keys that `flowstone key erase` has removed.";
     LostRanges, "lost_ranges", "lost ranges", "The offsets whose records a partition is known to lack.";

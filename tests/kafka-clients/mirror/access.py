@@ -52,7 +52,6 @@ def kafka_access(context: Context) -> None:
     for text in (
         "create them at the destination: User:shop",
         "a denial that may limit them cannot be copied: allow User:ann read topic `*`",
-        "have them at the destination: client-id app",
     ):
         copier.wait_for_text(text)
 
@@ -62,7 +61,8 @@ def kafka_access(context: Context) -> None:
 
     denial = ("User:shop", "orders-eu", False, True)
     expect_equal(sorted(copied()), [("User:shop", "orders", True, False), denial], "the copied ACLs")
-    expect_equal([it["bytes_in"] for it in cluster.json("quota", "list")], [1_000_000], "the copied quotas")
+    quotas = {it["entity"]: it["bytes_in"] for it in cluster.json("quota", "list")}
+    expect_equal(quotas, {"ClientId:app": 1_000_000, "User:shop": 1_000_000}, "the copied quotas")
 
     fields = (shop.restype, shop.name, shop.resource_pattern_type, shop.principal, shop.host, shop.operation)
     for deleted in source.admin.delete_acls([admin.AclBindingFilter(*fields, shop.permission_type)]).values():

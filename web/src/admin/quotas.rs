@@ -1,4 +1,4 @@
-//! Limits of users and addresses.
+//! Limits of users, client ids and addresses.
 
 use std::collections::BTreeMap;
 

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use super::denial::{denied, login_needed};
 use super::identity::{Identity, Proof};
 use super::policy::Policy;
-use super::quotas::{ConnectionQuota, Usage};
+use super::quotas::{Charged, ConnectionQuota, Usage};
 use super::user_counters::UserCounters;
 
 /// Maximum length in bytes of the text with which an audit event describes a requested change.
@@ -34,8 +34,11 @@ enum Sender {
     Client(Arc<Client>),
 }
 
+#[derive(Clone)]
 struct Client {
     identity: Identity,
+    /// The id that the client has chosen; empty if it has sent none. It selects quotas, and proves nothing.
+    id: String,
     origin: Origin,
     policy: Arc<Policy>,
     /// Counters of the user. Set when the client first transfers records or is throttled.
@@ -90,13 +93,28 @@ impl Client {
 impl Caller {
     pub(super) fn client(policy: &Arc<Policy>, origin: &Origin, identity: Identity) -> Self {
         let (origin, policy) = (origin.clone(), Arc::clone(policy));
-        Self(Sender::Client(Arc::new(Client { identity, origin, policy, counters: OnceLock::new() })))
+        Self(Sender::Client(Arc::new(Client {
+            identity,
+            id: String::new(),
+            origin,
+            policy,
+            counters: OnceLock::new(),
+        })))
     }
 
     /// Creates a `Caller` that represents the broker `id`, for requests that it sends on its own behalf, not for a
     /// client.
     pub fn broker(id: BrokerId) -> Self {
         Self(Sender::Broker(id))
+    }
+
+    /// Sets the client id by which quotas are chosen. Earlier clones keep their id.
+    pub fn set_client_id(&mut self, id: &str) {
+        if let Sender::Client(client) = &mut self.0
+            && client.id != id
+        {
+            id.clone_into(&mut Arc::make_mut(client).id);
+        }
     }
 
     fn as_client(&self) -> Option<&Client> {
@@ -312,9 +330,10 @@ impl Caller {
     pub fn throttle(&self, usage: Usage, amount: usize) -> Duration {
         let Some(client) = self.as_client() else { return Duration::ZERO };
         let (policy, user, now) = (&client.policy, client.identity.principal(), Instant::now());
+        let charged = Charged { user, client_id: &client.id, address: client.origin.ip() };
         let wait = match client.is_local() {
             true => Duration::ZERO,
-            false => policy.quotas.throttle(&policy.rules(), user, client.origin.ip(), usage, amount, now),
+            false => policy.quotas.throttle(&policy.rules(), charged, usage, amount, now),
         };
         if usage != Usage::Requests || !wait.is_zero() {
             client.counters.get_or_init(|| policy.users.counters(user)).count(usage, amount, wait, now);

@@ -75,7 +75,7 @@ impl Policy {
             if has_changed {
                 let rules = table.access();
                 let names_addresses = rules.acls().any(|acl| acl.host.is_some())
-                    || rules.quotas().iter().any(|quota| !quota.entity.starts_with("User:"));
+                    || rules.quotas().iter().any(|quota| quota.entity.starts_with("Ip:"));
                 self.names_addresses.store(names_addresses, Ordering::Release);
                 self.rules.store(Arc::clone(rules));
             }

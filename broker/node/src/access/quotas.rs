@@ -1,16 +1,16 @@
-//! Applies the quotas of users and IP addresses on this broker: measures their usage, and computes throttle times.
+//! Applies the quotas of users, client ids and IP addresses on this broker: measures usage, and computes throttle times.
 //!
 //! Each rate quota has a token bucket that holds one second's worth of tokens. A request is never refused for its size.
 //! It is served, the bucket's balance goes negative (into debt), and the client waits until the balance is zero again.
 
 use std::borrow::Borrow;
 use std::collections::HashMap;
-use std::hash::Hash;
+use std::hash::{BuildHasher, Hash, RandomState};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flowstone_coordination::access::{AccessRules, QuotaKey};
+use flowstone_coordination::access::{AccessRules, QuotaKey, SharedBy};
 use flowstone_protocol::{Error, ErrorCode};
 use parking_lot::Mutex;
 
@@ -20,7 +20,7 @@ const THROTTLE_MAX: Duration = Duration::from_secs(30);
 /// Burst that a quota allows, as a duration. The quota's token bucket holds at most the quota's rate times this
 /// duration.
 const BURST: Duration = Duration::from_secs(1);
-/// Maximum number of users, and of IP addresses, whose quota usage is remembered while they have no open connection.
+/// Maximum number of users, of client ids, and of IP addresses, whose quota usage is remembered without a connection.
 /// Beyond this limit, usage is tracked only while the user or address is connected.
 const ACCOUNTS_MAX: usize = 100_000;
 /// Minimum interval between two searches for idle users and addresses, whose quota usage can be forgotten.
@@ -44,21 +44,33 @@ impl Usage {
     }
 }
 
-/// Quota usage of each user and each IP address on this broker.
+/// The names by which quotas know a client.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Charged<'a> {
+    pub(crate) user: &'a str,
+    /// Empty if the client has sent none.
+    pub(crate) client_id: &'a str,
+    pub(crate) address: Option<IpAddr>,
+}
+
+/// Quota usage of each user, client id and IP address on this broker.
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
     users: Mutex<Accounts<String>>,
     addresses: Mutex<Accounts<IpAddr>>,
+    /// By a hash of the client id, alone or with its user. Clients choose their ids, so an account must not grow with
+    /// the id, nor take the place of a user's.
+    client_ids: Mutex<Accounts<u64>>,
+    hasher: RandomState,
 }
 
 impl Quotas {
-    /// Charges `amount` to the quotas of a user and of the client's IP address. Returns how long the client must be
-    /// throttled: the longer of the delays that the two quotas impose.
+    /// Charges `amount` to the quotas of a client's user or id, and of its IP address. Returns how long the client
+    /// must be throttled: the longer of the delays that the two quotas impose.
     pub(crate) fn throttle(
         &self,
         rules: &AccessRules,
-        user: &str,
-        address: Option<IpAddr>,
+        Charged { user, client_id, address }: Charged<'_>,
         usage: Usage,
         amount: usize,
         now: Instant,
@@ -67,7 +79,14 @@ impl Quotas {
             return Duration::ZERO;
         }
         let key = usage.key();
-        let of_user = rules.user_limit(user, key).map(|rate| self.users.lock().charge(user, key, rate, amount, now));
+        let of_user = rules.client_limit(user, client_id, key).map(|(rate, shared_by)| {
+            let owner = match shared_by {
+                SharedBy::User => return self.users.lock().charge(user, key, rate, amount, now),
+                SharedBy::ClientId => self.hasher.hash_one(("", client_id)),
+                SharedBy::UserAndClientId => self.hasher.hash_one((user, client_id)),
+            };
+            self.client_ids.lock().charge(&owner, key, rate, amount, now)
+        });
         let of_address = address.map(|address| address.to_canonical()).and_then(|address| {
             let rate = rules.address_limit(address, key)?;
             Some(self.addresses.lock().charge(&address, key, rate, amount, now))
@@ -307,6 +326,10 @@ mod tests {
         Arc::clone(table.access())
     }
 
+    fn without_id(user: &str, address: Option<IpAddr>) -> Charged<'_> {
+        Charged { user, client_id: "", address }
+    }
+
     fn ms(millis: u64) -> Duration {
         Duration::from_millis(millis)
     }
@@ -317,23 +340,34 @@ mod tests {
         let start = Instant::now();
         let mut now = start;
         for _ in 0..210 {
-            now += quotas.throttle(&rules, ANN, None, Usage::BytesIn, 100, now);
+            now += quotas.throttle(&rules, without_id(ANN, None), Usage::BytesIn, 100, now);
         }
         assert_eq!(now - start, ms(20_000));
         // A long pause saves up no more than one burst.
-        assert_eq!(quotas.throttle(&rules, ANN, None, Usage::BytesIn, 1_500, now + ms(5_000)), ms(500));
-        assert_eq!(quotas.throttle(&rules, ANN, None, Usage::BytesOut, 1 << 30, now), ms(0));
-        assert_eq!(quotas.throttle(&rules, "User:bob", None, Usage::BytesIn, 1 << 30, now), ms(0));
+        assert_eq!(quotas.throttle(&rules, without_id(ANN, None), Usage::BytesIn, 1_500, now + ms(5_000)), ms(500));
+        assert_eq!(quotas.throttle(&rules, without_id(ANN, None), Usage::BytesOut, 1 << 30, now), ms(0));
+        assert_eq!(quotas.throttle(&rules, without_id("User:bob", None), Usage::BytesIn, 1 << 30, now), ms(0));
     }
 
     #[test]
     fn longer_wait_of_user_and_address_applies() {
         let (quotas, now) = (Quotas::default(), Instant::now());
         let rules = rules(&[("User:*", "requests", 10), ("Ip:10.0.0.7", "requests", 20)]);
-        let wait = |user, address| quotas.throttle(&rules, user, Some(address), Usage::Requests, 20, now);
+        let wait = |user, address| quotas.throttle(&rules, without_id(user, Some(address)), Usage::Requests, 20, now);
         assert_eq!(wait(ANN, HOME), ms(1_000));
         assert_eq!(wait("User:bob", "::ffff:10.0.0.7".parse().expect("an address")), ms(1_000));
         assert_eq!(wait("User:cem", HOME), ms(2_000), "each user has its own bucket, but they share the address");
+    }
+
+    #[test]
+    fn users_share_the_quota_of_a_client_id_unless_it_names_a_user() {
+        for (entity, expected) in [("ClientId:*", [0, 1_000, 0, 2_000]), ("ClientId:*@User:*", [0, 0, 0, 1_000])] {
+            let (quotas, rules, now) = (Quotas::default(), rules(&[(entity, "requests", 10)]), Instant::now());
+            let waits = [(ANN, "a"), ("User:bob", "a"), (ANN, "b"), (ANN, "a")].map(|(user, client_id)| {
+                quotas.throttle(&rules, Charged { user, client_id, address: None }, Usage::Requests, 10, now)
+            });
+            assert_eq!(waits, expected.map(ms), "{entity}");
+        }
     }
 
     #[test]
@@ -341,10 +375,10 @@ mod tests {
         let (quotas, now) = (Quotas::default(), Instant::now());
         let slow = rules(&[(ANN, "consumer_byte_rate", 1)]);
         for _ in 0..3 {
-            assert_eq!(quotas.throttle(&slow, ANN, None, Usage::BytesOut, usize::MAX, now), THROTTLE_MAX);
+            assert_eq!(quotas.throttle(&slow, without_id(ANN, None), Usage::BytesOut, usize::MAX, now), THROTTLE_MAX);
         }
         let fast = rules(&[(ANN, "consumer_byte_rate", u64::MAX)]);
-        assert_eq!(quotas.throttle(&fast, ANN, None, Usage::BytesOut, 1 << 30, now), ms(0));
+        assert_eq!(quotas.throttle(&fast, without_id(ANN, None), Usage::BytesOut, 1 << 30, now), ms(0));
     }
 
     #[test]
@@ -375,10 +409,10 @@ mod tests {
         for number in 0..ACCOUNTS_MAX as u32 + 50 {
             let address = IpAddr::from(Ipv4Addr::from(number));
             drop(quotas.admit_address(&rules, address, now).expect("its first"));
-            assert_eq!(quotas.throttle(&rules, ANN, Some(address), Usage::Requests, 3, now), ms(2_000));
+            assert_eq!(quotas.throttle(&rules, without_id(ANN, Some(address)), Usage::Requests, 3, now), ms(2_000));
         }
         assert_eq!(quotas.addresses.lock().accounts.len(), ACCOUNTS_MAX);
-        quotas.throttle(&rules, ANN, Some(HOME), Usage::Requests, 1, now + SWEEP_EVERY);
+        quotas.throttle(&rules, without_id(ANN, Some(HOME)), Usage::Requests, 1, now + SWEEP_EVERY);
         assert_eq!(quotas.addresses.lock().accounts.len(), 1);
     }
 }

@@ -76,7 +76,8 @@ impl Runs<calls::CopyAccess> for Node {
             let rules =
                 self.table.with(|table| check_access_copy(table, &request).map(|()| Arc::clone(table.access())))?;
             let login = caller.principals().to_vec();
-            let response = CopyPlan::new(&rules, &request, &login).describe();
+            let level = self.table.with(|table| table.feature_level());
+            let response = CopyPlan::new(&rules, &request, &login, level).describe();
             if !request.validate_only && !response.changes.is_empty() {
                 for change in &response.changes {
                     caller.record_change(

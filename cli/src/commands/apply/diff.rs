@@ -25,7 +25,7 @@ pub(super) enum Prune {
     Roles,
     /// ACLs, also those that deny
     Acls,
-    /// Limits of users and addresses
+    /// Limits of users, client ids and addresses
     Quotas,
     /// Levels of compatibility in the schema registry; the schemas stay
     Compatibility,

@@ -208,14 +208,24 @@ impl File {
     fn quotas(&mut self, node: Node<'_>) -> Result<(), Mistake> {
         let entity = node.parse_key(|text| match quota::entity(text)? {
             user if user.starts_with("User:") => storable(user),
-            address => Ok(address),
+            other => {
+                if let Some((id, user)) = quota::client_id_and_user(&other) {
+                    check_name(id, NAME_BYTES_MAX)?;
+                    user.map(|user| storable(user.to_owned())).transpose()?;
+                }
+                Ok(other)
+            }
         })?;
         for (limit, (key, kind)) in node.fields(QUOTA_KEYS.map(|(key, _)| key))?.into_iter().zip(QUOTA_KEYS) {
             let Some(limit) = limit else { continue };
             self.note(Named::Quota(entity.clone(), kind), &format!("{key} of {entity}"), limit)?;
             let is_size = matches!(kind, QuotaKind::BytesIn | QuotaKind::BytesOut);
-            let value = limit
-                .parse(|text| positive(text).or_else(|why| if is_size { quota::byte_rate(text) } else { Err(why) }))?;
+            let is_possible = is_size || kind == QuotaKind::Requests || quota::client_id_and_user(&entity).is_none();
+            let value = limit.parse(|text| match positive(text) {
+                _ if !is_possible => Err("a connection has no client id; set this for a user or an address".to_owned()),
+                Err(_) if is_size => quota::byte_rate(text),
+                number => number,
+            })?;
             self.state.quotas.insert((entity.clone(), kind), value);
         }
         Ok(())

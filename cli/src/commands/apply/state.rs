@@ -63,7 +63,7 @@ pub(crate) struct State {
     /// Pairs of a role and one of its members.
     pub(super) members: BTreeSet<(String, String)>,
     pub(super) acls: BTreeSet<Acl>,
-    /// Limits, by user or address and kind.
+    /// Limits, by entity and kind.
     pub(super) quotas: BTreeMap<(String, QuotaKind), u64>,
     pub(super) levels: Levels,
 }

@@ -160,7 +160,7 @@ async fn without_users(
         match link.quotas().await {
             Ok((quotas, others)) => {
                 lists.quotas = Some(pb::ListQuotasResponse { quotas, copied: Vec::new() });
-                let reason = "quotas not copied, since only users and addresses have them at the destination";
+                let reason = "quotas not copied, since these names cannot have quotas at the destination";
                 read.notes.extend((!others.is_empty()).then(|| format!("{reason}: {}", some_of(&others, ", "))));
             }
             Err(error) => read.failures.push(format!("cannot copy the quotas: {error}")),

@@ -68,7 +68,7 @@ impl Holdings {
             Kind::Users | Kind::Roles => unless(file.access.users && !self.is_kafka),
             Kind::Acls => unless(file.access.acls),
             Kind::Quotas if file.access.quotas => {
-                let answer = Answer::LeftOut("Flowstone has quotas only for users and addresses");
+                let answer = Answer::LeftOut("these names cannot have quotas in Flowstone");
                 let foreign = some_of(self.things.values(kind.name()).filter(|name| *name != UNNAMED));
                 Vec::from_iter(foreign.map(|names| omission(kind, answer, &names, true)))
             }

@@ -8,7 +8,7 @@ use flowstone_kafka::messages::{
     DescribeAclsRequest, DescribeAclsResponse, DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest,
     DescribedQuotas,
 };
-use flowstone_protocol::pb;
+use flowstone_protocol::{pb, quota_entity};
 
 use super::answers::{ErrorKind, Result, SourceError};
 use super::link::Link;
@@ -42,7 +42,7 @@ impl Link {
         acls(self.address(), &answer).map(Some)
     }
 
-    /// Returns the quotas of users and addresses, and the names of all other entities that have quotas.
+    /// Returns the quotas of users, client ids and addresses, and the names of all other entities that have quotas.
     pub(crate) async fn quotas(&mut self) -> Result<(Vec<pb::Quota>, Vec<String>)> {
         let all = DescribeClientQuotasRequest { components: Vec::new(), strict: false };
         let answer = self.ready().await?.call(&all).await?;
@@ -100,15 +100,10 @@ fn quotas(entries: &[DescribedQuotas]) -> (Vec<pb::Quota>, Vec<String>) {
     let (mut quotas, mut others) = (Vec::new(), Vec::new());
     for DescribedQuotas { entity, values } in entries {
         let parts = Vec::from_iter(entity.iter().map(|part| (&*part.entity_type, part.entity_name.as_deref())));
-        let entity = match parts[..] {
-            // Here `*` is the default, which Kafka sends as no name.
-            [("user", name)] if name != Some("*") => format!("User:{}", name.unwrap_or("*")),
-            [("ip", name)] if name != Some("*") => format!("Ip:{}", name.unwrap_or("*")),
-            _ => {
-                let parts = parts.iter().map(|(kind, name)| format!("{kind} {}", name.unwrap_or("(default)")));
-                others.push(quoted(&parts.collect::<Vec<_>>().join(" with ")));
-                continue;
-            }
+        let Ok(entity) = quota_entity::from_parts(&parts) else {
+            let parts = parts.iter().map(|(kind, name)| format!("{kind} {}", name.unwrap_or("(default)")));
+            others.push(quoted(&parts.collect::<Vec<_>>().join(" with ")));
+            continue;
         };
         quotas.extend(values.iter().map(|limit| pb::Quota {
             entity: entity.clone(),
@@ -141,15 +136,17 @@ mod tests {
     }
 
     #[test]
-    fn quotas_of_client_ids_are_named_and_not_given_to_their_user() {
+    fn quota_of_the_name_star_is_named_and_not_made_the_default() {
         let entry = |parts: &[(&str, Option<&str>)]| {
             let entity = parts
                 .iter()
                 .map(|&(kind, name)| QuotaEntity { entity_type: kind.into(), entity_name: name.map(Into::into) });
             DescribedQuotas { entity: entity.collect(), values: vec![QuotaValue { key: "k".into(), value: 1.5 }] }
         };
-        let (copied, others) = quotas(&[entry(&[("user", None)]), entry(&[("user", Some("a")), ("client-id", None)])]);
-        assert_eq!(copied, [pb::Quota { entity: "User:*".into(), key: "k".into(), value: Some(2) }]);
-        assert_eq!(others, ["user a with client-id (default)"]);
+        let [default, star] = [None, Some("*")].map(|id| entry(&[("user", Some("a")), ("client-id", id)]));
+        let (copied, others) = quotas(&[entry(&[("user", None)]), default, star]);
+        let expected = ["User:*", "ClientId:*@User:a"];
+        assert_eq!(copied, expected.map(|it| pb::Quota { entity: it.into(), key: "k".into(), value: Some(2) }));
+        assert_eq!(others, ["user a with client-id *"]);
     }
 }

@@ -55,7 +55,7 @@ fn deny(principal: &str, operation: pb::AclOperation, topic: &str) -> pb::Acl {
 fn copy_as(cluster: &mut Cluster, mirror: &str, lists: pb::AccessLists) -> pb::CopyAccessResponse {
     let request = pb::CopyAccessRequest { mirror: mirror.into(), lists: Some(lists), ..Default::default() };
     let (rules, login) = (cluster.rules().clone(), ["User:copier".to_owned()]);
-    let plan = CopyPlan::new(&rules, &request, &login);
+    let plan = CopyPlan::new(&rules, &request, &login, cluster.table.feature_level());
     for record in plan.records(&[7; 32], cluster.table.applied().next().get().unsigned_abs()) {
         cluster.table.apply(MetadataRecord { record: Some(record) }, cluster.table.applied().next()).unwrap();
     }
@@ -219,6 +219,19 @@ fn quotas_follow_except_own_ones_and_the_copiers() {
 }
 
 #[test]
+fn quotas_of_client_ids_follow_from_level_5_and_are_named_before() {
+    let source = ["ClientId:app", "ClientId:*@User:copier", "ClientId:app@User:copier"].map(|it| (it, "requests", 2));
+    let (mut old, mut new) = (Cluster::at_level(4), Cluster::at_level(5));
+    assert!(copy(&mut old, quotas(&source)).notes.concat().contains("level 5 for them: ClientId:app, "));
+    assert!(!old.rules().has_quotas());
+    assert_named(&copy(&mut new, quotas(&source)).notes, &["ClientId:*@User:copier"]);
+    assert_eq!(new.rules().copies().quotas_of("m"), ["ClientId:app", "ClientId:app@User:copier"]);
+    assert_eq!(old.rules().missing_from(new.rules(), old.table.applied()).len(), 2, "a restore brings them back");
+    copy(&mut new, quotas(&[]));
+    assert!(!new.rules().has_quotas());
+}
+
+#[test]
 fn users_and_roles_that_are_not_copied_are_named() {
     let mut cluster = Cluster::new();
     cluster.set_mode(Authority::Local, Some("enforce")).unwrap();
@@ -233,7 +246,7 @@ fn users_and_roles_that_are_not_copied_are_named() {
     let password_users = ["User:created", "User:bare", "User:shop"].map(String::from).into();
     let request =
         pb::CopyAccessRequest { mirror: "m".into(), lists: Some(lists), password_users, ..Default::default() };
-    let answer = CopyPlan::new(cluster.rules(), &request, &[]).describe();
+    let answer = CopyPlan::new(cluster.rules(), &request, &[], cluster.table.feature_level()).describe();
     assert_named(&answer.problems, &["destination: User:bare, User:shop", "Role:a"]);
     assert_named(&answer.notes, &["password: User:plain", "User:CN=x,O=y"]);
 

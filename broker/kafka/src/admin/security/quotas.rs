@@ -1,7 +1,4 @@
 //! Handles Kafka's `DescribeClientQuotas` and `AlterClientQuotas` requests.
-//!
-//! Flowstone stores the quota of Kafka's entity type `user` under the name `User:NAME`, and that of type `ip` under
-//! `Ip:ADDRESS`. Default quotas are stored under `User:*` and `Ip:*`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
@@ -18,18 +15,11 @@ use flowstone_kafka::messages::{
     DescribeClientQuotasResponse, DescribedQuotas, QuotaEntity, QuotaFilter, QuotaOperation, QuotaValue,
 };
 use flowstone_protocol::pb;
+use flowstone_protocol::quota_entity::{CLIENT_ID, IP, USER, from_parts, to_parts};
 
 use crate::admin::items::Items;
 use crate::admin::refusal::{Refusal, error_fields, permitted};
 use crate::call::Call;
-
-/// Kafka's quota entity types that Flowstone supports. Each comes with the prefix of the names under which its quotas
-/// are stored, as in `User:billing`.
-const TYPES: [(&str, &str); 2] = [("user", "User:"), (IP, "Ip:")];
-const IP: &str = "ip";
-const CLIENT_ID: &str = "client-id";
-/// Name under which a default quota is stored, as in `User:*`. Kafka's protocol uses a null name instead.
-const DEFAULT: &str = "*";
 
 // Values of a filter's `match_type`.
 const THIS_NAME: i8 = 0;
@@ -60,26 +50,25 @@ async fn selected(call: &Call, request: &DescribeClientQuotasRequest) -> Result<
         let value = quota.value.unwrap_or_default() as f64;
         by_entity.entry(quota.entity).or_default().push(QuotaValue { key: quota.key.into(), value });
     }
-    // Every entity has one part. A strict request selects only entities that have no part without a filter.
-    let is_possible = !request.strict || !request.components.is_empty();
     let entries = by_entity.into_iter().filter_map(|(stored, values)| {
-        let entity = to_entity(&stored)?;
-        let is_selected = is_possible && request.components.iter().all(|filter| selects(filter, &entity));
-        is_selected.then(|| DescribedQuotas { entity: vec![entity], values })
+        let (entity, filters) = (to_entity(&stored), &request.components);
+        // A strict request selects only entities that have no part without a filter.
+        let is_selected = (!request.strict || filters.len() == entity.len())
+            && filters.iter().all(|filter| entity.iter().any(|part| selects(filter, part)));
+        is_selected.then_some(DescribedQuotas { entity, values })
     });
     Ok(entries.collect())
 }
 
-/// Rejects malformed filters in a `DescribeClientQuotas` request. Client ids cannot have quotas, but a filter for them
-/// is accepted and matches nothing, because Kafka's tools query every entity type.
+/// Rejects malformed filters in a `DescribeClientQuotas` request.
 fn check_filters(filters: &[QuotaFilter]) -> Result<(), Refusal> {
     let mut seen = HashSet::new();
     for QuotaFilter { entity_type, match_type, r#match } in filters {
         if entity_type.is_empty() {
-            return Err(Refusal::invalid_request("a filter has an empty entity type; use `user` or `ip`"));
+            return Err(Refusal::invalid_request("a filter has an empty entity type; use `user`, `client-id` or `ip`"));
         }
-        if entity_type != CLIENT_ID && prefix_of(entity_type).is_err() {
-            let text = format!("Unsupported entity type {}; use `user` or `ip`", repeated(entity_type));
+        if !matches!(&**entity_type, USER | CLIENT_ID | IP) {
+            let text = format!("Unsupported entity type {}; use `user`, `client-id` or `ip`", repeated(entity_type));
             return Err(Refusal::new(ErrorCode::UNSUPPORTED_VERSION, text));
         }
         if !seen.insert(&**entity_type) {
@@ -106,19 +95,10 @@ fn selects(filter: &QuotaFilter, entity: &QuotaEntity) -> bool {
             || (address(&filter.r#match).is_some() && is_same_address()))
 }
 
-/// Converts the name under which a quota is stored, such as `User:billing`, to a Kafka quota entity (type and name).
-fn to_entity(stored: &str) -> Option<QuotaEntity> {
-    let (kind, name) = TYPES.iter().find_map(|(kind, prefix)| Some((*kind, stored.strip_prefix(prefix)?)))?;
-    Some(QuotaEntity { entity_type: kind.into(), entity_name: (name != DEFAULT).then(|| name.into()) })
-}
-
-/// Returns the prefix of the names under which quotas of a Kafka entity type are stored: `User:` for `user`, and `Ip:`
-/// for `ip`.
-fn prefix_of(kind: &str) -> Result<&'static str, Refusal> {
-    let known = TYPES.iter().find(|(known, _)| *known == kind).map(|(_, prefix)| *prefix);
-    known.ok_or_else(|| {
-        Refusal::invalid_request(format!("unknown entity type `{}`; use `user` or `ip`", repeated(kind)))
-    })
+/// Converts the name under which a quota is stored, such as `User:billing`, to the parts of Kafka's entity.
+fn to_entity(stored: &str) -> Vec<QuotaEntity> {
+    let parts = to_parts(stored).into_iter();
+    parts.map(|(kind, name)| QuotaEntity { entity_type: kind.into(), entity_name: name.map(Into::into) }).collect()
 }
 
 pub(in crate::admin) async fn alter(call: &Call, request: AlterClientQuotasRequest) -> AlterClientQuotasResponse {
@@ -167,21 +147,8 @@ async fn alter_one(
 
 /// Converts a quota entity in a Kafka request to the name under which its quota is stored, such as `User:billing`.
 fn stored_name(entity: &Entity) -> Result<String, Refusal> {
-    if entity.iter().any(|(kind, _)| kind == CLIENT_ID) {
-        return Err(Refusal::invalid_request(
-            "client ids cannot have quotas, because a client can choose any id; set the quota for a user or an IP address",
-        ));
-    }
-    let [(kind, name)] = entity.as_slice() else {
-        return Err(Refusal::invalid_request("a quota belongs to one user or one IP address; name exactly one"));
-    };
-    if name.as_deref() == Some("") {
-        return Err(Refusal::invalid_request("the name is empty; for the default, use `--entity-default`"));
-    }
-    if name.as_deref() == Some(DEFAULT) {
-        return Err(Refusal::invalid_request("`*` is not a name; for the default, use `--entity-default`"));
-    }
-    Ok(format!("{}{}", prefix_of(kind)?, name.as_deref().unwrap_or(DEFAULT)))
+    let parts = Vec::from_iter(entity.iter().map(|(kind, name)| (&**kind, name.as_deref())));
+    from_parts(&parts).map_err(Refusal::invalid_request)
 }
 
 /// Converts a quota value from Kafka's floating-point number to an integer. Fails unless the value is a whole number of

@@ -8,6 +8,7 @@ use flowstone_kafka::messages::{
 };
 use flowstone_mirror::source::Link;
 use flowstone_protocol::pb::{self, ResourceType};
+use flowstone_protocol::quota_entity;
 
 use super::metadata::{self, accepted};
 use crate::calls::Known;
@@ -103,14 +104,14 @@ pub(super) async fn quotas(link: &mut Link) -> Known<Facts> {
     accepted(answer.error_code, "list the quotas")?;
     let mut facts = Facts::default();
     for entry in answer.entries.ok_or("a broker sent no list of quotas")? {
-        let parts = entry.entity.iter().map(|part| match (&*part.entity_type, part.entity_name.as_deref()) {
-            // Only in Flowstone does this name stand for the default.
-            (kind, Some("*")) => format!("{kind} named *"),
-            ("user", name) => format!("User:{}", name.unwrap_or("*")),
-            ("ip", name) => format!("Ip:{}", name.unwrap_or("*")),
-            (kind, name) => format!("{kind}:{}", name.unwrap_or("*")),
+        let parts = Vec::from_iter(entry.entity.iter().map(|part| (&*part.entity_type, part.entity_name.as_deref())));
+        let entity = quota_entity::from_parts(&parts).unwrap_or_else(|_| {
+            let parts = parts.iter().map(|(kind, name)| match name {
+                Some(name) => format!("{kind} named {name}"),
+                None => format!("default {kind}"),
+            });
+            Vec::from_iter(BTreeSet::from_iter(parts)).join(" with ")
         });
-        let entity = Vec::from_iter(BTreeSet::from_iter(parts)).join(" with ");
         for limit in &entry.values {
             facts.text(&[&entity, &limit.key], limit.value);
         }

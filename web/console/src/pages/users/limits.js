@@ -23,9 +23,9 @@ export function exactSize(amount) {
   return `${Number(amount) / factor}${unit}`;
 }
 
-/** Returns `User:NAME` or `Ip:ADDRESS`. @param {string} text */
+/** Returns `User:NAME`, `ClientId:ID` or `Ip:ADDRESS`. @param {string} text */
 export function entityOf(text) {
-  if (/^(User|Ip):/.test(text)) return text;
+  if (/^(User|Ip|ClientId):/.test(text)) return text;
   return /^(\d+(\.\d+){3}|[\da-f]*:[\da-f]*:[\da-f:.]*)$/i.test(text) ? `Ip:${text}` : `User:${text}`;
 }
 

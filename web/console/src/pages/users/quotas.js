@@ -17,7 +17,11 @@ import { LIMITS, entityOf, exactSize, quotaChange, quotaCommands } from './limit
 /** @import { Spec } from '../../kit/table.js' */
 /** @typedef {Schemas['Quota']} Quota */
 
-const DEFAULTS = new Map([['User:*', 'each user without a limit of its own'], ['Ip:*', 'each address without a limit of its own']]);
+const DEFAULTS = new Map([
+  ['User:*', 'each user without a limit of its own'],
+  ['Ip:*', 'each address without a limit of its own'],
+  ['ClientId:*', 'each client id without a limit of its own'],
+]);
 
 /** Returns why the user may not change quotas, if so. */
 export function mayNotLimit() {
@@ -63,9 +67,9 @@ export function setQuota(entity, before) {
     verb: 'Set quota',
     intro: h('p.dim', 'Each broker applies the limits by itself, so three brokers allow three times as much.'),
     fields: () => [
-      !entity && field('Who', 'entity', { required: true, hint: 'A user or an IP address. User:* and Ip:* set the default for each.' }),
+      !entity && field('Who', 'entity', { required: true, hint: 'A user, an IP address, ClientId:ID or ClientId:ID@User:NAME. User:*, Ip:* and ClientId:* set the default for each.' }),
       h('div.row', fields.slice(0, 3)),
-      h('div.row', fields.slice(3)),
+      !entity?.startsWith('ClientId:') && h('div.row', fields.slice(3)),
     ],
     command: (values) => (entity || values.entity) && quotaCommands(who(values), quotaChange(values, before)),
     run: async (values) => api.patch('/quotas/{entity}', { path: { entity: who(values) }, body: quotaChange(values, before) }),

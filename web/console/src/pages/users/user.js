@@ -51,7 +51,7 @@ export function userPage(page, name) {
     const disabled = mayNotAdminister();
     const user = access.data?.user;
     const denied = denials.data?.items.filter((denial) => denial.principal === principal).slice(0, DENIALS_MAX) ?? [];
-    const limits = (quotas && quotas.data?.items.filter(({ entity }) => entity === principal || entity === 'User:*')) || [];
+    const limits = (quotas && quotas.data?.items.filter(({ entity }) => [principal, 'User:*'].includes(entity.replace(/^ClientId:.*?@(?=User:)/, '')))) || [];
     return [
       header(name, { parent: ['Users', href(['users'])] }, user && userActions(user).map((action) => button(...action))),
       accessNotice(),
