@@ -1,6 +1,7 @@
 //! Receives the signals that stop a command, and the one that makes a broker reload its certificates.
 
 use crate::failure::{Failure, Outcome};
+use flowstone_platform::process::ignores_hangup;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -21,7 +22,8 @@ pub(crate) struct StopSignals {
 impl StopSignals {
     /// Starts listening for SIGINT, SIGTERM and SIGHUP. Under `nohup`, SIGHUP stays ignored.
     pub(crate) fn new() -> Outcome<Self> {
-        let hangup = if hangup_is_ignored() { None } else { Some(listen(SignalKind::hangup())?) };
+        // Registering a handler would undo `nohup`.
+        let hangup = if ignores_hangup() { None } else { Some(listen(SignalKind::hangup())?) };
         Ok(StopSignals { hangup, ..Self::of_daemon()? })
     }
 
@@ -70,31 +72,4 @@ pub(crate) fn reloads() -> Outcome<Signal> {
 
 fn listen(kind: SignalKind) -> Outcome<Signal> {
     signal(kind).map_err(|error| Failure::failed(format!("cannot listen for signals: {error}")))
-}
-
-/// Returns whether the process was started with SIGHUP ignored, as `nohup` does. Registering a handler would undo that.
-fn hangup_is_ignored() -> bool {
-    // Systems without this file offer no way to find out without unsafe code. There, `nohup` has no effect on this
-    // program.
-    std::fs::read_to_string("/proc/self/status").is_ok_and(|status| ignores_hangup(&status))
-}
-
-/// Returns whether `status`, the text of `/proc/self/status`, lists SIGHUP as ignored (the lowest bit of `SigIgn`).
-fn ignores_hangup(status: &str) -> bool {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ignored_sighup_is_found_in_process_status() {
-        for (mask, ignored) in [("0000000000000001", true), ("0000000000001001", true), ("0000000000001000", false)] {
-            let status = format!("Name:\tflowstone\nSigBlk:\t0000000000000001\nSigIgn:\t{mask}\nSigCgt:\t0\n");
-            assert_eq!(ignores_hangup(&status), ignored, "{mask}");
-        }
-        assert!(!ignores_hangup("Name:\tflowstone\n"));
-    }
 }

@@ -19,7 +19,7 @@ mod unflushed;
 use std::any::Any;
 use std::fmt::Debug;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io::{self, IoSlice};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -27,9 +27,9 @@ use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use flowstone_platform::files;
 use flowstone_protocol::Timestamp;
-use rustix::fs::FallocateFlags;
-use rustix::io::{Errno, ReadWriteFlags};
+use rustix::io::Errno;
 
 use self::open_files::{OpenFiles, RealFile};
 use self::priority::SMALL_BYTES;
@@ -303,21 +303,7 @@ impl DiskFile for RealFile {
         if self.must_close_others() {
             return Ok(None);
         }
-        let file = self.file()?;
-        let mut read = 0;
-        while read < buffer.len() {
-            let mut rest = [IoSliceMut::new(&mut buffer[read..])];
-            match rustix::io::preadv2(&*file, &mut rest, position + read as u64, ReadWriteFlags::NOWAIT) {
-                Ok(0) => break,
-                Ok(count) => read += count,
-                Err(Errno::INTR) => {}
-                // AGAIN: not cached. NOTSUP, NOSYS: the file system or kernel does not support this, so the read may
-                // wait.
-                Err(Errno::AGAIN | Errno::NOTSUP | Errno::NOSYS) => return Ok(None),
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(Some(read))
+        files::read_cached(&*self.file()?, buffer, position)
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -335,17 +321,11 @@ impl DiskFile for RealFile {
         if self.is_copy_on_write() {
             return Ok(false);
         }
-        let allocate =
-            |file: &File| retry_interrupted(|| rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, position, len));
-        match self.change(allocate) {
-            Ok(()) => Ok(true),
-            Err(error) if error.raw_os_error() == Some(Errno::NOTSUP.raw_os_error()) => Ok(false),
-            Err(error) => Err(error),
-        }
+        self.change(|file| files::allocate(file, position, len))
     }
 
     fn is_copy_on_write(&self) -> bool {
-        *self.is_copy_on_write.get_or_init(|| self.file().is_ok_and(|file| file_system::is_copy_on_write(&file)))
+        *self.is_copy_on_write.get_or_init(|| self.file().is_ok_and(|file| files::is_copy_on_write(&file)))
     }
 
     fn sync_data(&self) -> io::Result<()> {

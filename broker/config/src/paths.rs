@@ -2,7 +2,6 @@
 //!
 //! A path that exists exactly as it is written always keeps that meaning, because a broker's data may be there.
 
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Replaces a leading `~` with the user's home directory.
@@ -10,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// # Errors
 /// The home directory is unknown, or the path begins with `~USER/`. The error is a message for the user.
 pub fn expand_home(path: &Path) -> Result<PathBuf, String> {
-    let text = path.as_os_str().as_bytes();
+    let text = path.as_os_str().as_encoded_bytes();
     if !text.starts_with(b"~") || path.exists() {
         return Ok(path.to_owned());
     }

@@ -136,7 +136,7 @@ pub(super) async fn start_shards(
 /// Raises this process's limit on open files to `wanted`, or as far as the operating system allows.
 pub(super) fn raise_open_files(wanted: u64) {
     let limit = getrlimit(Resource::Nofile);
-    let hard = limit.maximum.unwrap_or(u64::MAX);
+    let hard = flowstone_platform::machine::open_files_max();
     let Some(current) = limit.current else { return };
     let target = wanted.min(hard).max(current);
     if target > current {

@@ -27,7 +27,6 @@ async fn probes_and_metrics_show_the_state_of_the_broker() {
         "flowstone_partitions_leaderless 0",
         "flowstone_connections ",
         "flowstone_disk_free_bytes ",
-        "flowstone_process_resident_bytes ",
         "flowstone_process_cpu_seconds_total ",
         "flowstone_partitions_quarantined 0",
         "flowstone_replicas_set_aside 0",
@@ -44,12 +43,16 @@ async fn probes_and_metrics_show_the_state_of_the_broker() {
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).expect(name);
         line.parse::<f64>().expect("a number")
     };
-    assert!(value("flowstone_process_threads") > 1.0);
     assert!(value("flowstone_process_open_files") < value("flowstone_process_open_files_max"));
     assert!(value("flowstone_disk_free_bytes") <= value("flowstone_disk_bytes"));
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_secs_f64();
-    let started = value("flowstone_process_start_time_seconds");
-    assert!(now - started > -5.0 && now - started < 86_400.0, "started {started}, now {now}");
+    if flowstone_platform::IS_PORTABLE {
+        assert!(!text.contains("flowstone_process_resident_bytes"), "an unknown figure is left out");
+    } else {
+        assert!(value("flowstone_process_resident_bytes") > 0.0 && value("flowstone_process_threads") > 1.0);
+        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_secs_f64();
+        let started = value("flowstone_process_start_time_seconds");
+        assert!(now - started > -5.0 && now - started < 86_400.0, "started {started}, now {now}");
+    }
     assert!(value("flowstone_received_bytes_total{api=\"Admin\"}") > 0.0);
     assert!(value("flowstone_sent_bytes_total{api=\"Admin\"}") > 0.0);
     // Only two partitions have their own values, which is the limit that this test has configured.

@@ -25,6 +25,9 @@ const LOG_TARGET: &str = "flowstone::broker";
 /// manager may kill the process.
 pub(crate) const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(9);
 
+/// What a broker says at its start on another system than Linux.
+pub(crate) const FOR_DEVELOPMENT: &str = "on this system, a broker is meant for development; use Linux in production";
+
 /// Run a broker in the foreground, as a service manager starts it; SIGTERM or Ctrl-C stops it gracefully
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -107,6 +110,10 @@ pub(crate) async fn run(args: BrokerArgs, common: &Common) -> Outcome {
     for warning in warnings {
         tracing::warn!(target: LOG_TARGET, "{warning}");
     }
+    // `flowstone dev` says it once for all its brokers.
+    if flowstone_platform::IS_PORTABLE && args.end_with_parent.is_none() {
+        tracing::warn!(target: LOG_TARGET, "{FOR_DEVELOPMENT}");
+    }
     let data_dir = std::path::absolute(&config.node.data_dir).unwrap_or_else(|_| config.node.data_dir.clone());
     // A signal also stops a broker that is still waiting for the other brokers of its cluster.
     let broker = tokio::select! {
@@ -178,9 +185,8 @@ async fn check_health(config: &Config, common: &Common) -> Outcome {
 /// Makes the system kill this process when its parent process ends, even if the parent crashes. `parent` is the
 /// parent's process id. Fails if that process has already ended.
 fn end_with_parent(parent: i32) -> Outcome {
-    let kill = Some(rustix::process::Signal::KILL);
-    rustix::process::set_parent_process_death_signal(kill)
-        .map_err(|error| Failure::failed(format!("cannot set the parent-death signal: {error}")))?;
+    flowstone_platform::process::end_with_parent()
+        .map_err(|error| Failure::failed(format!("cannot watch the parent process: {error}")))?;
     // The parent may have ended before the call above took effect.
     if rustix::process::getppid() != rustix::process::Pid::from_raw(parent) {
         return Err(Failure::failed("the process that started this broker has ended"));

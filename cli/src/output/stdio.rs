@@ -2,8 +2,7 @@
 
 use crate::failure::{Failure, Outcome};
 use crate::output::status::{self, PATIENCE};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::Errno;
+use flowstone_platform::process;
 use std::io::{self, BufRead, IsTerminal, Write};
 use tokio::sync::oneshot;
 
@@ -14,10 +13,7 @@ pub(crate) async fn stdout_closed() {
     // Use a thread, because the runtime's polling would make stdout non-blocking for every process that shares it. The
     // thread ends with the process.
     std::thread::spawn(move || {
-        let stdout = io::stdout();
-        // Request no events, because `poll` always reports an error or a hang-up.
-        let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
-        while let Err(Errno::INTR) = poll(&mut fds, None) {}
+        process::wait_until_closed(io::stdout());
         let _ = closed.send(());
     });
     let _ = is_closed.await;
@@ -25,9 +21,7 @@ pub(crate) async fn stdout_closed() {
 
 /// Returns whether the program that reads stdout has closed it.
 pub(crate) fn is_stdout_closed() -> bool {
-    let stdout = io::stdout();
-    let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
-    poll(&mut fds, Some(&Timespec::default())) == Ok(1)
+    process::is_closed(io::stdout())
 }
 
 /// Prints a message on stderr. Ignores errors, such as a closed stderr.

@@ -129,9 +129,7 @@ impl Default for ShardsConfig {
             compaction_every: Duration::from_secs(15),
             seed: 0,
             feature_level: 1,
-            boot_id: std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
-                .map(|id| id.trim().to_owned())
-                .unwrap_or_default(),
+            boot_id: flowstone_platform::machine::boot_id().unwrap_or_default(),
             soft_states: Arc::default(),
             is_directory_outdated: Arc::default(),
         }

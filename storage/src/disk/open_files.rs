@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::Errno;
 
 use super::large_flush::flush_in_pieces;
@@ -144,9 +143,7 @@ impl OpenFiles {
             }
             opened => opened,
         }?;
-        // Otherwise reads and `sendfile` would update the access time, which can wait for the file system's journal.
-        // Only the file's owner may turn that off.
-        let _ = fcntl_getfl(&file).and_then(|flags| fcntl_setfl(&file, flags | OFlags::NOATIME));
+        flowstone_platform::files::skip_access_times(&file);
         Ok(file)
     }
 }
@@ -229,7 +226,7 @@ impl RealFile {
     }
 
     /// Runs an operation that modifies the file, and marks the file as having unflushed writes.
-    pub(super) fn change(&self, change: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn change<T>(&self, change: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
         let file = self.file()?;
         self.dirty.store(true, Ordering::Release);
         let changed = change(&file);

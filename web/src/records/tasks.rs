@@ -40,8 +40,8 @@ impl SearchThreads {
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads((std::thread::available_parallelism().map_or(1, NonZero::get) / 4).max(1))
             .thread_name("search")
-            // On Linux, this affects only the calling thread. If it is forbidden, searches are still limited in number.
-            .on_thread_start(|| _ = rustix::process::nice(NICENESS))
+            // Where this has no effect, searches are still limited in number.
+            .on_thread_start(|| flowstone_platform::process::lower_thread_priority(NICENESS))
             .enable_all()
             .build()
             .map_err(|error| {

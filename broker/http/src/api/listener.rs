@@ -13,7 +13,6 @@ use futures::future::BoxFuture;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use socket2::SockRef;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -39,11 +38,8 @@ pub fn serve(
     mut cut: watch::Receiver<bool>,
 ) -> BoxFuture<'static, io::Result<()>> {
     Box::pin(async move {
-        // Accepted sockets inherit both options. The second closes a connection whose client does not take the end of
-        // an answer, or has vanished. A system that lacks them only holds more, for longer.
-        let socket = SockRef::from(&listener);
-        drop(socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX));
-        drop(socket.set_tcp_user_timeout(Some(port.config.limits.message_timeout)));
+        // The timeout closes a connection whose client does not take the end of an answer, or has vanished.
+        flowstone_platform::sockets::limit_unsent(&listener, UNSENT_BYTES_MAX, port.config.limits.message_timeout);
         let (protocols, mut drain) = (Arc::new(protocols(&port.config)), port.drain.clone());
         let mut incoming = Incoming::new(listener, connections, HANDSHAKE, cut.clone());
         let mut open = JoinSet::new();

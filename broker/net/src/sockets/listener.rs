@@ -68,6 +68,9 @@ impl Listener {
 /// The name cannot be resolved, or none of its addresses can be bound.
 pub async fn bind_tcp(address: &str) -> io::Result<TcpListener> {
     let listen = |address: SocketAddr| {
+        if flowstone_platform::sockets::would_share_port(address) {
+            return Err(rustix::io::Errno::ADDRINUSE.into());
+        }
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         // Otherwise the closed connections of the previous process would keep the port for a minute.
         socket.set_reuseaddr(true)?;

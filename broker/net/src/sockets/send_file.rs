@@ -29,8 +29,7 @@ pub(super) fn poll_write_parts(
     }
     loop {
         ready!(socket.poll_write_ready(cx))?;
-        let mut position = from.position;
-        let send = || Ok(rustix::fs::sendfile(&*socket, &*from.file, Some(&mut position), parts[at].len())?);
+        let send = || flowstone_platform::sockets::send_file(&*socket, &from.file, from.position, parts[at].len());
         match socket.try_io(Interest::WRITABLE, send) {
             Ok(sent @ 1..) => return Poll::Ready(Ok(sent)),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}

@@ -20,7 +20,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 use tokio::sync::watch;
 
-use super::process::ProcessStats;
+use super::process;
 use super::rows::{counters, gauges};
 use super::shard_totals::ShardTotals;
 use crate::cluster::controller_client::ControllerClient;
@@ -85,7 +85,7 @@ impl Collector for BrokerCollector {
             &mut encoder,
             &self.shards.upgrade().map(|it| it.journal_metrics()).unwrap_or_default(),
         )?;
-        self.encode_process(&mut encoder)?;
+        process::encode(&mut encoder, self.started.elapsed())?;
         let shards = ShardTotals::of(&self.shards.upgrade().map(|shards| shards.metrics()).unwrap_or_default());
         self.encode_peers(&mut encoder, &shards)?;
         shards.encode(&mut encoder, self.in_flight_bytes_max)
@@ -269,36 +269,6 @@ impl BrokerCollector {
                     "Bytes of the data directory's file system",
                     Some(Unit::Bytes),
                     i64::try_from(self.disk_space.total_bytes()).unwrap_or(i64::MAX),
-                ),
-            ],
-        )
-    }
-
-    fn encode_process(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let process = ProcessStats::read();
-        counters(
-            encoder,
-            &[("process_cpu", "Processor time of the process", Some(Unit::Seconds), process.cpu_seconds)],
-        )?;
-        gauges(
-            encoder,
-            &[
-                ("uptime", "Time since start", Some(Unit::Seconds), self.started.elapsed().as_secs() as i64),
-                ("process_resident", "Memory of the process", Some(Unit::Bytes), process.resident_bytes),
-                (
-                    "process_virtual",
-                    "Virtual memory of the process, including mapped files",
-                    Some(Unit::Bytes),
-                    process.virtual_bytes,
-                ),
-                ("process_open_files", "Open file descriptors of the process", None, process.open_files),
-                ("process_open_files_max", "File descriptors that the process may open", None, process.open_files_max),
-                ("process_threads", "Threads of the process", None, process.threads),
-                (
-                    "process_start_time",
-                    "Start time of the process since the Unix epoch",
-                    Some(Unit::Seconds),
-                    process.started_seconds,
                 ),
             ],
         )

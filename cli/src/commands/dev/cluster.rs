@@ -3,7 +3,7 @@
 
 use super::greeting::{Address, Greeting};
 use super::secure::Secure;
-use super::{DevArgs, PORT, PORTS_APART, http_port, kafka_port};
+use super::{DevArgs, PORT, PORTS_APART, http_port, kafka_port, own_port};
 use crate::commands::broker::SHUTDOWN_DEADLINE;
 use crate::connect::health_file::HealthFile;
 use crate::connect::probe;
@@ -11,7 +11,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::shell;
 use crate::output::stdio::{remark, say};
 use crate::signals::StopSignals;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -213,7 +213,7 @@ fn plan(args: &DevArgs, first_port: u16, data_dir: &Path) -> Outcome<Vec<Planned
             // only.
             let is_for_clients = step == 0 || step == KAFKA;
             let address = SocketAddr::new(if is_for_clients { args.listen } else { Ipv4Addr::LOCALHOST.into() }, *port);
-            let listener = TcpListener::bind(address).map_err(|error| {
+            let listener = own_port::bind(address).map_err(|error| {
                 Failure::failed(format!(
                     "cannot listen on {address}: {error}; choose other ports with --port, or stop what listens there"
                 ))

@@ -1,9 +1,9 @@
 //! Chooses the port on which a development broker listens for Kafka clients.
 
-use super::PORTS_APART;
+use super::{PORTS_APART, own_port};
 use crate::failure::{Failure, Outcome};
 use crate::output::stdio::say;
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr};
 
 const KAFKA_PORT: u16 = 9092;
 
@@ -20,7 +20,7 @@ pub(super) fn choose(listen: IpAddr, given: Option<u16>, has_default_ports: bool
         Failure::usage(format!("--kafka-port {first} leaves no port for broker {}; choose a lower one", number + 1))
     })?;
     let address = SocketAddr::new(listen, port);
-    match TcpListener::bind(address) {
+    match own_port::bind(address) {
         Ok(_) => Ok(port),
         Err(error) if given.is_some() => Err(Failure::failed(format!(
             "cannot listen on {address}: {error}; choose another port with --kafka-port, or stop what listens there"
@@ -41,7 +41,7 @@ mod tests {
         let [.., high, low] = std::process::id().to_be_bytes();
         let listen = IpAddr::from([127, 251, high, low]);
         // If this fails, another program has the port, which serves the test as well.
-        let _kafka = TcpListener::bind((listen, KAFKA_PORT));
+        let _kafka = std::net::TcpListener::bind((listen, KAFKA_PORT));
         assert_eq!(choose(listen, None, true, 0).ok(), Some(0));
         assert_eq!(choose(listen, None, true, 7).ok(), Some(9792));
         assert_eq!(choose(listen, None, false, 7).ok(), Some(0));

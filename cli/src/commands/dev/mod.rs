@@ -6,13 +6,14 @@ mod greeting;
 mod http_port;
 mod kafka_port;
 mod name;
+mod own_port;
 mod secure;
 
 use crate::command_line::args::Common;
-use crate::commands::broker::{init_log, serve, start_failure};
+use crate::commands::broker::{FOR_DEVELOPMENT, init_log, serve, start_failure};
 use crate::connect::health_file::HealthFile;
 use crate::failure::{Failure, Outcome, chain};
-use crate::output::stdio::waiting_for;
+use crate::output::stdio::{say, waiting_for};
 use crate::signals::StopSignals;
 use crate::web::start_broker;
 use clap::Args;
@@ -171,6 +172,9 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
     };
     // Install the handlers before the first file is created, so that an early Ctrl-C also cleans up.
     let signals = StopSignals::new()?;
+    if flowstone_platform::IS_PORTABLE {
+        say(format_args!("note: {FOR_DEVELOPMENT}"));
+    }
     let temporary;
     let data_dir = match &args.data_dir {
         Some(data_dir) => data_dir.clone(),

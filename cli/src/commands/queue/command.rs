@@ -5,10 +5,9 @@
 //! kills the group.
 
 use crate::output::stdio::say;
-use rustix::fs::{Access, MemfdFlags, access, memfd_create};
+use rustix::fs::{Access, access};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io::{self, Seek, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -55,8 +54,8 @@ pub(super) fn is_executable(program: &OsStr) -> bool {
 impl Running {
     /// Starts `command` with `input` on its stdin.
     pub(super) fn start(mut command: Command, input: &[u8]) -> io::Result<Self> {
-        // Unlike a pipe, a file in memory never waits for its reader, and is whole even if the worker dies.
-        let mut stdin = File::from(memfd_create("flowstone-job", MemfdFlags::CLOEXEC)?);
+        // Unlike a pipe, a file never waits for its reader, and is whole even if the worker dies.
+        let mut stdin = flowstone_platform::files::unnamed()?;
         stdin.write_all(input)?;
         stdin.rewind()?;
         let (reader, writer) = io::pipe()?;

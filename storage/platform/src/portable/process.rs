@@ -1,0 +1,58 @@
+//! This process and its threads.
+
+use std::os::fd::AsFd;
+use std::time::Duration;
+use std::{io, thread};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Signal, getpid, getppid, kill_process};
+
+use super::c_library;
+use crate::ProcessStats;
+
+/// Time between two checks for an event that cannot be waited for.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns the open files and the processor time of this process.
+pub fn stats() -> ProcessStats {
+    ProcessStats {
+        open_files: std::fs::read_dir("/dev/fd").ok().map(|entries| entries.count() as i64),
+        cpu_seconds: c_library::cpu_seconds(),
+        ..ProcessStats::default()
+    }
+}
+
+/// Does nothing: `nice` would slow down the whole process.
+pub fn lower_thread_priority(_niceness: i32) {}
+
+/// Starts a thread that kills this process when its present parent has ended.
+pub fn end_with_parent() -> io::Result<()> {
+    let parent = getppid();
+    let watch = move || {
+        while getppid() == parent {
+            thread::sleep(CHECK_INTERVAL);
+        }
+        kill_process(getpid(), Signal::KILL)
+    };
+    thread::Builder::new().name("parent-watch".to_owned()).spawn(watch).map(drop)
+}
+
+/// Returns whether this process ignores SIGHUP, as it does under `nohup`.
+pub fn ignores_hangup() -> bool {
+    c_library::ignores(libc::SIGHUP)
+}
+
+/// Returns whether the program that reads `output` has closed it.
+pub fn is_closed(output: impl AsFd) -> bool {
+    // macOS reports a hang-up only if an event is requested. For devices it may answer `NVAL`, although they are open.
+    let mut outputs = [PollFd::new(&output, PollFlags::OUT)];
+    poll(&mut outputs, Some(&Timespec::default())).is_ok()
+        && outputs[0].revents().intersects(PollFlags::HUP | PollFlags::ERR)
+}
+
+/// Blocks until the program that reads `output` has closed it. Never returns for a file.
+pub fn wait_until_closed(output: impl AsFd) {
+    while !is_closed(&output) {
+        thread::sleep(CHECK_INTERVAL);
+    }
+}
