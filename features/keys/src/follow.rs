@@ -120,7 +120,7 @@ impl<'a> Follower<'a> {
         let lag = status.last_stable_offset.get() - span.to.get();
         // A follower's log may have been replaced by one of the same length. Then no read notices the difference.
         let present = Some((generation, status.term));
-        if lag == 0 && checked_in.is_none() && self.fitted != present && span.to > status.local_start() {
+        if lag == 0 && checked_in.is_none() && self.fitted != present && self.is_worth_checking(status, span.to) {
             self.fits_log(generation, &span, false).await?;
             self.fitted = present;
             return Ok(Next::Continue);
@@ -128,7 +128,7 @@ impl<'a> Follower<'a> {
         // Or by a shorter one. A log that is only behind has no batch of a later epoch than the index's last.
         if lag < 0
             && checked_in.is_none()
-            && status.last_stable_offset > status.local_start()
+            && self.is_worth_checking(status, status.last_stable_offset)
             && self.epoch_before(status.last_stable_offset).await? > span.epoch
             && !self.fits_log(generation, &span, true).await?
         {
@@ -147,6 +147,14 @@ impl<'a> Follower<'a> {
         }
         self.read(generation, &span).await?;
         Ok(Next::Continue)
+    }
+
+    /// Returns whether a follower reads the batch before `end`, only to compare its epoch with the index. It asks the
+    /// archive only if its runs may be of another log. Otherwise each election would cost every follower a download.
+    fn is_worth_checking(&self, status: &ReplicaStatus, end: Offset) -> bool {
+        let was_copied = || self.shared.state.lock().copies > 0;
+        end > status.local_start()
+            || (end > status.log_start && (was_copied() || !self.shared.parts.remote.lost().is_empty()))
     }
 
     /// Returns whether so much of the log follows `end` that another replica's runs may be worth a copy.
