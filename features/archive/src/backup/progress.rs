@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flowstone_coordination::groups::state::Group;
-use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::upgrade::supported_level;
 use flowstone_protocol::internal::{Deliveries, ProducersCheckpoint};
@@ -40,13 +39,11 @@ pub(crate) fn is_supported(table: &MetadataTable) -> bool {
     running.all(|broker| supported_level(table, broker) >= feature_level::PROGRESS_BEFORE_CUTS.cast_signed())
 }
 
-/// Returns the names of the topics that queues read; `None` if the backup does without the step.
+/// Returns the names of the topics that queues read; `None` if a broker does not know the step.
+///
+/// A cluster without queues needs the step too: its first queue may finish a job between two cuts.
 pub(super) fn wanted(table: &MetadataTable) -> Option<BTreeSet<String>> {
-    let topics: BTreeSet<String> = table.queue_table().all().flat_map(|queue| queue.topics.keys().cloned()).collect();
-    // With transactions, the metadata is taken only after the pause, and may have its first queue by then.
-    let is_coordinated =
-        [InternalTopic::Groups, InternalTopic::Transactions].into_iter().any(|it| table.internal_topic(it).is_some());
-    ((is_coordinated || !topics.is_empty()) && is_supported(table)).then_some(topics)
+    is_supported(table).then(|| table.queue_table().all().flat_map(|queue| queue.topics.keys().cloned()).collect())
 }
 
 /// Decodes the state of a user's partition from a checkpoint that this process has just made.
