@@ -19,19 +19,6 @@ use super::state::{Decision, TransactionTable};
 /// transactions, and removes at most this many expired transactional ids.
 const AT_ONCE: usize = 1_000;
 
-/// Returns commands that abort timed-out transactions. Only the wall-clock time `wall` is used to detect timeouts. If
-/// `forgets` is true, also returns commands that remove expired transactional ids.
-///
-/// `fresh` generates a random producer id. A producer needs a new id when its epoch cannot be bumped any further.
-pub fn due(
-    table: &TransactionTable,
-    wall: Timestamp,
-    forgets: bool,
-    fresh: impl FnMut() -> ProducerId,
-) -> Vec<TransactionCommand> {
-    due_of(table, &mut OpenTimes::default(), (wall, Instant::now()), forgets.then_some(wall), fresh)
-}
-
 /// Returns commands that abort timed-out transactions. `times` tracks how long each transaction has been open; `wall`
 /// and `now` are the current wall-clock and monotonic time. If `forget_by` holds a time, also returns a command that
 /// removes transactional ids that had expired by then.

@@ -539,7 +539,7 @@ impl World {
             epoch = Some(leads);
             if is_time && let Some(handle) = &local.handle {
                 let fresh = || ProducerId::new((fresh.bits() >> 1) as i64);
-                for command in TransactionUpkeep::due(&view, wall, forgets, fresh) {
+                for command in running.transacting.upkeep.due(leads, &view, (wall, now), forgets, fresh) {
                     handle.command(command, running.outbox.reply(|result| Out::Commanded { result }));
                 }
             }

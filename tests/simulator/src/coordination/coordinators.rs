@@ -22,9 +22,10 @@ use flowstone_coordination::transactions::commands::{
     Added, Addition, AdditionKind, TransactionCommand, TransactionReply,
 };
 use flowstone_coordination::transactions::endings::{Endings, Turn};
+use flowstone_coordination::transactions::open_times::OpenTimes;
 use flowstone_coordination::transactions::pause::Pause;
 use flowstone_coordination::transactions::state::{Owner, TransactionRules, TransactionTable, TransactionVersion};
-use flowstone_coordination::transactions::upkeep::{begin_decided, due, marker_of};
+use flowstone_coordination::transactions::upkeep::{begin_decided, due_of, marker_of};
 use flowstone_protocol::{Error, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
 
 use super::{Answer, Command, LogMachine, MetadataView};
@@ -350,29 +351,38 @@ impl EndTurn {
 
 /// A transaction coordinator's in-memory record of the transactions whose markers it must still write.
 #[derive(Debug)]
-pub(crate) struct TransactionUpkeep(Endings, Arc<Pause>);
+pub(crate) struct TransactionUpkeep {
+    endings: Endings,
+    pause: Arc<Pause>,
+    /// How long each transaction has been open, as the leader of this epoch has seen it.
+    times: Option<(LeaderEpoch, OpenTimes)>,
+}
 
 impl Default for TransactionUpkeep {
     fn default() -> Self {
-        Self(Endings::new(ENDING_MAX), Arc::default())
+        Self { endings: Endings::new(ENDING_MAX), pause: Arc::default(), times: None }
     }
 }
 
 impl TransactionUpkeep {
     /// Returns the pause by which a backup holds back this coordinator's commit markers.
     pub(crate) fn pause(&self) -> Arc<Pause> {
-        Arc::clone(&self.1)
+        Arc::clone(&self.pause)
     }
 
     /// Returns the commands that abort timed-out transactions. If `forgets` is true, also returns commands that delete
     /// expired transactional ids. `fresh` generates a new producer id when one is needed.
     pub(crate) fn due(
+        &mut self,
+        epoch: LeaderEpoch,
         view: &TransactionsView,
-        now: Timestamp,
+        (wall, now): (Timestamp, Instant),
         forgets: bool,
         fresh: impl FnMut() -> ProducerId,
     ) -> Vec<Command> {
-        let due = view.0.with(|table| due(table, now, forgets, fresh));
+        self.times.take_if(|(of, _)| *of != epoch);
+        let (_, times) = self.times.get_or_insert_with(|| (epoch, OpenTimes::default()));
+        let due = view.0.with(|table| due_of(table, times, (wall, now), forgets.then_some(wall), fresh));
         due.into_iter().map(Command::transactions).collect()
     }
 
@@ -386,29 +396,29 @@ impl TransactionUpkeep {
         view: &TransactionsView,
         now: Instant,
     ) -> Vec<EndTurn> {
-        let (turns, _) = view.0.with(|table| begin_decided(&mut self.0, (tp, epoch), table, (&self.1, now)));
+        let (turns, _) = view.0.with(|table| begin_decided(&mut self.endings, (tp, epoch), table, (&self.pause, now)));
         turns.into_iter().map(EndTurn).collect()
     }
 
     /// Starts the next retry of writing a transaction's commit or abort markers, and returns that attempt. Returns
     /// `None` if no retry is due.
     pub(crate) fn begin_due(&mut self, now: Instant) -> Option<EndTurn> {
-        self.0.begin_due(now).map(EndTurn)
+        self.endings.begin_due(now).map(EndTurn)
     }
 
     /// Returns when the next retry of writing markers is due. `None` if no retry is scheduled.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        self.0.next_due()
+        self.endings.next_due()
     }
 
     /// Forgets a transaction after all its markers were written, or after another broker has become the coordinator.
     pub(crate) fn ended(&mut self, turn: &EndTurn) {
-        self.0.ended(&turn.0.ending);
+        self.endings.ended(&turn.0.ending);
     }
 
     /// Schedules another attempt, after a pause, to write the commit or abort markers that a transaction still lacks.
     pub(crate) fn again(&mut self, turn: EndTurn, now: Instant) {
-        self.0.again(turn.0, now);
+        self.endings.again(turn.0, now);
     }
 }
 

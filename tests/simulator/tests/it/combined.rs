@@ -27,6 +27,9 @@ fn rare_courses_hold() {
         (1475, "a survivor's log begins with entries that were never committed"),
         (1871, "a follower's index is ahead of a recovered log"),
         (4237, "a mirror's source gets a leader that has compacted less"),
+        (6611, "a follower without local records copies the index of a lost log"),
+        (7659, "the first queue finishes a job between two cuts of a backup"),
+        (8268, "a transaction with an accept begins by a clock that is far ahead"),
     ] {
         assert_eq!(World::new(Plan::combined(seed)).run().broken, None, "{course}");
     }
