@@ -2,6 +2,7 @@
 
 mod keys;
 mod range;
+mod strays;
 
 use std::any::TypeId;
 use std::sync::Arc;

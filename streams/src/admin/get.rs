@@ -2,8 +2,8 @@
 
 use std::fmt::{self, Write};
 
-use serde::Serialize;
-use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::app::StoredApp;
@@ -56,6 +56,12 @@ pub async fn get(access: &Access, name: &str, store_name: &str, key: &str) -> Ou
     }
 }
 
+/// The state of a group of `group_by`, without the number of its rows.
+#[derive(Deserialize)]
+struct Group<A> {
+    value: A,
+}
+
 fn decode(kind: &str, bytes: &[u8]) -> Result<Option<Value>, BoxError> {
     match kind {
         // Only the program knows the codec of a table's topic.
@@ -66,6 +72,13 @@ fn decode(kind: &str, bytes: &[u8]) -> Result<Option<Value>, BoxError> {
         // MessagePack has a number of 128 bits as bytes.
         "sum" => {
             Ok(Some(packing::decode(bytes).map(wide::<i128>).or_else(|_| packing::decode(bytes).map(|Json(sum)| sum))?))
+        }
+        _ if kind.starts_with("table of sums of the groups ") => {
+            let sum = packing::decode(bytes).map(|Group::<i128> { value }| wide(value));
+            Ok(Some(sum.or_else(|_| packing::decode(bytes).map(|Group { value: Json(sum) }| sum))?))
+        }
+        _ if kind.starts_with("table of aggregates of the groups ") => {
+            Ok(Some(packing::decode::<Group<Json>>(bytes)?.value.0))
         }
         _ => Ok(Some(packing::decode::<Json>(bytes)?.0)),
     }

@@ -27,7 +27,7 @@ impl Notice {
             Self::Tombstone => "skipped tombstones",
             Self::DeadLetter => "dead letters",
             Self::Uncorrected => "results that could not be corrected",
-            Self::Misplaced => "sampled keys that queries do not find",
+            Self::Misplaced => "sampled keys in other partitions than their partitioner says",
             Self::BeforeTable => "records from before the values of their table",
         }
     }

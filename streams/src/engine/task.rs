@@ -65,6 +65,8 @@ pub(crate) struct Task {
     is_behind: bool,
     /// Whether a step has run since the last commit.
     has_changes: bool,
+    /// Whether a mark was read since the last commit.
+    has_read_marks: bool,
     /// Size of the records since the last commit. It stands for what they have added to typed values.
     taken_bytes: usize,
     late: u64,
@@ -107,8 +109,20 @@ impl Task {
             scope.operators[operator] = Some((plan.operators[operator].open)(state.transpose()?, layout, operator)?);
         }
         let (is_meeting, marks) = (stage.inputs.len() > 1, Marks::new(layout, &stage.inputs));
-        let (is_behind, has_changes, taken_bytes) = (false, false, 0);
-        Ok(Self { id, scope, inputs, changelogs, is_meeting, marks, is_behind, has_changes, taken_bytes, late })
+        let (is_behind, has_changes, has_read_marks, taken_bytes) = (false, false, false, 0);
+        Ok(Self {
+            id,
+            scope,
+            inputs,
+            changelogs,
+            is_meeting,
+            marks,
+            is_behind,
+            has_changes,
+            has_read_marks,
+            taken_bytes,
+            late,
+        })
     }
 
     /// Drops all that is not committed.
@@ -262,6 +276,7 @@ impl Task {
         if plan.is_shuffle()
             && let Some(mark) = Mark::decode(raw)
         {
+            self.has_read_marks = true;
             input.writers.take(&mark);
             input.writers.apply(&mut scope.timeline.inputs[input.id]);
             return Ok(());
@@ -378,6 +393,11 @@ impl Task {
         }
     }
 
+    /// Returns whether marks were read since the last commit. Brokers count them as lag until the next one.
+    pub(crate) fn has_read_marks(&self) -> bool {
+        self.has_read_marks
+    }
+
     /// Makes the next commit send the task's time, however recent the last one was.
     pub(crate) fn hurry_time(&mut self) {
         self.marks.hurry();
@@ -453,7 +473,7 @@ impl Task {
             }
         }
         self.inputs.iter_mut().zip(commit.positions).for_each(|(input, position)| input.committed = position);
-        (self.has_changes, self.taken_bytes) = (false, 0);
+        (self.has_changes, self.has_read_marks, self.taken_bytes) = (false, false, 0);
         Ok(())
     }
 }
@@ -463,7 +483,7 @@ fn note_misplaced(scope: &mut Scope, input: plan::InputId, raw: Raw<'_>) {
     if let Some(key) = raw.key.filter(|key| scope.layout.partition_for(input, key) != scope.number) {
         scope.note(super::Notice::Misplaced, |scope| {
             format!(
-                "queries do not find key {}: its producer does not partition by {}. Set the topic's \
+                "with several processes, queries fail for key {}: its producer does not partition by {}. Set the topic's \
                  `flowstone.key.partitioner`, or read it through `.shuffle()`",
                 key::shown(key),
                 scope.layout.partitioners[input]

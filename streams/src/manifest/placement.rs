@@ -141,7 +141,7 @@ impl<'a> Survey<'a> {
 }
 
 /// Returns the record's key within the key of an entry that holds its state. Timers and journals only go with those.
-fn key_of<'a>(kind: &str, entry: &'a [u8]) -> Option<&'a [u8]> {
+pub(crate) fn key_of<'a>(kind: &str, entry: &'a [u8]) -> Option<&'a [u8]> {
     const TIME_BYTES: usize = 8;
     const ID_BYTES: usize = 12;
     match entry.split_first()? {

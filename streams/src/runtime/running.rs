@@ -1,6 +1,7 @@
 //! An app at work: its status, queries of its state, and its end.
 
 use std::collections::BTreeMap;
+use std::iter::{once, once_with};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -75,15 +76,16 @@ impl Running {
     /// Returns the committed value of a key in the store of a table, an aggregate or a processor.
     ///
     /// # Errors
-    /// There is no such store, or it has other types; the group's coordinator does not answer.
+    /// There is no such store, or it has other types; the group's coordinator does not answer; the key may be in
+    /// any of the other processes, because the producers of the store's source do not follow its partitioner.
     pub async fn get<K: Key, V: 'static>(&self, store: &str, key: &K) -> Result<Found<V>> {
         let (board, key) = (self.board.borrow().clone(), key::bytes_of(key));
         let store = Queried::of_values::<K>(&board.layout, store)?;
-        let task = store.task_of(&key);
-        match local(&board, &store, task) {
-            Some(local) => Ok(Found::Here(store.value(&*local, &key)?)),
-            None => self.elsewhere(&board, task).await,
-        }
+        let absent = match search(&board, &store, &key, |copy| store.value(&**copy, &key))? {
+            Searched::Done(found) => return Ok(found),
+            Searched::Absent(absent) => absent,
+        };
+        self.locate(&board, absent).await
     }
 
     /// Returns the committed sums of a key's open windows, in the order of their ends. `A` is the type of the sums.
@@ -118,13 +120,11 @@ impl Running {
     ) -> Result<Found<Vec<Windowed<A>>>> {
         let board = self.board.borrow().clone();
         let store = Queried::of_windows::<K>(&board.layout, store)?;
-        let task = store.task_of(&key);
-        let Some(copy) = local(&board, &store, task) else { return self.elsewhere(&board, task).await };
-        let read = move || {
-            let windows = store.windows(&copy, &key, since);
-            if has_stayed(&board, &store, task, &copy) { windows.map(Found::Here) } else { Ok(Found::Moving) }
-        };
-        off_runtime(read).await
+        let shared = board.clone();
+        match off_runtime(move || search(&shared, &store, &key, |copy| store.windows(copy, &key, since))).await? {
+            Searched::Done(found) => Ok(found),
+            Searched::Absent(absent) => self.locate(&board, absent).await,
+        }
     }
 
     /// Returns a page of committed keys and values from the store of a table, an aggregate or a processor.
@@ -147,11 +147,12 @@ impl Running {
         Ok(FoundRange::Part(page, missing.collect()))
     }
 
-    async fn elsewhere<V>(&self, board: &Board, task: TaskId) -> Result<Found<V>> {
+    async fn locate<V>(&self, board: &Board, Absent { task, refusal }: Absent) -> Result<Found<V>> {
         if locked(&board.posts).get(&task).is_some_and(|post| post.status.state != TaskState::Standby) {
             return Ok(Found::Moving);
         }
-        Ok(self.owners(board, task.stage).await?.remove(&task.number).map_or(Found::Moving, Found::Elsewhere))
+        let Some(owner) = self.owners(board, task.stage).await?.remove(&task.number) else { return Ok(Found::Moving) };
+        refusal.map_or(Ok(Found::Elsewhere(owner)), Err)
     }
 
     /// Returns the client ids of the other processes, by the numbers of the tasks that they have of a stage.
@@ -215,6 +216,55 @@ impl Running {
         let ended = self.ended.clone().wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone());
         ended.unwrap_or_else(|| Err(Error::new(ErrorKind::Cluster, "the app has ended with its Tokio runtime")))
     }
+}
+
+/// What the tasks of this process know of a key.
+enum Searched<V> {
+    Done(Found<V>),
+    Absent(Absent),
+}
+
+/// A task that may have a key, and does not run here.
+struct Absent {
+    task: TaskId,
+    /// Set if it is not the key's own task. Its owner would send the caller back here.
+    refusal: Option<Error>,
+}
+
+/// Reads a key in its task, and then in the other tasks into which a producer may have put it.
+fn search<V>(
+    board: &Board,
+    store: &Queried,
+    key: &[u8],
+    read: impl Fn(&Arc<dyn Store>) -> Result<Option<V>>,
+) -> Result<Searched<V>> {
+    let home = store.task_of(key);
+    let (mut searched, mut absent) = (Vec::new(), None);
+    for task in once(home).chain(once_with(|| store.other_places(home)).flatten()) {
+        let Some(copy) = local(board, store, task) else {
+            if task == home {
+                return Ok(Searched::Absent(Absent { task, refusal: None }));
+            }
+            absent = Some(task);
+            continue;
+        };
+        let value = read(&copy);
+        if !has_stayed(board, store, task, &copy) {
+            return Ok(Searched::Done(Found::Moving));
+        }
+        if let Some(value) = value? {
+            return Ok(Searched::Done(Found::Here(Some(value))));
+        }
+        searched.push((task, copy));
+    }
+    if let Some(absent) = absent {
+        for (task, copy) in searched {
+            if store.has_strays(task, &*copy)? {
+                return Ok(Searched::Absent(Absent { task: absent, refusal: Some(store.cannot_locate(key)) }));
+            }
+        }
+    }
+    Ok(Searched::Done(Found::Here(None)))
 }
 
 /// Returns a task's copy of a store, if this process runs the task.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flowstone_client::{AlterTopic, Record};
+use flowstone_client::{AlterTopic, Partitioner, Record};
 use flowstone_streams::{App, Found, FoundRange, Keys, TaskState, Timestamp, Topic, Window, Windowed, json, text};
 use flowstone_test_support::until;
 
@@ -148,5 +148,49 @@ async fn window_behind_shuffle_closes_when_partitions_are_quiet() {
     until("the kept window", async || running.windows_since("seconds", &key, Timestamp(0)).await.unwrap() == kept)
         .await;
     assert_eq!(running.windows::<_, u64>("seconds", &key).await.unwrap(), Found::Here(None));
+    // The idle app goes on sending its time through the shuffle.
+    until("a lag that stays at 0", async || {
+        let mut lag = 0;
+        for _ in 0..4 {
+            let admin = brokers.client.admin();
+            let group = admin.describe_group("windows").await.unwrap();
+            lag += admin.lag_of(&group).await.unwrap().iter().map(|it| it.lag).sum::<u64>();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        lag == 0
+    })
+    .await;
     running.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn query_for_key_of_another_partitioner_gives_its_value_or_an_error() {
+    const VISITS: Topic<String, String> = Topic::new("visits", text());
+    let brokers = Brokers::with(&[("visits", 2)]).await;
+    let keys: Vec<String> = (0..16).map(|number| format!("k{number}")).collect();
+    let wrong = |key: &str| 1 - Partitioner::partition_for_key(key.as_bytes(), 2);
+    brokers.send(keys.iter().map(|key| Record::to("visits").partition(wrong(key)).key(&**key).value("x"))).await;
+    let start = async |name: &str| {
+        let app = App::new("strays").state_dir(brokers.path(name)).quiet_after(None);
+        let visits = app.stream(VISITS);
+        let _ = (visits.count("counts"), visits.window(Window::tumbling(Duration::from_secs(86_400))).count("days"));
+        app.start(&brokers.client).await.unwrap()
+    };
+    let first = start("first").await;
+    for key in &keys {
+        until("the count", async || first.get::<_, u64>("counts", key).await.unwrap() == Found::Here(Some(1))).await;
+        until("the window", async || matches!(first.windows::<_, u64>("days", key).await, Ok(Found::Here(Some(_)))))
+            .await;
+    }
+    assert_eq!(first.get::<_, u64>("counts", &"none".to_owned()).await.unwrap(), Found::Here(None));
+
+    let second = start("second").await;
+    until("an error that names the remedy", async || {
+        let answers = [first.get::<_, u64>("counts", &keys[0]).await, second.get("counts", &keys[0]).await];
+        assert!(!answers.iter().any(|answer| matches!(answer, Ok(Found::Here(None)))), "{answers:?}");
+        answers.iter().any(|answer| answer.as_ref().is_err_and(|it| it.to_string().contains("key.partitioner")))
+    })
+    .await;
+    first.stop().await.unwrap();
+    second.stop().await.unwrap();
 }

@@ -211,7 +211,9 @@ async fn get_prints_committed_values_of_each_kind_of_store() {
     brokers.send([name(-7, "Ann\u{1b}\u{9b}"), price(&[0, 255]).value("[1,2]"), price(b"gone").value("[]")]).await;
     send(&brokers, &["a b c d a"]).await;
     let app = shop(&brokers);
-    let _ = (app.table(NAMES), app.table(PRICES));
+    let groups = app.table(NAMES).group_by(|name| name[..1].to_owned());
+    let _ = (app.table(PRICES), groups.sum("sums", |_| 1.5), groups.sum("wide", |_| -7_i128));
+    let _ = groups.aggregate("lists", |list: &mut Vec<usize>, name| list.push(name.len()), |list, _| list.clear());
     let _ = app.stream(NAMES).key_by(|name| (name[..3].to_owned(), -1_i64)).process("seen", Remember);
     let running = app.start(&brokers.client).await.unwrap();
     for (key, wanted) in [
@@ -221,6 +223,9 @@ async fn get_prints_committed_values_of_each_kind_of_store() {
         ("names -7", value!("Ann\u{1b}\u{9b}")),
         ("prices 0x00ff", value!([1, 2])),
         ("prices gone", value!([])),
+        ("sums A", value!(1.5)),
+        ("wide A", value!(-7)),
+        ("lists A", value!([6])),
         (r#"seen ["Ann",-1]"#, value!({"by_length": {"6": "Ann\u{1b}\u{9b}"}, "mean": "NaN"})),
     ] {
         let ran =

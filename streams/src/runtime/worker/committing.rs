@@ -28,6 +28,7 @@ impl Worker {
         let tasks = || self.slots.values().filter_map(Slot::task);
         let wait = match tasks().map(|task| task.urgency(now)).max()? {
             Urgency::Nothing => return None,
+            Urgency::Sometime if tasks().any(Task::has_read_marks) => every / 10,
             Urgency::Sometime => every.max(SOMETIME),
             Urgency::Soon if tasks().map(Task::changed_bytes).sum::<usize>() >= self.changes_max => Duration::ZERO,
             Urgency::Soon if tasks().flat_map(Task::inputs).all(|input| input.lag() == 0) => every / 10,
