@@ -18,6 +18,8 @@ use crate::topics::{MirrorPartition, Standing, Topics, key};
 const HALVINGS_MAX: u32 = 6;
 /// Appends grow again after an answer within this time.
 const QUICK: Duration = Duration::from_secs(1);
+/// Time for which a missing leader is no problem. Each new topic begins without leaders.
+const ELECTION_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct Appends {
@@ -78,7 +80,12 @@ impl Appends {
         self.unanswered_bytes -= sent.bytes;
         let Some(topic) = topics.mirrored.get_mut(&tp.topic) else { return };
         let (name, index) = (&topic.name, tp.partition);
-        let Some(MirrorPartition { copy, .. }) = topic.partitions.get_mut(index.get() as usize) else { return };
+        let Some(MirrorPartition { copy, leaderless_since, .. }) = topic.partitions.get_mut(index.get() as usize)
+        else {
+            return;
+        };
+        let is_leaderless = result.error.as_ref().is_some_and(|error| is_election(error.code()));
+        *leaderless_since = is_leaderless.then(|| leaderless_since.unwrap_or(cx.now));
         if result.error.is_none() {
             self.copied_bytes += sent.bytes as u64;
             // The next look removes the empty batches before `start`.
@@ -114,7 +121,12 @@ impl Appends {
         match error.code {
             ErrorCode::NotAMirror | ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => cx.is_outdated = true,
             ErrorCode::NotLeader | ErrorCode::LeaderNotReady => {}
+            ErrorCode::NoLeader if leaderless_since.is_some_and(|since| cx.now < since + ELECTION_MAX) => {}
             _ => cx.problem(Until::Round, format!("cannot append at the destination: {}", error.message)),
         }
     }
+}
+
+fn is_election(code: ErrorCode) -> bool {
+    matches!(code, ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::LeaderNotReady)
 }

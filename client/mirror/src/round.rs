@@ -50,6 +50,8 @@ pub(crate) struct SyncRound {
     moved: BTreeSet<String>,
     /// Whether the operator has been told that the source has no wanted group.
     is_lack_noted: bool,
+    /// Whether the operator has been told that the group without a name is left out.
+    is_unnamed_noted: bool,
 }
 
 impl SyncRound {
@@ -75,6 +77,12 @@ impl SyncRound {
                 cx.job.has_groups && snapshot.groups.read.is_empty() && snapshot.groups.unread.is_empty();
             if !std::mem::replace(&mut self.is_lack_noted, lacks_groups) && lacks_groups {
                 let text = "no group of the source matches `groups` and has offsets, or the copier's user may not describe one";
+                cx.note(Note::Problem(text.to_owned()));
+            }
+            let has_unnamed = snapshot.groups.read.iter().any(|group| is_unnamed(cx, &group.name));
+            if has_unnamed && !std::mem::replace(&mut self.is_unnamed_noted, true) {
+                let text = "the offsets of the group with the empty name are left out; old Kafka clients without a \
+                            `group.id` commit there, so give them one if they must continue at the destination";
                 cx.note(Note::Problem(text.to_owned()));
             }
             self.present.take_if(|present| self.unanswered == 0 && is_out_of_reach(present, &snapshot));
@@ -244,6 +252,11 @@ impl SyncRound {
     }
 }
 
+/// Returns whether a group would have no name at the destination, which refuses to copy offsets into it.
+fn is_unnamed(cx: &Context, group: &str) -> bool {
+    group.is_empty() && cx.job.name_at_destination(group).is_empty()
+}
+
 /// Describes why offsets of a group are not copied, if some are not.
 fn failure_of(group: &str, result: &pb::CopiedGroupResult) -> Option<String> {
     let error = result.error.iter().chain(&result.refused).find(|error| !is_harmless(error.code()))?;
@@ -284,7 +297,7 @@ fn requests(
 ) -> Vec<pb::CopyOffsetsRequest> {
     let read_at_ms = cx.clock.at_least(snapshot.at).get();
     let (mut requests, mut bytes) = (Vec::<pb::CopyOffsetsRequest>::new(), 0);
-    for group in snapshot.groups.read.iter().filter(|group| group.queue.is_none()) {
+    for group in snapshot.groups.read.iter().filter(|group| group.queue.is_none() && !is_unnamed(cx, &group.name)) {
         let name = cx.job.name_at_destination(&group.name);
         for offset in group.offsets.iter().filter_map(|offset| copied(offset, topics, included)) {
             if requests.last().is_none_or(|request| bytes >= REQUEST_BYTES || request.groups.len() >= GROUPS_MAX) {

@@ -65,6 +65,8 @@ pub(crate) struct MirrorPartition {
     pub(crate) trimmed_to: Offset,
     /// Whether the operator has been told that the partition has stopped.
     pub(crate) is_stop_noted: bool,
+    /// The moment since which the destination has had no leader for the partition.
+    pub(crate) leaderless_since: Option<Duration>,
 }
 
 /// What the source's settings say about its compaction, and for which time they are known.

@@ -49,6 +49,7 @@ pub(super) struct Destination {
     pub(super) batch_bytes_max: usize,
     pub(super) stores_passed_at: bool,
     pub(super) denies_reads: bool,
+    pub(super) lacks_leaders: bool,
     pub(super) forgets_losses: bool,
     pub(super) created: u128,
 }
@@ -102,7 +103,7 @@ impl Destination {
                 Answer::OffsetsCopied(Ok(pb::CopyOffsetsResponse { results }))
             }
             Request::CopyOffsets(request) => {
-                let is_odd = |group: &pb::CopiedGroup| group.group.contains(char::is_control);
+                let is_odd = |group: &pb::CopiedGroup| group.group.is_empty() || group.group.contains(char::is_control);
                 for group in request.groups.iter().filter(|group| !is_odd(group)) {
                     for offset in &group.offsets {
                         if let Ok((name, MirrorTopic { origin: pb::MirrorOrigin { promoted_at_ms: 0, .. }, .. })) =
@@ -191,6 +192,10 @@ impl Destination {
         let limits = CopyLimits { max_bytes: self.batch_bytes_max, max_decompressed_bytes: 1 << 20 };
         assert!(request.batches.len() <= limits.max_bytes);
         let mut result = pb::AppendCopiedResult { request_id: request.request_id, ..Default::default() };
+        if self.lacks_leaders {
+            result.error = Some(Error::new(ErrorCode::NoLeader, "no leader").to_detail());
+            return result;
+        }
         result.remembers_losses = !self.forgets_losses;
         let appended = self.with_id(&request.topic_id).and_then(|(_, topic)| {
             let copy = &mut topic.partitions[request.partition as usize];

@@ -110,3 +110,26 @@ fn lag_is_unknown_while_the_source_does_not_answer() {
     world.to_source.failures = 1.0;
     world.until("an unknown lag", |world| !is_known(world));
 }
+
+#[test]
+fn group_with_the_empty_name_is_left_out_with_a_warning() {
+    let mut world = synced();
+    world.source.offsets.extend([(("g", "t"), 4), (("", "t"), 1)]);
+    let outcome = world.finish(Mode::Promote(Arc::new(|_| true)));
+    assert!(matches!(outcome, Outcome::Promoted { .. }), "{outcome:?}");
+    assert!(offset(&world, "g", "t") == Some(4) && world.has_noted("empty name"), "{:?}", world.notes);
+}
+
+#[test]
+fn missing_leader_is_a_problem_only_if_it_outlasts_an_election() {
+    let mut world = World::new(1);
+    world.start(Mode::Run);
+    for (seconds, is_noted) in [(4, false), (4, false), (20, true)] {
+        world.destination.lacks_leaders = true;
+        world.log().write(9);
+        world.pass(SECOND * seconds);
+        assert_eq!(world.has_noted("no leader"), is_noted, "{:?}", world.notes);
+        world.destination.lacks_leaders = false;
+        world.sync();
+    }
+}
