@@ -15,6 +15,7 @@ mod view;
 pub(crate) mod write;
 
 use crate::command_line::args::Common;
+use crate::commands::topic::retention::warn_of_small_local_limit;
 use crate::commands::topic::warn_of_two_replicas;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
@@ -164,6 +165,7 @@ fn refusal(path: &Path, mut mistakes: Vec<Mistake>) -> Failure {
 /// Prints the plan's warnings, and what stays although the file does not name it.
 fn remark_on(plan: &Plan) {
     plan.diff.warnings.iter().for_each(|warning| say(format_args!("warning: {warning}")));
+    plan.altered.iter().for_each(|topic| warn_of_small_local_limit(&topic.after));
     let created = plan.diff.created.iter().map(|(name, topic)| (name, topic.replicas));
     for (name, replicas) in created.chain(plan.altered.iter().map(|it| (&it.change.name, it.change.replicas))) {
         warn_of_two_replicas(name, replicas.unwrap_or_default());

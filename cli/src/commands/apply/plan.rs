@@ -6,6 +6,7 @@ use super::queues;
 use super::read::{File, Named};
 use super::state::{Described, Topic};
 use crate::commands::topic::change::{self, Checked};
+use crate::commands::topic::retention::local_limit_warnings;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::output::stdio::say;
 use crate::values::principal::warn_if_open;
@@ -53,8 +54,9 @@ impl Plan {
     pub(super) async fn check(client: &Client, file: &File, mut diff: Diff, mut described: Described) -> Outcome<Plan> {
         let admin = client.admin();
         for (name, topic) in &diff.created {
-            if let Err(error) = admin.create_topic(new_topic(name, topic).validate_only(true)).await {
-                diff.mistakes.push(refused(file, name, error.into())?);
+            match admin.create_topic(new_topic(name, topic).validate_only(true)).await {
+                Ok(new) => diff.warnings.extend(local_limit_warnings(&new)),
+                Err(error) => diff.mistakes.push(refused(file, name, error.into())?),
             }
         }
         let moves_replicas = diff.altered.iter().any(|change| change.replicas.is_some());

@@ -58,6 +58,13 @@ fn cluster_without_backups_says_how_to_get_them() {
     broker
         .run(&["topic", "create", "t", "-c", "local.retention.bytes=1MiB"])
         .fails(0, &["set segment.bytes well below"]);
+    let remedy = "set segment.ms well below";
+    broker.run(&["topic", "create", "u", "-c", "local.retention.ms=6h"]).fails(0, &["up to 7d06h", remedy]);
+    assert!(!broker.run(&["topic", "alter", "u", "-c", "segment.ms=1h"]).stderr.contains(remedy));
+    let topics = ["u", "v"].map(|name| format!("[topics.{name}]\nconfig.local.retention.ms = \"1m\"\n"));
+    broker
+        .feed(&["apply", "-f", "-", "--yes"], topics.concat().as_bytes())
+        .fails(0, &["records of u stay", "records of v stay"]);
 }
 
 #[test]
