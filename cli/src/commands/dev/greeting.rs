@@ -44,7 +44,8 @@ pub(super) struct Greeting {
     /// Whether the data directory is removed when the command ends.
     is_temporary: bool,
     archive: Option<PathBuf>,
-    format: Format,
+    /// `None` for one line of JSON.
+    format: Option<Format>,
     began: Instant,
 }
 
@@ -75,7 +76,7 @@ impl Greeting {
         data_dir: &Path,
         is_temporary: bool,
         archive: Option<&Path>,
-        format: Format,
+        format: Option<Format>,
         began: Instant,
     ) -> Self {
         Greeting { data_dir: data_dir.to_owned(), is_temporary, archive: archive.map(Path::to_owned), format, began }
@@ -117,7 +118,10 @@ impl Greeting {
             archive: self.archive.as_ref().map(|path| path.display().to_string()),
             took_ms: self.began.elapsed().as_millis(),
         };
-        let _ = output::print(self.format, &ready);
+        let _ = match self.format {
+            Some(format) => output::print(format, &ready),
+            None => output::print_line(&serde_json::to_string(&ready).expect("text and numbers are valid JSON")),
+        };
         Ok(access)
     }
 }

@@ -8,6 +8,7 @@ mod kafka_port;
 mod name;
 mod own_port;
 mod secure;
+mod stdin;
 
 use crate::command_line::args::Common;
 use crate::commands::broker::{FOR_DEVELOPMENT, init_log, serve, start_failure};
@@ -40,6 +41,7 @@ Examples:
   flowstone dev -n 3                     A cluster of three
   flowstone dev --secure                 With TLS, a login and permissions, and a profile to connect
   flowstone dev --archive                With backups, in a folder beside the data
+  flowstone dev --for-tests              For a test suite: free ports, a line of JSON, and an end with stdin
   flowstone dev --listen 0.0.0.0         Reachable from outside of a container, as with docker run -p 7070:7070";
 
 /// Run a broker or a small cluster for development, without any setup; Ctrl-C stops it
@@ -54,6 +56,10 @@ pub(crate) struct DevArgs {
     /// Require TLS and a login, and enforce permissions. Creates certificates, the user admin and a profile
     #[arg(long)]
     secure: bool,
+
+    /// For a test suite: take free ports, print the addresses as one line of JSON when ready, and stop when stdin closes
+    #[arg(long)]
+    for_tests: bool,
 
     /// Folder for the data. Without this flag, the data goes to a temporary folder that is removed at the end
     #[arg(long, value_name = "DIR", env = "FLOWSTONE_DEV_DATA_DIR")]
@@ -168,12 +174,16 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
     let began = Instant::now();
     let port = match args.port {
         Some(port) => port,
+        None if args.for_tests => 0,
         None => port_of_variable(std::env::var(PORT_VARIABLE).ok().as_deref())?.unwrap_or(PORT),
     };
     // Install the handlers before the first file is created, so that an early Ctrl-C also cleans up.
     let signals = StopSignals::new()?;
     if flowstone_platform::IS_PORTABLE {
         say(format_args!("note: {FOR_DEVELOPMENT}"));
+    }
+    if args.for_tests {
+        stdin::stop_at_end();
     }
     let temporary;
     let data_dir = match &args.data_dir {
@@ -188,7 +198,8 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
     let create = |given: &Option<PathBuf>| archive::Directory::create(given.as_deref(), args.data_dir.as_deref());
     let archive = args.archive.as_ref().map(create).transpose()?;
     let archive = archive.as_ref().map(|directory| directory.path.as_path());
-    let greeting = Greeting::new(&data_dir, args.data_dir.is_none(), archive, common.output, began);
+    let format = (!args.for_tests).then_some(common.output);
+    let greeting = Greeting::new(&data_dir, args.data_dir.is_none(), archive, format, began);
     if args.brokers > 1 {
         return cluster::run(&args, port, signals, &data_dir, archive, greeting).await;
     }
@@ -301,6 +312,7 @@ mod tests {
         let args = DevArgs {
             brokers: 1,
             secure: false,
+            for_tests: false,
             data_dir: None,
             archive: None,
             port: None,

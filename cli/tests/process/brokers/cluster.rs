@@ -131,6 +131,21 @@ fn brokers_end_with_their_dev_process() {
 }
 
 #[test]
+fn dev_for_tests_prints_one_line_and_cleans_up_when_stdin_closes() {
+    for count in ["1", "2"] {
+        let mut dev = Running::start(&["dev", "--for-tests", "-n", count]);
+        let mut lines = BufReader::new(dev.child.stdout.take().expect("stdout is piped")).lines();
+        let ready: serde_json::Value =
+            serde_json::from_str(&lines.next().expect("a line").expect("text")).expect("JSON");
+        let [server, data] = ["server", "data_dir"].map(|field| ready[field].as_str().expect("text"));
+        flowstone(&["topic", "create", "t", "--server", server]).ok();
+        drop(dev.child.stdin.take());
+        dev.end().ok();
+        assert!(lines.next().is_none() && !std::fs::exists(data).expect("a path"));
+    }
+}
+
+#[test]
 fn dev_refuses_wrong_folders_and_ports() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let one = folder.path().join("one");
@@ -235,6 +250,12 @@ fn operator_commands_move_partitions_and_report_health() {
     }
     let lost = cluster.leader("alone", 0);
     cluster.signal(lost, Signal::KILL);
+    until("a report after the kill", || {
+        let health = cluster.run(&["cluster", "health"]);
+        let table = String::from_utf8_lossy(&health.stdout);
+        assert!(!(table.contains("3 of 3 alive") && table.contains("does not answer")), "{table}");
+        if table.contains("2 of 3 alive") { Ok(()) } else { Err(format!("{table} {}", health.stderr)) }
+    });
     until("where all but one end", || {
         let described = cluster.run(&["group", "describe", "g", "-o", "json"]);
         if !described.status.success() {
