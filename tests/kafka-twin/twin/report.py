@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 
@@ -41,8 +42,8 @@ class Report:
         """Prints the summary. Returns whether the run has passed."""
         subjects = documented_subjects()
         problems = [f"{name} did not run to its end" for name in self.broken]
-        for subject in sorted({it.subject for it in KNOWN} - subjects):
-            problems.append(f'the table "Differences from Kafka" in docs/kafka.md has no row "{subject}"')
+        for subject in sorted({it.subject.lower() for it in KNOWN} - subjects):
+            problems.append(f'"Differences from Kafka" in docs/kafka.md has no entry "{subject}"')
         served = sorted(self.served)
         uncovered = [it for it in served if it not in self.requests]
         if is_full:
@@ -60,5 +61,6 @@ class Report:
 
 
 def documented_subjects() -> set[str]:
+    """Returns the bold titles of the manual's differences, in lower case."""
     section = MANUAL.read_text().partition("## Differences from Kafka")[2].partition("\n## ")[0]
-    return {line.split("|")[1].strip() for line in section.splitlines() if line.startswith("|")}
+    return set(re.findall(r"^- \*\*(.+?):\*\*", section.lower(), re.MULTILINE))
