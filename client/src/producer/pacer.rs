@@ -62,7 +62,11 @@ struct Place<'a> {
 impl Pacer {
     pub(crate) fn new(runtime: Handle, is_transactional: bool) -> Self {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let allowed_min = if is_transactional { ALLOWED_MIN_IN_TRANSACTIONS } else { ALLOWED_MIN };
+        let allowed_min = if is_transactional {
+            ALLOWED_MIN_IN_TRANSACTIONS
+        } else {
+            Duration::from_micros(flowstone_security::trial!("ALLOWED", ALLOWED_MIN.as_micros() as usize) as u64)
+        };
         let window = Window::new(Instant::now(), since_1970, allowed_min);
         Self {
             window: Mutex::new(window),
@@ -102,7 +106,18 @@ impl Pacer {
             }
         };
         if self.has_large_batch.swap(false, Ordering::Relaxed) {
-            task::yield_now().await;
+            match flowstone_security::trial!("YIELD", 0) {
+                0 => task::yield_now().await,
+                1 => {
+                    std::future::poll_fn(|context| {
+                        context.waker().wake_by_ref();
+                        std::task::Poll::Ready(())
+                    })
+                    .await;
+                    futures::pending!();
+                }
+                _ => {}
+            }
         }
         loop {
             checks.fetch_add(1, Ordering::Relaxed);
