@@ -22,6 +22,7 @@ use flowstone_protocol::{
     BatchHeader, Compression, Error, ErrorCode, Offset, Record, RecordBatchBuilder, Term, Timestamp, record,
 };
 use flowstone_replication::{Admission, Commanded, MachineBody, MachineEntry};
+use flowstone_storage::MachineState;
 use parking_lot::RwLock;
 use prost::Message;
 use tokio::sync::watch;
@@ -293,6 +294,12 @@ impl<S: StateMachine> Coordinator<S> {
             Some(replayed) => replayed.checkpoint(),
             None => self.committed.with(S::checkpoint),
         }
+    }
+
+    /// Returns a copy of the state that [`Self::checkpoint`] would encode now.
+    pub fn capture(&self) -> MachineState {
+        let state = self.replayed.clone().unwrap_or_else(|| self.committed.with(S::clone));
+        MachineState::encoded_later(move || state.checkpoint())
     }
 
     pub fn restore(&mut self, checkpoint: &[u8]) -> Result<(), Error> {

@@ -10,7 +10,7 @@ use flowstone_protocol::{
     WritersState,
 };
 use flowstone_replication::{Admission, Commanded, Machine, MachineEntry};
-use flowstone_storage::{AbortedTransaction, QueueHold};
+use flowstone_storage::{AbortedTransaction, MachineState, QueueHold};
 
 use crate::coordinator::{Coordinator, Published};
 use crate::groups::commands::{GroupCommand, GroupReply};
@@ -417,6 +417,14 @@ impl Machine for PartitionMachine {
             Self::Groups(coordinator) => coordinator.checkpoint(),
             Self::Transactions(coordinator) => coordinator.checkpoint(),
             Self::Schemas(coordinator) => coordinator.checkpoint(),
+        }
+    }
+
+    fn capture(&self) -> MachineState {
+        match self {
+            // Copies of this table share their entries.
+            Self::Metadata(coordinator) => coordinator.capture(),
+            _ => self.checkpoint().into(),
         }
     }
 

@@ -7,7 +7,7 @@ use flowstone_protocol::{
     BatchHeader, ControlType, Error, ErrorCode, Marker, Offset, ProducerId, RaftIndex, Term, Timestamp,
     TransactionNumber, WritersState,
 };
-use flowstone_storage::{AbortedTransaction, QueueHold};
+use flowstone_storage::{AbortedTransaction, MachineState, QueueHold};
 
 /// A deterministic state machine that is fed with the entries of one log.
 ///
@@ -201,6 +201,12 @@ pub trait Machine: Debug + Send + 'static {
 
     /// Returns the committed state as bytes, in a form that [`Machine::restore`] of every later release can read.
     fn checkpoint(&self) -> Bytes;
+
+    /// Returns the state that [`Machine::checkpoint`] would encode now. A machine with a large state returns a copy, so
+    /// that the other partitions of its thread do not wait for the encoding.
+    fn capture(&self) -> MachineState {
+        self.checkpoint().into()
+    }
 
     /// Replaces the state with that of `checkpoint`. An empty checkpoint resets the machine.
     ///

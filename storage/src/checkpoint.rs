@@ -302,6 +302,33 @@ impl Checkpoint {
     }
 }
 
+/// The state of a state machine at one moment, which may still have to be encoded.
+pub struct MachineState(Box<dyn FnOnce() -> Bytes + Send>);
+
+impl MachineState {
+    /// Leaves the encoding to the thread that writes the checkpoint. `encode` owns a copy of the state.
+    pub fn encoded_later(encode: impl FnOnce() -> Bytes + Send + 'static) -> Self {
+        Self(Box::new(encode))
+    }
+
+    /// Returns the bytes for [`Checkpoint::machine`].
+    pub fn encode(self) -> Bytes {
+        (self.0)()
+    }
+}
+
+impl From<Bytes> for MachineState {
+    fn from(encoded: Bytes) -> Self {
+        Self::encoded_later(move || encoded)
+    }
+}
+
+impl std::fmt::Debug for MachineState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("MachineState")
+    }
+}
+
 /// A job that writes a checkpoint's file. Run it on a thread pool and pass the result to
 /// [`Log::checkpoint_done`](crate::log::Log::checkpoint_done).
 #[derive(Debug)]
@@ -311,6 +338,8 @@ pub struct CheckpointJob {
     /// Flushed first: opening trusts the index below a checkpoint, and would not see a hole there.
     pub(crate) segments: JournaledSegments,
     pub(crate) checkpoint: Checkpoint,
+    /// State that replaces the `machine` of `checkpoint`.
+    pub(crate) machine: Option<MachineState>,
     /// Whether the checkpoint to write is newer than the log's newest durable checkpoint. If false, the job does
     /// nothing.
     pub(crate) is_new: bool,
@@ -325,10 +354,19 @@ pub struct CheckpointDone {
 }
 
 impl CheckpointJob {
+    /// Makes the job encode `machine`, and store it as the checkpoint's [`Checkpoint::machine`].
+    #[must_use]
+    pub fn with_machine(self, machine: MachineState) -> Self {
+        Self { machine: Some(machine), ..self }
+    }
+
     /// Writes the checkpoint to a new file, flushes it, renames it and flushes the directory.
-    pub fn run(self) -> CheckpointDone {
+    pub fn run(mut self) -> CheckpointDone {
         if !self.is_new {
             return CheckpointDone { checkpoint: self.checkpoint, written: Ok(()) };
+        }
+        if let Some(machine) = self.machine.take() {
+            self.checkpoint.machine = machine.encode();
         }
         let path = self.dir.join(Checkpoint::file_name(self.checkpoint.applied));
         let flushed = if is_injected(Bug::CheckpointUnflushed) { Ok(()) } else { self.segments.flush(&self.dir) };

@@ -63,7 +63,7 @@ pub use testing::sim_disk;
 pub use testing::{fuzz_targets, injected_bugs};
 
 pub use catalog::{ArchivedObject, Catalog, CatalogChange, CatalogCleaning, ObjectName};
-pub use checkpoint::{Checkpoint, CheckpointDone, CheckpointJob, EpochStart, ReplicaIdentity};
+pub use checkpoint::{Checkpoint, CheckpointDone, CheckpointJob, EpochStart, MachineState, ReplicaIdentity};
 pub use compaction::copying::{OffsetCopy, OffsetRange, OffsetRangeTicket};
 pub use compaction::{
     AbortedTransaction, Cleanness, Compaction, CompactionConfig, CompactionLimits, CompactionStep, CompactionTotals,

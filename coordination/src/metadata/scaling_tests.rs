@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_protocol::peer::{BrokerHeartbeatRequest, Caller, HeartbeatRow, LeaderRow};
 use flowstone_protocol::{BrokerId, LeaderEpoch, Offset, Term, Timestamp, TopicId, TopicPartition};
-use flowstone_replication::Commanded;
+use flowstone_replication::{Commanded, Machine};
 use prost::Message;
 
 use super::commands::{
@@ -20,6 +20,7 @@ use super::testing::{Cluster, rules};
 use super::usage::Usage;
 use super::{balance, upkeep};
 use crate::coordinator::{Coordinator, StateMachine};
+use crate::partition_machine::PartitionMachine;
 
 #[derive(Clone, Copy, Debug)]
 struct Size {
@@ -106,6 +107,17 @@ fn checkpoint_and_takeover_records_stay_small() {
     assert_eq!(cluster.table().load(dead), BrokerLoad { leads: 0, ..cluster.table().load(dead) });
 }
 
+#[test]
+fn captured_state_is_encoded_without_later_changes() {
+    let mut cluster = grown(Size { brokers: 3, topics: 2, partitions_per_topic: 3 });
+    let (mut machine, before) = (leading(cluster.table()), cluster.table().checkpoint());
+    let captured = machine.capture();
+    cluster.run_all(taken_over(cluster.table(), BrokerId::new(1)));
+    machine.restore(&cluster.table().checkpoint()).expect("own bytes");
+    assert_ne!(machine.capture().encode(), before);
+    assert_eq!(captured.encode(), before);
+}
+
 /// Returns the resident memory of this process in bytes.
 fn resident() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux");
@@ -127,6 +139,24 @@ fn timed<T>(run: impl FnOnce() -> T) -> (T, Duration) {
     let result = run();
     let (took, elapsed) = (on_processor() - start, started.elapsed());
     (result, if took > Duration::from_millis(20) { took } else { elapsed })
+}
+
+#[test]
+#[ignore = "measures, with an optimised build and alone; see the top of the file"]
+fn measure_wait_for_checkpoint() {
+    let cluster = grown(Size { brokers: 500, topics: 2_000, partitions_per_topic: 100 });
+    let machine = PartitionMachine::Metadata(leading(cluster.table()).into());
+    let turns = [(); 3].map(|()| {
+        let (captured, waited) = timed(|| machine.capture());
+        [waited, timed(|| captured.encode()).1]
+    });
+    let [waited, encoded] = [0, 1].map(|part| {
+        let mut times = turns.map(|turn| turn[part]);
+        times.sort_unstable();
+        times[1]
+    });
+    eprintln!("a checkpoint: its thread's partitions wait {waited:?}, and another thread encodes for {encoded:?}");
+    assert!(waited < encoded / 10);
 }
 
 #[test]

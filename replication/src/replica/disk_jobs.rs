@@ -1,5 +1,6 @@
 //! Starts a replica's log flushes and checkpoints, and handles their completion.
 
+use bytes::Bytes;
 use flowstone_protocol::{RaftIndex, Timestamp};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{Checkpoint, CheckpointDone, FlushDone, HardState, Log};
@@ -22,11 +23,11 @@ impl<M: Machine> Replica<M> {
         }
         if let Some(state) = self.checkpoints.take_flushed(self.flushes.flushed()) {
             let log = self.raft.log_mut();
-            let checkpoint = log.new_checkpoint(state.applied, state.membership, state.machine);
+            let checkpoint = log.new_checkpoint(state.applied, state.membership, Bytes::new());
             // Uses these fields of the time when the state was taken. Later entries may have changed them.
             let (log_start, catalog, erasures) = (state.log_start, state.catalog, state.erasures);
             let checkpoint = Checkpoint { log_start, catalog, erasures, ..checkpoint };
-            fx.checkpoint = Some(log.checkpoint_job(checkpoint));
+            fx.checkpoint = Some(log.checkpoint_job(checkpoint).with_machine(state.machine));
         }
     }
 
@@ -64,7 +65,7 @@ impl<M: Machine> Replica<M> {
             catalog,
             erasures,
             membership: self.members.applied().encode(),
-            machine: self.machine.checkpoint(),
+            machine: self.machine.capture(),
             // Under `FlushMode::Quorum` the entries are already flushed. Otherwise the checkpoint waits for a flush
             // that covers them.
             write: if self.applied <= flushed { self.flushes.flushed() } else { self.flushes.written() },

@@ -99,7 +99,7 @@ impl Log {
             panic!("invalid checkpoint of {} in {}: {problem:?}", checkpoint.applied, self.dir.display());
         }
         let (disk, dir, segments) = (Arc::clone(&self.disk), self.dir.to_path_buf(), self.journaled.segments());
-        CheckpointJob { disk, dir, segments, checkpoint, is_new }
+        CheckpointJob { disk, dir, segments, checkpoint, machine: None, is_new }
     }
 
     /// Handles the result of a checkpoint job. Keeps the previous checkpoint as a fallback and deletes older ones. If

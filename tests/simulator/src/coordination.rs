@@ -257,6 +257,10 @@ impl Machine for LogMachine {
         self.0.checkpoint()
     }
 
+    fn capture(&self) -> flowstone_storage::MachineState {
+        self.0.capture()
+    }
+
     fn restore(&mut self, checkpoint: &[u8]) -> Result<(), Error> {
         self.0.restore(checkpoint)
     }

@@ -243,6 +243,10 @@ impl Machine for SimMachine {
         self.inner.checkpoint()
     }
 
+    fn capture(&self) -> flowstone_storage::MachineState {
+        self.inner.capture()
+    }
+
     fn restore(&mut self, checkpoint: &[u8]) -> Result<(), Error> {
         self.inner.restore(checkpoint)
     }

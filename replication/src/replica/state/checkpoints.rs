@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use flowstone_protocol::{Offset, RaftIndex};
-use flowstone_storage::{Catalog, Erasures};
+use flowstone_storage::{Catalog, Erasures, MachineState};
 
 use super::log_flushes::WriteNumber;
 
@@ -37,7 +37,7 @@ pub(crate) struct CheckpointState {
     pub(crate) catalog: Catalog,
     pub(crate) erasures: Erasures,
     pub(crate) membership: Bytes,
-    pub(crate) machine: Bytes,
+    pub(crate) machine: MachineState,
     /// Sequence number of a write to the log. The checkpoint may be saved only once the log is flushed up to this
     /// write, because all entries that the checkpoint covers are durable then.
     pub(crate) write: WriteNumber,
@@ -138,7 +138,7 @@ mod tests {
             catalog: Catalog::default(),
             erasures: Erasures::default(),
             membership: Bytes::new(),
-            machine: Bytes::new(),
+            machine: Bytes::new().into(),
             write: flushes.written(),
         });
         assert!(checkpoints.take_flushed(flushes.flushed()).is_none());
