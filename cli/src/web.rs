@@ -3,6 +3,7 @@
 use crate::connect::registry::OtherRegistry;
 use crate::failure::Failure;
 use flowstone_broker::{Broker, Config, ConfigError, Listeners, RunningBroker, StartError, http};
+use flowstone_client::schemas::{GetSchema, Schema};
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{Client, Error};
 use flowstone_registry::Remote;
@@ -66,6 +67,11 @@ impl flowstone_web::Visitor for Visitor {
     fn connect(&self) -> Result<Client, Error> {
         let visitor = self.0.clone();
         Client::relayed(self.0.broker_id(), move |broker| visitor.open(broker)).connect_lazy()
+    }
+
+    fn local_schema(&self, request: &GetSchema) -> BoxFuture<'static, Option<Schema>> {
+        let found = self.0.local_schema(request.to_pb());
+        Box::pin(async move { Schema::from_pb(found.await?).ok() })
     }
 
     fn check(&self, operation: Operation, resource: &Resource) -> Result<(), Error> {

@@ -1,5 +1,6 @@
 //! The sender of a request, as the broker has authenticated it. This trait is all that the API knows of the broker.
 
+use flowstone_client::schemas::{GetSchema, Schema};
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{Client, Error};
 use futures::future::BoxFuture;
@@ -26,6 +27,9 @@ pub trait Visitor: Send + Sync + 'static {
     /// Creates a client that acts as this visitor on every broker. It connects at its first call. It outlives the
     /// request, so it does not end with this visitor's login: see [`Self::revoked`].
     fn connect(&self) -> Result<Client, Error>;
+
+    /// Returns a schema that this broker can give to the visitor without a client's call. After `None`, ask a client.
+    fn local_schema(&self, request: &GetSchema) -> BoxFuture<'static, Option<Schema>>;
 
     /// Checks that the visitor may perform `operation` on `resource`, and writes a denial to the audit log.
     fn check(&self, operation: Operation, resource: &Resource) -> Result<(), Error>;

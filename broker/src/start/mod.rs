@@ -30,6 +30,7 @@ use flowstone_broker_config::{Config, ConfigError};
 use flowstone_broker_copies::Copies;
 use flowstone_broker_grpc::Parts;
 use flowstone_broker_history::Recorder;
+use flowstone_broker_http::api::LocalSchemas;
 use flowstone_broker_keys::Keys;
 use flowstone_broker_mirror::Mirrors;
 use flowstone_broker_node::access::{Oidc, Provider, audit};
@@ -37,6 +38,7 @@ use flowstone_broker_node::metrics::traffic;
 use flowstone_broker_node::{groups, transactions};
 use flowstone_broker_queues::Queues;
 use flowstone_broker_schemas::Schemas;
+use flowstone_broker_schemas::calls::get_here;
 use flowstone_coordination::metadata::table::FEATURE_LEVEL;
 use flowstone_storage::{Disk, RealDisk};
 use futures::future::BoxFuture;
@@ -184,10 +186,11 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
         keys,
         copies,
         queues: Arc::clone(&queues),
-        schemas,
+        schemas: Arc::clone(&schemas),
     };
     starting.gate.open(parts);
-    http_port.open(&node, starting.serve_relayed(&node, &peer_service));
+    let local = LocalSchemas(Arc::new(move |caller, request| get_here(Arc::clone(&schemas), caller, request)));
+    http_port.open(&node, starting.serve_relayed(&node, &peer_service), local);
     starting.serve_kafka(&node, queues, kafka);
     starting.spawn(catching_up::hold(Arc::clone(&node), starting.readiness.clone()));
     starting.readiness.release("replicas");

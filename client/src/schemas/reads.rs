@@ -71,7 +71,23 @@ pub struct Verdict {
     pub warnings: Vec<String>,
 }
 
+impl Schema {
+    /// Converts the answer of a broker in the same process. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub fn from_pb(response: pb::GetSchemaResponse) -> Result<Self> {
+        let pb::GetSchemaResponse { id, guid, source, versions, id_max } = response;
+        let (source, versions) = (Source::from_pb(source)?, SchemaVersion::all_from_pb(versions)?);
+        Ok(Self { id, guid: Guid::from_pb(&guid), source, versions, id_max })
+    }
+}
+
 impl GetSchema {
+    /// Returns the message for a broker in the same process. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub fn to_pb(&self) -> pb::GetSchemaRequest {
+        self.0.clone()
+    }
+
     /// Creates a request for the schema with this id.
     pub fn by_id(id: i32) -> Self {
         Self(pb::GetSchemaRequest { id: Some(id), ..Default::default() })
@@ -184,11 +200,7 @@ impl Schemas {
 
     #[inline(never)]
     fn get_boxed(&self, request: pb::GetSchemaRequest) -> BoxFuture<'_, Result<Schema>> {
-        Box::pin(async move {
-            let pb::GetSchemaResponse { id, guid, source, versions, id_max } = self.coordinator.call(&request).await?;
-            let (source, versions) = (Source::from_pb(source)?, SchemaVersion::all_from_pb(versions)?);
-            Ok(Schema { id, guid: Guid::from_pb(&guid), source, versions, id_max })
-        })
+        Box::pin(async move { Schema::from_pb(self.coordinator.call(&request).await?) })
     }
 
     /// Returns one version of a subject. Needs `describe` on the subject, or on one whose schemas refer to the version.

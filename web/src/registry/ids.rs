@@ -10,6 +10,7 @@ use super::request::soon;
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::route::Answer;
+use crate::visitor::Sharing;
 
 pub(super) async fn schema(call: Call) -> Answer {
     let schema = find(&call, false).await?;
@@ -54,7 +55,16 @@ async fn find(call: &Call, with_versions: bool) -> Result<Schema, Failure> {
     };
     let malformed = || refusal(SCHEMA_NOT_FOUND, "the path has no valid id or GUID; an id is a number of 32 bits");
     let request = request.ok_or_else(malformed)?.form(call.form()).with_versions(with_versions);
-    let schema = soon(call.schema_api()?.get(request)).await?;
+    let found = async {
+        match call.visitor.local_schema(&request).await {
+            Some(schema) => Ok(schema),
+            None => {
+                let schemas = call.shared.clients.get(&*call.visitor, Sharing::Address)?.client.schemas();
+                schemas.get(request).await
+            }
+        }
+    };
+    let schema = soon(found).await?;
     call.check_format(&schema.source)?;
     Ok(schema)
 }

@@ -24,4 +24,4 @@ mod websites;
 
 pub use self::listener::serve;
 pub use self::port::{Port, Site};
-pub use self::visitor::Visitor;
+pub use self::visitor::{LocalSchemas, Visitor};

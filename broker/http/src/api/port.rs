@@ -19,7 +19,7 @@ use http::{Request, Response, StatusCode};
 use tokio::sync::watch;
 
 use super::refusal::Refusal;
-use super::visitor::Visitor;
+use super::visitor::{LocalSchemas, Visitor};
 
 /// Minimum feature level at which the port serves. An older broker would refuse the calls that are relayed to it.
 const FEATURE_LEVEL: i32 = 3;
@@ -78,6 +78,7 @@ pub struct Port {
 pub(super) struct Started {
     pub(super) node: Arc<Node>,
     pub(super) relay: Relay,
+    pub(super) schemas: LocalSchemas,
 }
 
 impl Port {
@@ -99,8 +100,8 @@ impl Port {
     }
 
     /// Starts serving requests. Calling it again has no effect.
-    pub fn open(&self, node: &Arc<Node>, relay: Relay) {
-        self.started.get_or_init(|| Started { node: Arc::clone(node), relay });
+    pub fn open(&self, node: &Arc<Node>, relay: Relay, schemas: LocalSchemas) {
+        self.started.get_or_init(|| Started { node: Arc::clone(node), relay, schemas });
     }
 
     /// Returns the started broker, or 503 if it cannot serve HTTP yet.

@@ -152,7 +152,8 @@ async fn pass_on(
     for secret in [header::AUTHORIZATION, header::COOKIE] {
         request.headers_mut().remove(secret);
     }
-    let visitor = Visitor { caller, relay: started.relay.clone(), drain: port.drain.clone() };
+    let visitor =
+        Visitor { caller, relay: started.relay.clone(), schemas: started.schemas.clone(), drain: port.drain.clone() };
     Ok((site.answer)(visitor, request).await)
 }
 

@@ -1,17 +1,33 @@
 //! The sender of a request, as the site gets it.
 
+use std::fmt;
+use std::sync::Arc;
+
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::cluster::relay::Relay;
-use flowstone_protocol::Error;
+use flowstone_protocol::{Error, pb};
 use futures::future::BoxFuture;
 use tokio::io::DuplexStream;
 use tokio::sync::watch;
+
+type Found = BoxFuture<'static, Option<pb::GetSchemaResponse>>;
+
+/// The function behind [`Visitor::local_schema`].
+#[derive(Clone)]
+pub struct LocalSchemas(pub Arc<dyn Fn(Caller, pb::GetSchemaRequest) -> Found + Send + Sync>);
+
+impl fmt::Debug for LocalSchemas {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LocalSchemas")
+    }
+}
 
 /// The authenticated or anonymous sender of one request to the HTTP port. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct Visitor {
     pub(super) caller: Caller,
     pub(super) relay: Relay,
+    pub(super) schemas: LocalSchemas,
     pub(super) drain: watch::Receiver<bool>,
 }
 
@@ -36,6 +52,12 @@ impl Visitor {
     /// does not end with the visitor's login: see [`Self::revoked`].
     pub fn open(&self, broker: i32) -> BoxFuture<'static, Result<DuplexStream, Error>> {
         self.relay.open(broker, &self.caller)
+    }
+
+    /// Answers the call `GetSchema` without a connection, with this visitor's permissions and quotas. Returns `None` if
+    /// that call would not succeed on this broker.
+    pub fn local_schema(&self, request: pb::GetSchemaRequest) -> Found {
+        (self.schemas.0)(self.caller.clone(), request)
     }
 
     /// Checks a permission, and writes a denial to the audit log.

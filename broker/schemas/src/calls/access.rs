@@ -51,7 +51,7 @@ pub(super) fn limits(schemas: &Schemas) -> Limits {
 
 /// Returns whether the caller may describe a subject that has one of the schemas `ids`, or that reaches one of them by
 /// references. A reader of a schema needs those too.
-fn reaches(table: &SchemaTable, caller: &Caller, mut ids: Vec<i32>) -> bool {
+pub(super) fn reaches(table: &SchemaTable, caller: &Caller, mut ids: Vec<i32>) -> bool {
     let mut seen: BTreeSet<i32> = ids.iter().copied().collect();
     while let Some(id) = ids.pop() {
         for (subject, version) in table.holders(id) {

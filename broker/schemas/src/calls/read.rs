@@ -1,15 +1,17 @@
 //! The calls that read schemas, subjects and settings.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
-use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::access::{Caller, Operation, Resource, Usage};
 use flowstone_broker_node::schemas_routing::{SchemasCoordinator, coordinator};
 use flowstone_coordination::schemas::table::{GUID_BYTES, LATEST, SchemaTable};
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_schemas::Form;
 use flowstone_schemas::wire::SchemaId;
+use futures::future::BoxFuture;
 
-use super::access::{Answer, check_schema, check_subject, check_version, current};
+use super::access::{Answer, check_schema, check_subject, check_version, current, reaches};
 use crate::candidate::source_of;
 use crate::sources::Sources;
 use crate::state::Schemas;
@@ -58,6 +60,28 @@ pub fn get<'a>(
             source: Some(source(schemas, &coordinator, found.id, request.form()).await?),
             ..found
         })
+    })
+}
+
+/// Answers like [`get`] for a user of the HTTP port, if this broker is the coordinator and the user may read the schema.
+/// After `None` the user makes the ordinary call, which finds the coordinator, or gives and records the refusal.
+#[inline(never)]
+pub fn get_here(
+    schemas: Arc<Schemas>,
+    caller: Caller,
+    request: pb::GetSchemaRequest,
+) -> BoxFuture<'static, Option<pb::GetSchemaResponse>> {
+    Box::pin(async move {
+        let is_readable =
+            |table: &SchemaTable| named_ids(table, &request).is_ok_and(|ids| reaches(table, &caller, ids));
+        if !coordinator(&schemas.node).ok()?.table().with(is_readable) {
+            return None;
+        }
+        let wait = caller.throttle(Usage::Requests, 1);
+        if !wait.is_zero() {
+            tokio::time::sleep(wait).await;
+        }
+        get(&schemas, &caller, request).await.ok()
     })
 }
 
