@@ -95,10 +95,15 @@ class Cluster:
             broker.settings["node.rack"] = rack
         for broker in self.brokers:
             broker.settings |= SETTINGS | {"cluster.seeds": seeds} | settings
+        self.before_start()
+        for broker in self.brokers:
             broker.start()
         for broker in self.brokers:
             broker.wait_until_ready()
         self.wait_until_healthy()
+
+    def before_start(self):
+        """Lets a subclass change the settings of single brokers."""
 
     def broker(self, id):
         return self.brokers[id - 1]

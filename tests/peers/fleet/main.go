@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -27,6 +28,7 @@ var (
 	config     = flag.String("config", "", "one topic setting, KEY=VALUE")
 	producers  = flag.Int("producers", 10, "producers, each with its own connections")
 	consumers  = flag.Int("consumers", 2, "members of the group")
+	lingerFor  = flag.Duration("linger", linger, "time for which each of these producers gathers a batch")
 	everyday   = flag.String("load", "", "an everyday load, which has its own partitions and clients")
 )
 
@@ -107,7 +109,7 @@ func oneForEachPartition(partitions int, value []byte) (records []*kgo.Record) {
 func connect(options ...kgo.Opt) *kgo.Client {
 	usual := []kgo.Opt{kgo.SeedBrokers(strings.Split(*servers, ",")...), kgo.DefaultProduceTopic(*topic),
 		kgo.ProducerBatchCompression(kgo.NoCompression())}
-	client, err := kgo.NewClient(append(usual, options...)...)
+	client, err := kgo.NewClient(slices.Concat(usual, loginOptions(), options)...)
 	check(err)
 	return client
 }

@@ -33,7 +33,7 @@ type steadyLoad struct {
 func newSteadyLoad() *steadyLoad {
 	load := &steadyLoad{}
 	for range *producers {
-		load.producers = append(load.producers, connect(kgo.ProducerLinger(linger), kgo.MaxBufferedRecords(bufferedMax / *producers)))
+		load.producers = append(load.producers, connect(kgo.ProducerLinger(*lingerFor), kgo.MaxBufferedRecords(bufferedMax / *producers)))
 	}
 	owned := make([]atomic.Int64, *consumers)
 	for member := range owned {
@@ -55,8 +55,10 @@ func (load *steadyLoad) follow(owned *atomic.Int64) {
 		}
 	}
 	// A member learns of a rebalance from its heartbeat, so frequent ones let the group form sooner.
+	// The session outlasts the time for which this program is suspended.
 	client := connect(kgo.ConsumerGroup(*topic), kgo.ConsumeTopics(*topic), kgo.FetchMaxWait(500*time.Millisecond),
-		kgo.HeartbeatInterval(500*time.Millisecond), kgo.OnPartitionsAssigned(count(1)), kgo.OnPartitionsRevoked(count(-1)))
+		kgo.HeartbeatInterval(500*time.Millisecond), kgo.SessionTimeout(5*time.Minute),
+		kgo.OnPartitionsAssigned(count(1)), kgo.OnPartitionsRevoked(count(-1)))
 	for {
 		client.PollFetches(context.Background()).EachRecord(load.read.add)
 	}

@@ -17,7 +17,7 @@ from harness import Context, Failed, Skipped
 from harness.clients import KAFKA
 from harness.paths import FLOWSTONE, REPOSITORY
 
-from . import flowstone, much_data, neighbours, small_writers
+from . import flowstone, much_data, neighbours, production, small_writers
 from .applications import PER_SECOND, WARM_UP_SECONDS, Applications
 from .fleet import Load
 from .memory import ready_memory
@@ -48,6 +48,7 @@ LOADS = {
     "one-by-one": "`bench produce` with one record at a time; three times the turns",
     "three-brokers": "* the processor time of `requests` on three brokers, beside one",
     "start": "* the start after `kill -9` under 1000x50@5000",
+    "production": "three zones with TLS, SCRAM and ACLs, always on volumes: processor time at fixed rates",
     "large-batches": "`bench produce` and `bench consume`; three times the turns",
     "cold-reader": "* `bench e2e` beside a reader of records that are not in the page cache",
     "bulk-writer": "* `bench e2e` beside `bench produce`",
@@ -76,6 +77,7 @@ class Table:
             "one-by-one": lambda: self._bench("one-by-one", small_writers.one_by_one, ROUND_TRIPS),
             "three-brokers": applications.three_brokers,
             "start": self._start,
+            "production": lambda: production.compare(turns, servers, options.warm, options.seconds),
             "large-batches": lambda: self._bench("large-batches", small_writers.large_batches, BATCHES_MEGABYTES),
             "cold-reader": lambda: neighbours.cold_reader(turns, servers, options.scale),
             "bulk-writer": lambda: neighbours.bulk_writer(turns, servers, options.scale),

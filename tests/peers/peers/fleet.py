@@ -64,6 +64,7 @@ class _Clients:
     def __init__(self, context: Context, server: Server, topic: str, options: list[object]) -> None:
         self._server, self._topic = server, topic
         command = [program(), "-servers", server.bootstrap, "-topic", topic, "-replicas", server.size]
+        command += server.client_options
         self._process = context.start([*command, "-config", server.topic_setting, *options], name="fleet")
         self.pid = str(self._process.pid)
         self._answers = 0

@@ -33,6 +33,8 @@ class Server:
     pids: list[str]
     topic_setting: str = ""
     brokers: list[Broker] = field(default_factory=list)
+    # Options of `tests/peers/fleet`, such as its login.
+    client_options: list[object] = field(default_factory=list)
 
     @staticmethod
     def of(cluster: Cluster, topic_setting: str = "") -> Server:

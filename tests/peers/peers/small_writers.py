@@ -96,7 +96,7 @@ def wide_commit(turns: Turns, plan: Plan) -> Iterator[Row]:
 
 
 def tls(turns: Turns, plan: Plan) -> Iterator[Row]:
-    """Reading over TLS beside plain, as the check `security/cost` measures it."""
+    """Reading and writing over TLS beside plain, as the check `security/cost` measures it."""
     with turns.context() as context:
         bench = Bench(context)
         ours, plain = turns.take(
@@ -104,8 +104,8 @@ def tls(turns: Turns, plan: Plan) -> Iterator[Row]:
             tls=lambda _context: bench.measure("enforced with TLS"),
             plain=lambda _context: bench.measure("enforced"),
         ).values()
-    for goal, name, wanted in (("16", "out, 1000 bytes, MB/s", at_least(0.55)), ("", "in, 1000 bytes, MB/s", None)):
-        yield Row(goal, f"TLS: {name}", ours[name], "plain", plain[name], wanted)
+    for name, share in (("out, 1000 bytes, MB/s", 0.6), ("in, 1000 bytes, MB/s", 0.75)):
+        yield Row("tls", f"TLS: {name}", ours[name], "plain", plain[name], at_least(share))
 
 
 def no_slower(turns: Turns, plan: Plan) -> Iterator[Row]:
