@@ -51,7 +51,7 @@ impl<'a> Pending<'a> {
             schemas: Schemas::new(registry.clone()),
             latest: latest(registry, settings).await?,
             generation: version.generation,
-            rows: Rows::new(columns.clone()),
+            rows: Rows::new(columns.clone()).expecting(settings.commit_bytes),
             base: (version.schema(), columns),
             advances: partitions.iter().map(unmoved).collect(),
             count: 0,

@@ -120,7 +120,12 @@ impl Writer<'_> {
 
     async fn reader(&self, version: &Version, partitions: &[i32]) -> Result<Reader> {
         let (name, progress) = (&self.settings.topic, &version.progress);
-        let mut reader = self.client.consumer().prefetch_bytes(PREFETCH_BYTES).reader().map_err(of_cluster)?;
+        let mut reader = self
+            .client
+            .consumer()
+            .prefetch_bytes(PREFETCH_BYTES >> std::env::var("FLOWSTONE_TRY_SHIFT").map_or(0, |it| it.len()))
+            .reader()
+            .map_err(of_cluster)?;
         for &partition in partitions {
             reader.add(name, partition, cursor(progress.position(partition))).await.map_err(of_cluster)?;
         }

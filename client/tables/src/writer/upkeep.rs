@@ -88,7 +88,8 @@ impl Upkeep {
     }
 
     async fn merge(&self, version: &Version, inputs: Vec<DataFile>) -> Result<()> {
-        let mut rewriter = Rewriter::new(&columns_of(version)?);
+        let bytes: i64 = inputs.iter().map(|file| file.bytes).sum();
+        let mut rewriter = Rewriter::new(&columns_of(version)?).expecting(bytes.try_into().unwrap_or(0));
         for input in &inputs {
             let (bytes, path) = (self.table.read(version, &input.path).await?, input.path.clone());
             let append = move || match rewriter.append(bytes, &mut |_| true) {

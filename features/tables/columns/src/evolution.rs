@@ -125,14 +125,16 @@ impl Change {
             let name = name.to_lowercase();
             fields.iter().find(|it| it.name.to_lowercase() == name)
         };
+        let namesake = |name: &str| members.iter().any(|it| it.name.to_lowercase() == name.to_lowercase());
         let cause = match holder(&wanted) {
             Some(it) => format!("the column `{path}{}` ({it}) has another type or belongs to another field", it.name),
             None if path.is_empty() && RESERVED.contains(&&*wanted.to_lowercase()) => {
                 "Iceberg reserves its name".into()
             }
+            None if wanted != member.name && namesake(&wanted) => format!("another field is named `{wanted}`"),
             None => return wanted,
         };
-        let is_free = |name: &String| holder(name).is_none() && members.iter().all(|it| it.name != *name);
+        let is_free = |name: &String| holder(name).is_none() && !namesake(name);
         let name = (2..u32::MAX).map(|number| format!("{wanted}_{number}")).find(is_free).expect("few names are taken");
         self.warnings
             .push(format!("the field `{path}{}` gets the new column `{path}{name}`, because {cause}", member.name));

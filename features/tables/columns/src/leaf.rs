@@ -1,12 +1,17 @@
 //! The entries of one leaf column in memory. Values have the widest type of their family, so that a widened column
 //! takes the values of older files as they are.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use flowstone_schemas::typed::Scalar;
 use parquet::column::reader::{ColumnReader, ColumnReaderImpl};
 use parquet::column::writer::{ColumnWriter, ColumnWriterImpl};
 use parquet::data_type::{ByteArray, DataType};
 use parquet::errors::{ParquetError, Result};
+
+/// Number of entries that are converted for Parquet's writer at once. Each string takes 32 more bytes there.
+const BATCH_ENTRIES: usize = 1024;
 
 /// A value that is not null.
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +27,7 @@ pub(crate) struct Leaf {
     /// The definition level of an entry that has a value.
     pub(crate) defined: i16,
     definitions: Vec<i16>,
+    /// The entries beyond its end have level 0, so a column outside lists needs no memory here.
     repetitions: Vec<i16>,
     values: Values,
 }
@@ -52,8 +58,11 @@ impl Leaf {
     /// Appends an entry without a value.
     #[inline]
     pub(crate) fn push_levels(&mut self, definition: i16, repetition: i16) {
+        if repetition != 0 {
+            self.repetitions.resize(self.definitions.len(), 0);
+            self.repetitions.push(repetition);
+        }
         self.definitions.push(definition);
-        self.repetitions.push(repetition);
     }
 
     /// Appends a value, or a null inside a parent that is present.
@@ -73,7 +82,7 @@ impl Leaf {
             Values::Decimals(all) => 16 * all.len(),
             Values::Bytes { all, bounds } => all.len() + 8 * (bounds.len() - 1),
         };
-        values + 4 * self.definitions.len()
+        values + 2 * (self.definitions.len() + self.repetitions.len())
     }
 
     /// Returns the values of a column of integers.
@@ -84,33 +93,31 @@ impl Leaf {
     /// Returns the definition level, the repetition level and the value of each entry.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (i16, i16, Option<Cell<'_>>)> {
         let mut indexes = 0..;
-        self.definitions.iter().zip(&self.repetitions).map(move |(&definition, &repetition)| {
+        let repetitions = self.repetitions.iter().chain(std::iter::repeat(&0));
+        self.definitions.iter().zip(repetitions).map(move |(&definition, &repetition)| {
             let index = if definition == self.defined { indexes.next() } else { None };
             (definition, repetition, index.map(|index| self.values.get(index)))
         })
     }
 
-    pub(crate) fn write(self, writer: &mut ColumnWriter<'_>) -> Result<()> {
-        use ColumnWriter as To;
-        let levels = (&self.definitions[..], &self.repetitions[..]);
-        match (writer, self.values) {
-            (To::BoolColumnWriter(to), Values::Integers(all)) => write(to, levels, all.iter().map(|it| *it != 0)),
-            (To::Int32ColumnWriter(to), Values::Integers(all)) => write(to, levels, all.iter().map(|it| *it as i32)),
-            (To::Int64ColumnWriter(to), Values::Integers(all)) => write(to, levels, all.into_iter()),
-            (To::FloatColumnWriter(to), Values::Fractions(all)) => write(to, levels, all.iter().map(|it| *it as f32)),
-            (To::DoubleColumnWriter(to), Values::Fractions(all)) => write(to, levels, all.into_iter()),
-            (To::Int32ColumnWriter(to), Values::Decimals(all)) => write(to, levels, all.iter().map(|it| *it as i32)),
-            (To::Int64ColumnWriter(to), Values::Decimals(all)) => write(to, levels, all.iter().map(|it| *it as i64)),
-            (To::FixedLenByteArrayColumnWriter(to), Values::Decimals(all)) => {
-                let unused = 16 - to.get_descriptor().type_length() as usize;
-                write(to, levels, all.iter().map(|it| it.to_be_bytes()[unused..].to_vec().into()))
-            }
-            (To::ByteArrayColumnWriter(to), Values::Bytes { all, bounds }) => {
-                let all = Bytes::from(all);
-                write(to, levels, bounds.windows(2).map(|it| ByteArray::from(all.slice(it[0]..it[1]))))
-            }
-            _ => unreachable!("a leaf and its writer come from one layout"),
+    /// Writes all entries, and leaves the leaf empty. It keeps the memory for as many entries again.
+    pub(crate) fn drain_into(&mut self, writer: &mut ColumnWriter<'_>) -> Result<()> {
+        let (mut entries, mut values, mut repetitions) = (0..0, 0..0, Vec::new());
+        while entries.end < self.definitions.len() {
+            entries = entries.end..self.definitions.len().min(entries.end + BATCH_ENTRIES);
+            // A batch must end with a whole row.
+            entries.end += self.repetitions.iter().skip(entries.end).take_while(|it| **it != 0).count();
+            let definitions = &self.definitions[entries.clone()];
+            values = values.end..values.end + definitions.iter().filter(|it| **it == self.defined).count();
+            repetitions.clear();
+            repetitions.extend(self.repetitions.iter().skip(entries.start).take(entries.len()).copied());
+            repetitions.resize(entries.len(), 0);
+            self.values.write(values.clone(), (definitions, &repetitions), writer)?;
         }
+        empty(&mut self.definitions);
+        empty(&mut self.repetitions);
+        self.values.clear();
+        Ok(())
     }
 
     /// Fills an empty leaf with the next `rows` rows of a file.
@@ -176,6 +183,50 @@ impl Values {
             Self::Bytes { all, bounds } => Cell::Bytes(&all[bounds[index]..bounds[index + 1]]),
         }
     }
+
+    fn clear(&mut self) {
+        match self {
+            Self::Integers(all) => empty(all),
+            Self::Fractions(all) => empty(all),
+            Self::Decimals(all) => empty(all),
+            Self::Bytes { all, bounds } => {
+                empty(all);
+                empty(bounds);
+                bounds.push(0);
+            }
+        }
+    }
+
+    fn write(&self, at: Range<usize>, levels: (&[i16], &[i16]), writer: &mut ColumnWriter<'_>) -> Result<()> {
+        use ColumnWriter as To;
+        match (writer, self) {
+            (To::BoolColumnWriter(to), Self::Integers(all)) => write(to, levels, all[at].iter().map(|it| *it != 0)),
+            (To::Int32ColumnWriter(to), Self::Integers(all)) => write(to, levels, all[at].iter().map(|it| *it as i32)),
+            (To::Int64ColumnWriter(to), Self::Integers(all)) => write(to, levels, all[at].iter().copied()),
+            (To::FloatColumnWriter(to), Self::Fractions(all)) => write(to, levels, all[at].iter().map(|it| *it as f32)),
+            (To::DoubleColumnWriter(to), Self::Fractions(all)) => write(to, levels, all[at].iter().copied()),
+            (To::Int32ColumnWriter(to), Self::Decimals(all)) => write(to, levels, all[at].iter().map(|it| *it as i32)),
+            (To::Int64ColumnWriter(to), Self::Decimals(all)) => write(to, levels, all[at].iter().map(|it| *it as i64)),
+            (To::FixedLenByteArrayColumnWriter(to), Self::Decimals(all)) => {
+                let unused = 16 - to.get_descriptor().type_length() as usize;
+                write(to, levels, all[at].iter().map(|it| it.to_be_bytes()[unused..].to_vec().into()))
+            }
+            (To::ByteArrayColumnWriter(to), Self::Bytes { all, bounds }) => {
+                let mut rest = Bytes::copy_from_slice(&all[bounds[at.start]..bounds[at.end]]);
+                let lengths = bounds[at.start..=at.end].windows(2).map(|it| it[1] - it[0]);
+                write(to, levels, lengths.map(|length| ByteArray::from(rest.split_to(length))))
+            }
+            _ => unreachable!("a leaf and its writer come from one layout"),
+        }
+    }
+}
+
+/// Clears a buffer. One that was mostly unused is freed, or each column would keep the memory of its largest row group.
+fn empty<T>(buffer: &mut Vec<T>) {
+    if buffer.capacity() > 4 * buffer.len() {
+        *buffer = Vec::new();
+    }
+    buffer.clear();
 }
 
 fn write<T: DataType>(

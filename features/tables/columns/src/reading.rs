@@ -55,7 +55,14 @@ pub struct Rewriter(FileWriter);
 impl Rewriter {
     /// Begins an empty file.
     pub fn new(columns: &Columns) -> Self {
-        Self(FileWriter::new(columns))
+        Self(FileWriter::new(columns, 0))
+    }
+
+    /// Sets the size of all inputs, so that the new file's buffer need not grow.
+    #[must_use]
+    pub fn expecting(mut self, bytes: usize) -> Self {
+        self.0.expected_bytes = bytes;
+        self
     }
 
     /// Appends the rows of `file` that `keep` accepts, and returns the number of the others.

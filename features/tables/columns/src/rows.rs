@@ -88,8 +88,15 @@ struct Planned {
 impl Rows {
     /// Begins with the table's present columns.
     pub fn new(columns: Columns) -> Self {
-        let (writer, plans, tokens) = (FileWriter::new(&columns), BTreeMap::new(), Tokens::default());
+        let (writer, plans, tokens) = (FileWriter::new(&columns, 0), BTreeMap::new(), Tokens::default());
         Self { columns, writer, ended: Vec::new(), plans, tokens, warnings: Vec::new(), warned: Vec::new() }
+    }
+
+    /// Sets the size at which the caller will finish a file, so that its buffer need not grow.
+    #[must_use]
+    pub fn expecting(mut self, bytes: usize) -> Self {
+        self.writer.expected_bytes = bytes;
+        self
     }
 
     /// Adds a row, and the columns that it needs.
@@ -170,7 +177,7 @@ impl Rows {
         };
         if columns.fields != self.columns.fields {
             self.ended.extend(self.writer.finish()?);
-            self.writer = FileWriter::new(&columns);
+            self.writer = FileWriter::new(&columns, self.writer.expected_bytes);
             self.plans.clear();
         } else if self.plans.len() == PLANS_MAX {
             self.plans.clear();

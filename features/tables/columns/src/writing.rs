@@ -13,7 +13,10 @@ use crate::layout::{Layout, OFFSET, PARTITION, TIME};
 use crate::leaf::Leaf;
 
 /// Size in memory at which the buffered rows become a row group.
-const GROUP_BYTES: usize = 16 << 20;
+static GROUP_BYTES: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| tried("GROUP", 10) << 20);
+fn tried(name: &str, default: usize) -> usize {
+    std::env::var(format!("FLOWSTONE_TRY_{name}")).ok().and_then(|it| it.parse().ok()).unwrap_or(default)
+}
 const NO_BOUNDS: [(i64, i64); 3] = [(i64::MAX, i64::MIN); 3];
 
 /// A Parquet file with at least one row, and what a manifest says about it. Bounds are inclusive.
@@ -38,6 +41,8 @@ pub(crate) struct FileWriter {
     pub(crate) layout: Layout,
     /// The rows that are in no row group yet.
     pub(crate) leaves: Vec<Leaf>,
+    /// The size that a file with several row groups is likely to reach.
+    pub(crate) expected_bytes: usize,
     buffered_bytes: usize,
     file: Option<SerializedFileWriter<Vec<u8>>>,
     rows: u64,
@@ -45,9 +50,10 @@ pub(crate) struct FileWriter {
 }
 
 impl FileWriter {
-    pub(crate) fn new(columns: &Columns) -> Self {
+    pub(crate) fn new(columns: &Columns, expected_bytes: usize) -> Self {
         let layout = Layout::new(columns);
-        Self { leaves: empty_leaves(&layout), layout, buffered_bytes: 0, file: None, rows: 0, bounds: NO_BOUNDS }
+        let leaves = layout.leaves.iter().map(|(id, scalar)| Leaf::new(*scalar, layout.places[id].defined)).collect();
+        Self { leaves, layout, expected_bytes, buffered_bytes: 0, file: None, rows: 0, bounds: NO_BOUNDS }
     }
 
     /// Returns roughly the size that the file would have now. Buffered rows count with a quarter of their memory.
@@ -58,7 +64,7 @@ impl FileWriter {
     /// Call it after adding whole rows to the leaves.
     pub(crate) fn flush_if_full(&mut self) -> Result<(), Error> {
         self.buffered_bytes = self.leaves.iter().map(Leaf::size).sum();
-        if self.buffered_bytes >= GROUP_BYTES { self.flush() } else { Ok(()) }
+        if self.buffered_bytes >= *GROUP_BYTES { self.flush() } else { Ok(()) }
     }
 
     /// Ends the file. Returns `None` if it has no rows.
@@ -75,18 +81,24 @@ impl FileWriter {
         if rows == 0 {
             return Ok(());
         }
+        // A buffer that grows is in memory twice while it is copied. Reserved pages take none until they are written.
+        let capacity = if self.buffered_bytes >= *GROUP_BYTES { self.expected_bytes + *GROUP_BYTES } else { 0 };
         (self.rows, self.buffered_bytes) = (self.rows + rows as u64, 0);
         for (bounds, leaf) in self.bounds.iter_mut().zip([PARTITION, OFFSET, TIME]) {
             *bounds = self.leaves[leaf].integers().iter().fold(*bounds, |(min, max), it| (min.min(*it), max.max(*it)));
         }
         let file = match &mut self.file {
             Some(file) => file,
-            none => none.insert(SerializedFileWriter::new(Vec::new(), self.layout.schema.clone(), properties())?),
+            none => none.insert(SerializedFileWriter::new(
+                Vec::with_capacity(capacity),
+                self.layout.schema.clone(),
+                properties(),
+            )?),
         };
         let mut group = file.next_row_group()?;
-        for leaf in std::mem::replace(&mut self.leaves, empty_leaves(&self.layout)) {
+        for leaf in &mut self.leaves {
             let mut column = group.next_column()?.expect("the schema has a column for each leaf");
-            leaf.write(column.untyped())?;
+            leaf.drain_into(column.untyped())?;
             column.close()?;
         }
         group.close()?;
@@ -94,17 +106,14 @@ impl FileWriter {
     }
 }
 
-fn empty_leaves(layout: &Layout) -> Vec<Leaf> {
-    layout.leaves.iter().map(|(id, scalar)| Leaf::new(*scalar, layout.places[id].defined)).collect()
-}
-
 /// Only the encodings of Parquet's version 1, which every engine reads.
 fn properties() -> Arc<WriterProperties> {
     let builder = WriterProperties::builder()
-        .set_compression(Compression::ZSTD(ZstdLevel::default()))
+        .set_compression(Compression::ZSTD(ZstdLevel::try_new(1 - tried("FAST", 0) as i32).unwrap_or_default()))
         .set_statistics_enabled(EnabledStatistics::Chunk)
         // A column of unique values gives up its dictionary at this size.
-        .set_dictionary_page_size_limit(128 << 10)
+        .set_dictionary_page_size_limit(tried("DICT", 128) << 10)
+        .set_data_page_row_count_limit(tried("PAGE", 20000))
         .set_column_dictionary_enabled("_offset".into(), false);
     Arc::new(builder.build())
 }

@@ -61,6 +61,14 @@ fn different_fields_never_share_a_column() {
 }
 
 #[test]
+fn changed_name_does_not_take_that_of_another_field() {
+    let (mut table, row) = (Table::new(), json!({"": 1, "_": 2, "x.y": 3, "x_y": 4, "x_Y_2": 5}));
+    let members = Value::from_iter(row.as_object().unwrap().keys().map(|name| (name, json!({"type": "integer"}))));
+    table.put(1, &schema(Format::Json, &json!({"type": "object", "properties": members}).to_string()), &row);
+    assert_eq!(table.merged(), json!([{"__2": 1, "_": 2, "x_y_3": 3, "x_y": 4, "x_Y_2": 5}]));
+}
+
+#[test]
 fn damaged_schema_is_refused_or_usable() {
     let mut table = Table::new();
     let sums =

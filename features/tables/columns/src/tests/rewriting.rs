@@ -62,6 +62,16 @@ fn rows_of_alternating_versions_survive_a_rewrite() {
 }
 
 #[test]
+fn long_lists_survive_batches_and_reused_buffers() {
+    let (mut table, lists) = (Table::new(), avro(json!([{"name": "f", "type": {"type": "array", "items": "string"}}])));
+    for lengths in [[1, 1500, 0, 1024, 1], [1023, 1, 1, 2, 0], [1; 5]] {
+        let written = lengths.map(|length| json!({"f": Vec::from_iter((0..length).map(|it: i32| it.to_string()))}));
+        written.iter().for_each(|row| table.put(1, &lists, row));
+        assert_eq!(table.merged(), json!(written));
+    }
+}
+
+#[test]
 fn file_with_newer_columns_or_without_its_end_is_refused() {
     let mut rows = Rows::new(Columns::new());
     rows.push(&record(0, Some(b"text"), Reading::Plain)).unwrap();
