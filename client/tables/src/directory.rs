@@ -58,7 +58,7 @@ impl Files for Directory {
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<String>> {
-        let (folder, _) = prefix.rsplit_once('/').expect("all files are in folders");
+        let folder = &prefix[..prefix.rfind('/').map_or(0, |slash| slash + 1)];
         let (key, prefix) = (folder.to_owned(), prefix.to_owned());
         self.run("list", folder, move |path| {
             let mut keys = Vec::new();
@@ -90,12 +90,13 @@ fn flush_folder_of(path: &Path) -> io::Result<()> {
     File::open(path.parent().unwrap_or(path))?.sync_all()
 }
 
+/// `key` is that of the folder: empty, or with a final slash.
 fn walk(folder: &Path, key: &str, keys: &mut Vec<String>) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        let key = format!("{key}/{}", entry.file_name().display());
+        let key = format!("{key}{}", entry.file_name().display());
         match entry.file_type() {
-            Ok(kind) if kind.is_dir() => unless_gone(walk(&entry.path(), &key, keys))?,
+            Ok(kind) if kind.is_dir() => unless_gone(walk(&entry.path(), &format!("{key}/"), keys))?,
             _ => keys.push(key),
         }
     }

@@ -4,7 +4,7 @@
 //! 2. A commit makes writers drop what they have read, which may be from before the topic's erasure.
 //! 3. Files with the keys are rewritten, until one version has none. Later merges then cannot bring a row back.
 //! 4. A commit expires all earlier snapshots, and the sweep deletes their files.
-//! 5. What is left of older files is searched too.
+//! 5. What is left of older files is searched too, and so are other data files in the table's folder.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flowstone_client::Client;
 use flowstone_erasure::{Key, Matcher};
 use flowstone_registry::{Registry, SchemaId};
-use flowstone_table_columns::{Rewriter, scan};
+use flowstone_table_columns::{self as columns, Rewriter, scan};
 use flowstone_tables::{Change, DataFile, Edit, Error, ErrorKind, Expiry, Refusal, Result, Table, Version};
 use serde::Serialize;
 
@@ -29,6 +29,8 @@ pub struct Erased {
     pub rows: Vec<u64>,
     /// Number of data files with those rows.
     pub files: u64,
+    /// Number of the table's data files that could not be searched.
+    pub unread_files: u64,
     /// The places that still have the keys, or may have them, each with what to do.
     pub unreached: Vec<String>,
 }
@@ -84,8 +86,10 @@ impl Eraser {
     pub async fn count(mut self) -> Result<Erased> {
         let version = self.table.load().await?;
         for file in self.table.contents(&version).await?.files {
-            let (_, found) = self.search(&version, &file.path).await?;
-            self.note(&found);
+            match self.search(&version, &file.path, Error::damaged).await {
+                Err(error) if error.is_damage() => self.note_unread(file.path, &error),
+                searched => self.note(&searched?.1),
+            }
         }
         Ok(self.erased)
     }
@@ -98,7 +102,7 @@ impl Eraser {
             );
         }
         self.fence(Expiry::Nothing).await?;
-        let used = self.patience.repeat(|| self.table.used()).await?;
+        let used = self.patience.repeat(|| self.table.known_files()).await?;
         let mut outage = self.patience.clone();
         loop {
             let searched = self.clean.len();
@@ -110,19 +114,23 @@ impl Eraser {
             }
         }
         let version = self.fence(Expiry::All).await?;
-        for path in self.patience.repeat(|| self.table.sweep()).await? {
-            if !self.has_keys(&version, &path).await? {
+        let mut others = self.patience.repeat(|| self.table.sweep()).await?;
+        others.extend(self.patience.repeat(|| self.table.files_outside_sweep()).await?);
+        let held = self.table.held(&version, version.sweep_limit).await?;
+        for path in others {
+            let is_this = |other: &String| version.is_same_file(other, &path);
+            if !self.has_keys(&version, &path).await? || held.values().flatten().any(is_this) {
                 continue;
             }
             // Another table may use the file: one that a catalog has renamed keeps its folder.
-            if used.iter().any(|own| own.rsplit('/').next() == path.rsplit('/').next()) {
+            if used.iter().any(is_this) {
                 self.table.delete(&version, &path).await?;
             } else {
                 let what = "has the keys, and is no file of this table; delete it if no other table uses it";
                 self.erased.unreached.push(format!("{path} {what}"));
             }
         }
-        for (holder, paths) in self.table.held(&version, version.sweep_limit).await? {
+        for (holder, paths) in held {
             for path in paths {
                 if self.has_keys(&version, &path).await? {
                     self.erased
@@ -148,18 +156,17 @@ impl Eraser {
             return Err(ErrorKind::Stopped.because(Refusal::DeleteFiles));
         }
         for file in contents.files {
-            match self.search(&version, &file.path).await {
+            match self.search(&version, &file.path, Error::damaged).await {
                 Ok((_, found)) if found.is_empty() => {}
                 Ok((bytes, found)) => {
                     is_clean = false;
                     self.rewrite(file, bytes, &found).await?;
                 }
                 // A lost or damaged file must not keep the keys in the others.
-                Err(error) if matches!(error.kind(), ErrorKind::NoFile | ErrorKind::Stopped) => {
+                Err(error) if error.is_damage() => {
                     is_clean = false;
                     if self.table.contents(&self.table.load().await?).await?.files.contains(&file) {
-                        self.erased.unreached.push(error.to_string());
-                        self.clean.insert(file.path);
+                        self.note_unread(file.path, &error);
                     }
                 }
                 Err(error) => return Err(error),
@@ -169,9 +176,9 @@ impl Eraser {
     }
 
     async fn rewrite(&mut self, file: DataFile, bytes: Bytes, found: &Found) -> Result<()> {
-        let mut rewriter = Rewriter::new(&columns_of(&self.table.load().await?)?);
+        let mut rewriter = Rewriter::new(&columns_of(&self.table.load().await?)?).expecting(bytes.len());
         let appended = rewriter.append(bytes, &mut |row| row.key.is_none_or(|key| !found.contains_key(key)));
-        let dropped = appended.map_err(|why| Error::unreadable(&file.path, why))?;
+        let dropped = appended.map_err(|why| Error::damaged(&file.path, why))?;
         let rest = rewriter.finish().map_err(of_columns)?;
         if (dropped + rest.as_ref().map_or(0, |rest| rest.rows)) as i64 != file.rows {
             return Err(Error::unreadable(&file.path, "it has other rows than its manifest says"));
@@ -191,13 +198,15 @@ impl Eraser {
     /// Searches a file that the current snapshot does not use, if it is a data file.
     async fn has_keys(&mut self, version: &Version, path: &str) -> Result<bool> {
         let key = path.strip_prefix(version.metadata.location.trim_end_matches('/')).unwrap_or(path);
-        if key.contains("/metadata/") || ![".parquet", ".orc", ".avro"].iter().any(|ending| key.ends_with(ending)) {
+        // A copy may have a further ending. Hadoop keeps a checksum beside each file, and manifests are Avro too.
+        let is_parquet = key.contains(".parquet") && !key.ends_with(".crc");
+        if !(is_parquet || key.ends_with(".orc") || (key.ends_with(".avro") && !key.contains("/metadata"))) {
             return Ok(false);
         }
-        match self.search(version, path).await {
+        match self.search(version, path, Error::unreadable).await {
             Err(error) if error.kind() == ErrorKind::NoFile => {}
             Err(error) if error.kind() == ErrorKind::Stopped => {
-                self.erased.unreached.push(format!("{error}; have the engine that wrote it remove it"));
+                self.erased.unreached.push(format!("{error}; it may have the keys, so remove it"));
             }
             searched => return searched.map(|(_, found)| !found.is_empty()),
         }
@@ -205,7 +214,12 @@ impl Eraser {
     }
 
     /// Returns the keys in a file, and its content if it has any.
-    async fn search(&mut self, version: &Version, path: &str) -> Result<(Bytes, Found)> {
+    async fn search(
+        &mut self,
+        version: &Version,
+        path: &str,
+        invalid: impl Fn(&str, columns::Error) -> Error,
+    ) -> Result<(Bytes, Found)> {
         if self.clean.contains(path) {
             return Ok(Default::default());
         }
@@ -213,7 +227,7 @@ impl Eraser {
         loop {
             let mut found = Found::new();
             let scanned = scan(&columns, bytes.clone(), &mut |row| self.compare(row.key, &mut found));
-            scanned.map_err(|why| Error::unreadable(path, why))?;
+            scanned.map_err(|why| invalid(path, why))?;
             if !self.load_schemas().await? {
                 self.clean.extend(found.is_empty().then(|| path.to_owned()));
                 return Ok((bytes, found));
@@ -242,6 +256,12 @@ impl Eraser {
             schemas.answers.insert(id, answer);
         }
         Ok(is_added)
+    }
+
+    fn note_unread(&mut self, path: String, error: &Error) {
+        self.erased.unread_files += 1;
+        self.erased.unreached.push(error.to_string());
+        self.clean.insert(path);
     }
 
     fn note(&mut self, found: &Found) {

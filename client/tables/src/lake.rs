@@ -90,7 +90,9 @@ impl Lake {
             return Ok(Arc::new(Rest::connect(&self.url, self.catalog.clone(), &self.namespace, name).await?));
         }
         let location = self.location(name)?;
-        Ok(Arc::new(Folder::new(self.files(&location)?, location)))
+        let folder = Folder::new(self.files(&location)?, location);
+        folder.check_newest().await?;
+        Ok(Arc::new(folder))
     }
 
     /// Returns the URL of a table's folder, in a lake without a catalog.
@@ -98,6 +100,9 @@ impl Lake {
         let Some(path) = local_path(&self.url) else { return Ok(format!("{}/{name}", self.url.trim_end_matches('/'))) };
         let unusable = |why: String| ErrorKind::Settings.because(format!("cannot use `{}` as a lake: {why}", self.url));
         let path = resolve(&std::path::absolute(path).map_err(|why| unusable(why.to_string()))?).join(name);
+        if let Some(outer) = path.ancestors().skip(1).find(|it| it.join("metadata/version-hint.text").exists()) {
+            return Err(unusable(format!("{} is a table; give the folder above it", outer.display())));
+        }
         let text = path.to_str().filter(|text| !text.contains(['#', '?', '%', '*']) && !text.contains("/../"));
         let why = "engines misread paths that have `#`, `?`, `%`, `*` or `..`, or are not UTF-8; choose another";
         Ok(format!("file://{}", text.ok_or_else(|| unusable(why.to_owned()))?))

@@ -59,7 +59,7 @@ pub async fn verify(client: &Client, table: &Table, version: &Version) -> Result
             tallies.entry(row.partition).or_insert_with(|| Tally::new(row.partition, progress)).add_row(row.offset);
             rows += 1;
         });
-        scanned.map_err(|why| Error::unreadable(&file.path, why))?;
+        scanned.map_err(|why| Error::damaged(&file.path, why))?;
         if rows != file.rows {
             return Err(Error::unreadable(
                 &file.path,

@@ -44,6 +44,16 @@ impl Error {
         ErrorKind::Stopped.because(format!("cannot read {what}: {why}"))
     }
 
+    /// Returns the error for a file that the table needs, and whose content is not valid.
+    pub fn damaged(path: &str, why: impl fmt::Display) -> Self {
+        Self::unreadable(path, format!("{why}; restore the file from a copy, or write a new table"))
+    }
+
+    /// Returns whether a failed read means that the file is lost or not valid, while its store works.
+    pub fn is_damage(&self) -> bool {
+        matches!(self.kind, ErrorKind::NoFile | ErrorKind::Stopped)
+    }
+
     /// Returns what the caller can do.
     pub fn kind(&self) -> ErrorKind {
         self.kind

@@ -45,6 +45,24 @@ impl Folder {
         Ok(())
     }
 
+    /// Fails if the newest version is lost. The sweep of an older version would delete the files of the lost commits.
+    pub async fn check_newest(&self) -> Result<()> {
+        if !self.files.list(PREFIX).await?.iter().any(|key| key == HINT) {
+            return Ok(());
+        }
+        // A version is written before its hint, so a listing after this read has that version or a later one.
+        let hinted: u64 = String::from_utf8_lossy(&self.files.get(HINT).await?).trim().parse().unwrap_or(0);
+        if hinted <= newest(&self.files.list(PREFIX).await?).unwrap_or(0) {
+            return Ok(());
+        }
+        Err(ErrorKind::Stopped.because(format!(
+            "the table in {} has lost its newest version; restore {} from a copy, or delete {HINT} to give up the \
+             lost commits, whose records writers then read again",
+            self.location,
+            key_of(hinted)
+        )))
+    }
+
     async fn write(&self, number: u64, metadata: &Metadata) -> Result<()> {
         let json = serde_json::to_vec(metadata).expect("metadata has only text as keys");
         self.files.put_new(&key_of(number), json.into()).await.map(drop)
@@ -57,7 +75,7 @@ impl Catalog for Folder {
             let Some(key) = newest(&self.files.list(PREFIX).await?).map(key_of) else { return Ok(None) };
             let path = format!("{}/{key}", self.location);
             let parsed = serde_json::from_slice(&self.files.get(&key).await?);
-            let mut metadata: Metadata = parsed.map_err(|why| Error::unreadable(&path, why))?;
+            let mut metadata: Metadata = parsed.map_err(|why| Error::damaged(&path, why))?;
             if names::key(&metadata, &path).ok() != Some(key.as_str()) {
                 return Err(ErrorKind::Stopped.because(format!(
                     "the table in {} was written in {}, and its paths are absolute; use it there",

@@ -24,6 +24,12 @@ pub(crate) fn sequence_of(table: &Metadata, path: &str) -> Option<i64> {
     stem.strip_prefix(mark(table))?.rsplit('-').next()?.parse().ok()
 }
 
+/// Returns whether a writer puts files at such a key. A person's copy has another folder or another ending.
+pub(crate) fn is_writers_key(key: &str) -> bool {
+    let is_plain = |name: &str| [".parquet", ".avro", ".tmp"].iter().any(|ending| name.ends_with(ending));
+    matches!(key.rsplit_once('/'), Some(("data" | "metadata", name)) if is_plain(name))
+}
+
 /// Returns the last part of a path or key.
 pub(crate) fn name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)

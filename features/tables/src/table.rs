@@ -70,11 +70,7 @@ impl Table {
 
     /// Returns the content of the file at `path`.
     pub async fn read(&self, version: &Version, path: &str) -> Result<Bytes> {
-        const REMEDY: &str = "if another attempt fails too, restore the file from a copy, or write a new table";
-        self.files.get(names::key(&version.metadata, path)?).await.map_err(|error| match error.kind() {
-            ErrorKind::NoFile => ErrorKind::NoFile.because(format!("{error}; {REMEDY}")),
-            _ => error,
-        })
+        self.get(&version.metadata, path).await
     }
 
     /// Stores a Parquet file for a later commit. `version` should be recent, or the file may be below the sweep limit.
@@ -111,10 +107,24 @@ impl Table {
         Ok(contents)
     }
 
-    /// Returns the paths of the files that any snapshot of the newest version uses.
-    pub async fn used(&self) -> Result<BTreeSet<String>> {
-        let table = self.load().await?.metadata;
-        self.used_by(&table, table.snapshots.iter().collect()).await
+    /// Returns the paths of the files that any snapshot of the newest version is known to use. Those behind a lost or
+    /// damaged manifest are missing, so the result does not prove that a file is unused.
+    pub async fn known_files(&self) -> Result<BTreeSet<String>> {
+        let (table, mut used) = (self.load().await?.metadata, BTreeSet::new());
+        for snapshot in &table.snapshots {
+            match self.add_used(&table, snapshot, &mut used).await {
+                Err(error) if error.is_damage() => {}
+                added => added?,
+            }
+        }
+        Ok(used)
+    }
+
+    /// Returns the paths of the files in the table's folder that the sweep does not list.
+    pub async fn files_outside_sweep(&self) -> Result<Vec<String>> {
+        let mut keys = self.files.list("").await?;
+        keys.retain(|key| !key.starts_with("data/") && !key.starts_with("metadata/"));
+        Ok(keys.iter().map(|key| format!("{}/{key}", self.location.trim_end_matches('/'))).collect())
     }
 
     /// Returns what still keeps files after all snapshots below `sequence` were to expire, with those files' paths.
@@ -177,7 +187,7 @@ impl Table {
         let used: BTreeSet<&str> = used.iter().map(|path| names::name(path)).collect();
         let mut foreign = Vec::new();
         for key in keys {
-            match names::sequence_of(&table, &key) {
+            match names::sequence_of(&table, &key).filter(|_| names::is_writers_key(&key)) {
                 _ if used.contains(names::name(&key)) || !table.may_delete_files() => {}
                 Some(sequence) if sequence >= sweep_limit && !is_injected(Bug::SweepIgnoresLimit) => {}
                 Some(_) => self.files.delete(&key).await?,
@@ -223,31 +233,44 @@ impl Table {
     }
 
     /// Returns the paths of all files that these snapshots use.
-    async fn used_by(&self, table: &Metadata, snapshots: Vec<&Snapshot>) -> Result<BTreeSet<String>> {
+    pub(crate) async fn used_by(&self, table: &Metadata, snapshots: Vec<&Snapshot>) -> Result<BTreeSet<String>> {
         let mut used = BTreeSet::new();
         for snapshot in snapshots {
-            used.insert(snapshot.manifest_list.clone());
-            for manifest in self.manifests(table, Some(snapshot)).await? {
-                if used.insert(manifest.path.clone()) {
-                    used.extend(self.entries(table, &manifest).await?.into_iter().map(|entry| entry.file.path));
-                }
-            }
+            self.add_used(table, snapshot, &mut used).await?;
         }
         Ok(used)
     }
 
+    async fn add_used(&self, table: &Metadata, snapshot: &Snapshot, used: &mut BTreeSet<String>) -> Result<()> {
+        used.insert(snapshot.manifest_list.clone());
+        for manifest in self.manifests(table, Some(snapshot)).await? {
+            if used.insert(manifest.path.clone()) {
+                used.extend(self.entries(table, &manifest).await?.into_iter().map(|entry| entry.file.path));
+            }
+        }
+        Ok(())
+    }
+
     async fn manifests(&self, table: &Metadata, snapshot: Option<&Snapshot>) -> Result<Vec<Manifest>> {
         let Some(Snapshot { manifest_list: path, summary, .. }) = snapshot else { return Ok(Vec::new()) };
-        let bytes = self.files.get(names::key(table, path)?).await?;
-        let manifests = manifest::read_list(&bytes).map_err(|why| Error::unreadable(path, why))?;
+        let bytes = self.get(table, path).await?;
+        let manifests = manifest::read_list(&bytes).map_err(|why| Error::damaged(path, why))?;
         if manifests.is_empty() && summary.get("total-data-files").is_some_and(|total| total != "0") {
-            return Err(Error::unreadable(path, "it has lost its manifests"));
+            return Err(Error::damaged(path, "it has lost its manifests"));
         }
         Ok(manifests)
     }
 
+    async fn get(&self, table: &Metadata, path: &str) -> Result<Bytes> {
+        const REMEDY: &str = "if another attempt fails too, restore the file from a copy, or write a new table";
+        self.files.get(names::key(table, path)?).await.map_err(|error| match error.kind() {
+            ErrorKind::NoFile => ErrorKind::NoFile.because(format!("{error}; {REMEDY}")),
+            _ => error,
+        })
+    }
+
     async fn entries(&self, table: &Metadata, manifest: &Manifest) -> Result<Vec<Entry>> {
-        let bytes = self.files.get(names::key(table, &manifest.path)?).await?;
-        manifest.read(table, &bytes).map_err(|why| Error::unreadable(&manifest.path, why))
+        let bytes = self.get(table, &manifest.path).await?;
+        manifest.read(table, &bytes).map_err(|why| Error::damaged(&manifest.path, why))
     }
 }

@@ -8,6 +8,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::injected_bugs::{Bug, is_injected};
 use crate::manifest::BOUNDED;
 use crate::metadata::Metadata;
+use crate::names;
 use crate::progress::Progress;
 
 pub(crate) const PROGRESS: &str = "flowstone.progress";
@@ -83,6 +84,11 @@ impl Version {
     pub fn schema(&self) -> Schema {
         let (table, origins) = (&self.metadata, self.metadata.properties.get(ORIGINS).cloned());
         Schema { fields: table.schema()["fields"].clone(), last_id: table.last_column_id, origins }
+    }
+
+    /// Returns whether two paths name one file in the table's folder. Engines spell them differently.
+    pub fn is_same_file(&self, one: &str, other: &str) -> bool {
+        names::key(&self.metadata, one).is_ok_and(|key| names::key(&self.metadata, other) == Ok(key))
     }
 
     /// Returns the properties of a new table. They tell other engines to put no keys or values into manifests.

@@ -48,6 +48,7 @@ pub(super) async fn run(args: &DescribeArgs, common: &Common) -> Outcome {
 /// Says what the move of a position means for the rows.
 pub(super) fn effect(from: i64, to: i64) -> String {
     match from.cmp(&to) {
+        std::cmp::Ordering::Less if to - from == 1 => format!("offset {from} is missing"),
         std::cmp::Ordering::Less => format!("offsets {from} to {} are missing", to - 1),
         std::cmp::Ordering::Equal => "no gap".to_owned(),
         std::cmp::Ordering::Greater => format!("offsets {to} to {} may have two rows", from - 1),

@@ -103,8 +103,9 @@ pub(super) async fn run(args: &EraseArgs, common: &Common) -> Outcome {
     }
     let work = async { if args.dry_run { eraser.count().await } else { eraser.erase().await } };
     let erased = status::during("searching the table's files", work).await;
-    let erased = erased.map_err(|why| Failure::from(why).context("the erasure is not complete"))?;
-    for (key, _) in keys.iter().zip(&erased.rows).filter(|(_, rows)| **rows == 0) {
+    let incomplete = if args.dry_run { "the erasure would not be complete" } else { "the erasure is not complete" };
+    let erased = erased.map_err(|why| Failure::from(why).context(incomplete))?;
+    for (key, _) in keys.iter().zip(&erased.rows).filter(|(_, rows)| **rows == 0 && erased.unread_files == 0) {
         say(format_args!(
             "warning: the table had no row of key `{key}`; check its spelling, or give its bytes with --base64"
         ));
@@ -119,5 +120,5 @@ pub(super) async fn run(args: &EraseArgs, common: &Common) -> Outcome {
     if erased.unreached.is_empty() {
         return Ok(());
     }
-    Err(Failure::failed(format!("the erasure is not complete: {}; then erase again", erased.unreached.join("; "))))
+    Err(Failure::failed(format!("{incomplete}: {}; then erase again", erased.unreached.join("; "))))
 }

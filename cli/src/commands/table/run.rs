@@ -70,7 +70,7 @@ pub(crate) struct RunArgs {
     bad: OnBad,
 
     /// Drop files whose rows are all older than this, such as 400d [default: rows stay for ever]
-    #[arg(long, value_name = "SPAN", value_parser = moment::parse_span_with_unit)]
+    #[arg(long, value_name = "SPAN", value_parser = parse_keep)]
     keep: Option<Duration>,
 
     /// Keep replaced snapshots for this long. A query that takes longer may fail
@@ -130,8 +130,8 @@ impl Shown for Added<'_> {
 
 impl RunArgs {
     fn settings(&self, common: &Common) -> Outcome<Settings> {
-        if self.commit_every.is_zero() || self.keep.is_some_and(|keep| keep.is_zero()) {
-            return Err(Failure::usage("--commit-every and --keep must be longer than zero"));
+        if self.commit_every.is_zero() {
+            return Err(Failure::usage("--commit-every must be longer than zero"));
         }
         let mut settings = Settings::new(self.topic.clone(), self.table.as_ref().unwrap_or(&self.topic).clone());
         (settings.is_once, settings.patience) = (self.once, self.once.then_some(common.timeout));
@@ -146,6 +146,14 @@ impl RunArgs {
         };
         Ok(settings)
     }
+}
+
+/// Refuses short spans, because a user who means days by `400`, or months by `12m`, would lose nearly all rows.
+fn parse_keep(text: &str) -> Result<Duration, String> {
+    let is_long = |span: &Duration| span.as_secs() >= 3600 && !text.contains(['m', 'M']);
+    moment::parse_span_with_unit(text).ok().filter(is_long).ok_or_else(|| {
+        "write it in hours, days or weeks, such as 400d for 400 days; a month is 30d, and the least is 1h".to_owned()
+    })
 }
 
 pub(super) async fn run(args: &RunArgs, common: &Common) -> Outcome {

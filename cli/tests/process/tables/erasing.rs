@@ -41,5 +41,36 @@ fn erased_key_leaves_all_files_and_a_late_writer_does_not_bring_it_back() {
     site.copy();
     assert_eq!(site.run("table erase t ada --yes -o json").json()["rows"], json!([1]));
     std::fs::remove_file(lost).expect("removed");
+    site.run("table erase t bob --dry-run").fails(1, &["would erase 1 row", "restore the file"]);
     site.run("table erase t bob --yes").fails(1, &["erased 1 row", "restore the file"]);
+}
+
+#[test]
+fn erasure_names_copies_passes_a_lost_snapshot_and_stops_at_a_lost_version() {
+    let site = Site::new("-p 1");
+    for _ in 0..2 {
+        site.produce(2);
+        site.copy();
+    }
+    let newest = site.path("lake/t/metadata/v3.metadata.json");
+    std::fs::rename(&newest, site.path("aside")).expect("moved");
+    for command in ["table erase t k1 --yes", "table run t --once"] {
+        site.run(command).fails(1, &["restore metadata/v3.metadata.json"]);
+    }
+    std::fs::rename(site.path("aside"), newest).expect("moved");
+
+    site.edit_metadata(|it| {
+        let list = it["snapshots"][0]["manifest-list"].as_str().expect("a URL");
+        std::fs::remove_file(list.replace("file://", "")).expect("removed");
+    });
+    let file = site.data_files().remove(0);
+    let name = file.file_name().expect("a name").display();
+    let copies = [format!("backup/data/{name}"), format!("data/old/{name}"), format!("data/{name}.bak")];
+    let paths = copies.each_ref().map(|copy| site.path("lake/t").join(copy));
+    for path in &paths {
+        std::fs::create_dir_all(path.parent().expect("a folder")).expect("created");
+        std::fs::copy(&file, path).expect("copied");
+    }
+    site.run("table erase t k1 --yes").fails(1, &["erased 2 rows", &copies[0], &copies[1], &copies[2]]);
+    assert!(!file.exists() && paths.iter().all(|path| path.exists()));
 }

@@ -65,6 +65,7 @@ fn table_that_is_dropped_replaced_or_of_another_topic_stops() {
     site.run("topic create other").ok();
     site.run("table run other --table t --once").fails(1, &["has the records of t"]);
     site.run("table run t --to second --once").fails(1, &["tables.t", "--table"]);
+    site.run("table run other --to lake/t/data --once").fails(2, &["lake/t is a table"]);
     std::fs::rename(site.path("lake/t"), site.path("dropped")).expect("moved");
     Ended::of(writer).fails(1, &["was dropped"]);
 

@@ -46,6 +46,9 @@ fn upkeep_drops_old_files_merges_small_ones_and_deletes_both() {
     site.feed("produce t --input json", r#"{"value":"old","timestamp":1000000000000}"#).ok();
     site.copy();
     let old = site.data_files().remove(0);
+    for mistake in ["4000", "120m", "1s"] {
+        site.run(&format!("table run t --once --keep {mistake}")).fails(2, &["400d for 400 days"]);
+    }
     let mut writer = site.writer("--commit-every 20ms --keep 400d --keep-snapshots 0s");
     let mut count = 0;
     until("merged files to be deleted", || {

@@ -94,7 +94,7 @@ impl Upkeep {
             let (bytes, path) = (self.table.read(version, &input.path).await?, input.path.clone());
             let append = move || match rewriter.append(bytes, &mut |_| true) {
                 Ok(_) => Ok(rewriter),
-                Err(why) => Err(Error::unreadable(&path, why)),
+                Err(why) => Err(Error::damaged(&path, why)),
             };
             rewriter = crate::blocking(append).await?;
         }

@@ -130,7 +130,7 @@ impl World {
     /// Checks that all snapshots have their files, and that each record below the positions is one row.
     async fn check(&self, table: &Table) -> Result<usize> {
         let version = table.load().await?;
-        for path in table.used().await? {
+        for path in table.used_by(&version.metadata, version.metadata.snapshots.iter().collect()).await? {
             table.read(&version, &path).await?;
         }
         let mut rows = rows_of(table, &version, &table.contents(&version).await?.files).await?;
