@@ -148,7 +148,12 @@ fn cores() -> usize {
 }
 
 fn build(threads: usize) -> Outcome<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_multi_thread()
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if flowstone_security::trial!("GLOBAL", 0) > 0 {
+        builder.global_queue_interval(flowstone_security::trial!("GLOBAL", 0) as u32);
+    }
+    builder
+        .event_interval(flowstone_security::trial!("EVENT", 61) as u32)
         .worker_threads(threads)
         .thread_name("flowstone-io")
         .enable_all()

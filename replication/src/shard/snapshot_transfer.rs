@@ -34,6 +34,7 @@ use flowstone_protocol::{Error, ErrorCode, RaftIndex};
 use flowstone_storage::{Cleanness, Disk, HardState, Install, KeptLog, ReplicaIdentity, StorageError, checkpoint};
 
 use super::Shard;
+use super::state::copy_flushes::{CopyFlush, CopyFlushes};
 use super::state::slot::State;
 use super::state::snapshot_transfer::{Action, CatchUp, FullCopy, Goal, Pull, Step};
 use crate::effects::{Event, HardStateNumber, SnapshotRequest};
@@ -60,8 +61,6 @@ const REFUSED_MAX: Duration = Duration::from_secs(10);
 /// which the replica's log is recorded as flushed, before diverged entries are deleted. The hard-state writes of
 /// running replicas never use this number.
 pub(super) const LOWERED_FLUSHED_INDEX: HardStateNumber = HardStateNumber(u64::MAX);
-/// Number of bytes that a snapshot transfer copies between flushes. After a crash it resumes from the flushed data.
-const INSTALL_FLUSH_BYTES: u64 = 32 << 20;
 /// Maximum number of bytes that one background job copies from the replica's existing log before it flushes them. A
 /// snapshot transfer reuses valid entries of that log to save network traffic.
 const COPY_BYTES_MAX: u64 = 32 << 20;
@@ -111,9 +110,9 @@ fn copy_kept(mut install: Box<Install>, mut kept: Box<KeptLog>, misses: u32) -> 
     Ok(Copied { install, kept, bytes, missing: goes_on.flatten().map(|on| RaftIndex::new(on.get() - 1)), refused })
 }
 
-/// Appends received batches to a copy, and flushes it if `flush` is set. `cleanness` is `Some` if the source sent a
+/// Appends received batches to a copy, and flushes what `flush` names. `cleanness` is `Some` if the source sent a
 /// range of offsets, and `None` if it sent a range of entries.
-fn append_range(mut install: Box<Install>, bytes: Bytes, cleanness: Option<Cleanness>, flush: bool) -> Installed {
+fn append_range(mut install: Box<Install>, bytes: Bytes, cleanness: Option<Cleanness>, flush: CopyFlush) -> Installed {
     // The content shows whether the answer matches the request.
     let appended = match (install.wanted_offsets(), cleanness) {
         (Some(_), Some(cleanness)) => install.append_offsets(bytes, cleanness),
@@ -123,7 +122,12 @@ fn append_range(mut install: Box<Install>, bytes: Bytes, cleanness: Option<Clean
         }
         (None, _) => install.append(bytes),
     };
-    match appended.and_then(|()| if flush { install.flush() } else { Ok(()) }) {
+    let flushed = appended.and_then(|()| match flush {
+        CopyFlush::Nothing => Ok(()),
+        CopyFlush::Batches => install.flush_batches(),
+        CopyFlush::BatchesAndProgress => install.flush(),
+    });
+    match flushed {
         Ok(()) => Installed::Goes(install, None),
         // These two errors occur before anything is written. After any other error the state of the copy is unknown.
         Err(error @ (StorageError::DiskFull { .. } | StorageError::Refused { .. })) => {
@@ -444,11 +448,7 @@ impl<M: Machine> Shard<M> {
         let slot = &mut self.slots[index as usize];
         let Some(Pull { goal: Goal::Install(copy), step, .. }) = slot.pull.as_deref_mut() else { return };
         let Some(install) = copy.install.take() else { return };
-        copy.unflushed += bytes.len() as u64;
-        let flush = copy.unflushed >= INSTALL_FLUSH_BYTES;
-        if flush {
-            copy.unflushed = 0;
-        }
+        let flush = copy.flushes.add(bytes.len() as u64, self.now);
         *step = Step::Job;
         self.install_job(index, move || append_range(install, bytes, cleanness, flush));
     }
@@ -637,9 +637,9 @@ impl<M: Machine> Shard<M> {
                     || ((pull.failures as usize) < pull.sources && (source.is_none() || *source != pull.asked)) => {}
             // Begins again with the newest checkpoint of this replica, which has all the data that belongs to it. This
             // would repeat forever with a replica that has not compacted the range and can no longer read it.
-            Goal::Install(FullCopy { install, unflushed, source, .. }) => {
+            Goal::Install(FullCopy { install, flushes, source, .. }) => {
                 *install = None;
-                *unflushed = 0;
+                *flushes = CopyFlushes::default();
                 *source = None;
                 pull.turn -= 1;
             }

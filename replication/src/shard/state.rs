@@ -3,6 +3,7 @@
 
 pub(crate) mod compaction;
 pub(crate) mod confirmations;
+pub(crate) mod copy_flushes;
 pub(crate) mod flushes;
 pub(crate) mod outbox;
 pub(crate) mod places;

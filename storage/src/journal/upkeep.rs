@@ -10,6 +10,9 @@ use crate::disk::{DiskFile, OpenMode};
 use crate::log::zeros::write_with_zeros;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
+/// Number of zeros in each flush of a new file. Small writes would wait behind the flush of a whole one.
+const FILL_BYTES: u64 = 2 << 20;
+
 enum Chore {
     Remove(Vec<u64>),
     Create(u64),
@@ -122,8 +125,10 @@ impl Journal {
         }
         self.publish_place()?;
         let file = self.disk.open(&self.file_path(number), OpenMode::CreateNew)?;
-        write_with_zeros(&*file, Vec::new(), 0, 0..bytes)?;
-        file.sync_data()?;
+        for from in (0..bytes).step_by(FILL_BYTES as usize) {
+            write_with_zeros(&*file, Vec::new(), from, from..bytes.min(from + FILL_BYTES))?;
+            file.sync_data()?;
+        }
         if !is_injected(Bug::JournalWithoutName) {
             self.disk.sync_dir(&self.dir())?;
             if self.is_inside() {

@@ -386,6 +386,12 @@ impl Install {
         write_progress(&self.disk, &self.incoming, &progress)
     }
 
+    /// Flushes the batches that were copied as entries, so that the next [`Self::flush`] has less to do. A flush of
+    /// compacted ones would close their segment.
+    pub fn flush_batches(&mut self) -> Result<(), StorageError> {
+        self.log.flush().map(drop)
+    }
+
     /// Flushes all data and replaces the content of `dir` by the new replica. The new replica is durable on return.
     /// After a crash, either the new replica exists, or the old replica still exists and the snapshot install can be
     /// resumed.

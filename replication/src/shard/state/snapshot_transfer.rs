@@ -6,6 +6,7 @@ use bytes::Bytes;
 use flowstone_protocol::{BrokerId, RaftIndex, ReplicaId, Term};
 use flowstone_storage::{Install, KeptLog, LogEntry};
 
+use super::copy_flushes::CopyFlushes;
 use crate::effects::{Event, Pulled, SnapshotRequest};
 use crate::replica::Replica;
 use crate::state_machine::Machine;
@@ -98,7 +99,8 @@ impl Goal {
         kept: Option<Box<KeptLog>>,
         at_least: Option<RaftIndex>,
     ) -> Self {
-        Self::Install(FullCopy { install, unflushed: 0, at_least, source: None, kept, missing: None, misses: 0 })
+        let flushes = CopyFlushes::default();
+        Self::Install(FullCopy { install, flushes, at_least, source: None, kept, missing: None, misses: 0 })
     }
 }
 
@@ -220,8 +222,7 @@ impl CatchUp {
 pub(crate) struct FullCopy {
     /// The copy so far. `None` until the checkpoint has arrived, and while a background job owns the copy.
     pub(crate) install: Option<Box<Install>>,
-    /// Number of bytes received since the copy was last flushed.
-    pub(crate) unflushed: u64,
+    pub(crate) flushes: CopyFlushes,
     /// Lowest Raft index that the snapshot must reach before it may replace a voter's existing log. Such a snapshot
     /// covers every entry that the voter has acknowledged, except entries that conflict with the committed log.
     pub(crate) at_least: Option<RaftIndex>,

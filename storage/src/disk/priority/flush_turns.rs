@@ -38,6 +38,13 @@ pub(super) struct FlushTurns {
     /// Number of full turns before the next probe.
     probe_in: u32,
     suspended_until: Option<Instant>,
+    /// About the shortest time of recent small flushes.
+    small_time: Option<Duration>,
+    /// End of the gap after the last turn.
+    gap_until: Option<Instant>,
+    /// Number of small flushes that are running.
+    pub(super) small_running: usize,
+    pub(super) is_held: bool,
 }
 
 #[derive(Debug)]
@@ -78,6 +85,10 @@ impl Default for FlushTurns {
             probes: [None; 4],
             probe_in: 0,
             suspended_until: None,
+            small_time: None,
+            gap_until: None,
+            small_running: 0,
+            is_held: false,
         }
     }
 }
@@ -87,6 +98,11 @@ impl FlushTurns {
     pub(super) fn enqueue(&mut self) -> u64 {
         self.enqueued += 1;
         self.enqueued - 1
+    }
+
+    /// Notes how long a small flush took.
+    pub(super) fn note_small_flush(&mut self, took: Duration) {
+        self.small_time = Some(self.small_time.map_or(took, |time| took.min(time + time / 128)));
     }
 
     /// Lets a flush begin, or returns the time after which it must ask again at the latest.
@@ -100,7 +116,15 @@ impl FlushTurns {
             }
             Some(turn) => return Err(turn.began + TURN_TIME_MAX - now),
             None if is_first && self.suspended_until.is_some_and(|until| now < until) => None,
-            None if is_first => self.begin_turn(rest, now),
+            None if is_first => {
+                let waits = self.small_running > 0 || crate::attempt!("FULLGAP", 0) == 1;
+                if let Some(until) = self.gap_until.filter(|until| waits && now < *until) {
+                    (self.handed_over, self.is_held) = (None, true);
+                    return Err(until - now);
+                }
+                self.is_held = false;
+                self.begin_turn(rest, now)
+            }
             None => return Err(TURN_TIME_MAX),
         };
         self.admitted += 1;
@@ -121,6 +145,7 @@ impl FlushTurns {
         turn.flushes -= 1;
         let Some(turn) = self.running.take_if(|turn| turn.flushes == 0) else { return false };
         let took = now.saturating_duration_since(turn.began);
+        self.gap_until = Some(now + took * crate::attempt!("GAP", 0) as u32 / 100);
         if turn.is_probe {
             self.probes.rotate_right(1);
             (self.probes[0], self.probe_in) = (Some(took), PROBE_AFTER);
@@ -154,7 +179,12 @@ impl FlushTurns {
     fn adjust(&mut self, took: Duration) {
         self.probe_in = self.probe_in.saturating_sub(1);
         let Some(&probe) = self.probes.iter().flatten().min() else { return };
-        let aim = probe * PROBES_PER_TURN;
+        let least = Duration::from_micros(crate::attempt!("TURN", 2_000));
+        let aim = (probe * PROBES_PER_TURN).min(self.small_time.map_or(Duration::MAX, |time| (time * 8).max(least)));
+        if crate::attempt!("TURNKB", 0) > 0 {
+            self.bytes = crate::attempt!("TURNKB", 0) << 10;
+            return;
+        }
         if took <= aim {
             self.bytes = (self.bytes + self.bytes / 8).min(BYTES_MAX);
         } else if self.bytes == BYTES_MIN && took > 2 * aim {
