@@ -447,10 +447,7 @@ impl FetchSession {
     /// control credit and there is buffer space for the results.
     fn start_reads(&mut self) {
         let response_bytes = self.node.config.limits.fetch_response_bytes;
-        while self.credit > 0
-            && self.ready_bytes + self.reading_bytes
-                < READY_BYTES_MAX * flowstone_replication::trial!("READY", 100) as usize / 100
-        {
+        while self.credit > 0 && self.ready_bytes + self.reading_bytes < READY_BYTES_MAX {
             let Some((fetch_id, generation)) = self.waiting.pop_front() else { return };
             let Some(position) = self.positions.get_mut(&fetch_id) else { continue };
             if position.read.is_some() || position.generation != generation {
