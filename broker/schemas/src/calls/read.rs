@@ -2,14 +2,17 @@
 
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Instant;
 
 use flowstone_broker_node::access::{Caller, Operation, Resource, Usage};
+use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::schemas_routing::{SchemasCoordinator, coordinator};
 use flowstone_coordination::schemas::table::{GUID_BYTES, LATEST, SchemaTable};
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_schemas::Form;
 use flowstone_schemas::wire::SchemaId;
 use futures::future::BoxFuture;
+use prost::Message;
 
 use super::access::{Answer, check_schema, check_subject, check_version, current, reaches};
 use crate::candidate::source_of;
@@ -81,7 +84,12 @@ pub fn get_here(
         if !wait.is_zero() {
             tokio::time::sleep(wait).await;
         }
-        get(&schemas, &caller, request).await.ok()
+        let (received, request_bytes, metrics) = (Instant::now(), request.encoded_len(), &schemas.node.metrics);
+        let found = get(&schemas, &caller, request).await.ok()?;
+        metrics.received(Api::Admin, request_bytes);
+        metrics.answered(Api::Admin, received, None);
+        metrics.sent_bytes(Api::Admin, found.encoded_len());
+        Some(found)
     })
 }
 
