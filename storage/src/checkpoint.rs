@@ -351,6 +351,8 @@ pub struct CheckpointJob {
 pub struct CheckpointDone {
     pub(crate) checkpoint: Checkpoint,
     pub(crate) written: Result<(), StorageError>,
+    /// The checkpoints in the log's directory. The job lists them, because that takes long among many segments.
+    pub(crate) stored: Vec<RaftIndex>,
 }
 
 impl CheckpointJob {
@@ -363,7 +365,7 @@ impl CheckpointJob {
     /// Writes the checkpoint to a new file, flushes it, renames it and flushes the directory.
     pub fn run(mut self) -> CheckpointDone {
         if !self.is_new {
-            return CheckpointDone { checkpoint: self.checkpoint, written: Ok(()) };
+            return CheckpointDone { checkpoint: self.checkpoint, written: Ok(()), stored: Vec::new() };
         }
         if let Some(machine) = self.machine.take() {
             self.checkpoint.machine = machine.encode();
@@ -374,8 +376,15 @@ impl CheckpointJob {
             let replaced = small_file::replace_file(&self.disk, &path, &self.checkpoint.encode());
             replaced.map(|_| ()).map_err(StorageError::io("write", &path))
         });
-        CheckpointDone { checkpoint: self.checkpoint, written }
+        let stored = list(&*self.disk, &self.dir).unwrap_or_default();
+        CheckpointDone { checkpoint: self.checkpoint, written, stored }
     }
+}
+
+/// Returns the applied indexes of the checkpoints in `dir`.
+pub(crate) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<RaftIndex>, StorageError> {
+    let names = disk.read_dir(dir).map_err(StorageError::io("read", dir))?;
+    Ok(names.iter().filter_map(|name| Checkpoint::index_of_name(name)).collect())
 }
 
 /// Reads and validates a checkpoint file, and returns its undecoded bytes. Blocks on disk I/O. `path` comes from

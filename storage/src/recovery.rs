@@ -12,6 +12,7 @@
 
 pub(crate) mod open;
 pub(crate) mod rename_replica;
+mod sealed_ends;
 mod unflushed;
 
 use flowstone_protocol::{Offset, RaftIndex};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use flowstone_protocol::{Offset, RaftIndex};
 
 use super::Log;
-use crate::checkpoint::{CREATION_TERM, Checkpoint, CheckpointDone, CheckpointJob};
+use crate::checkpoint::{self, CREATION_TERM, Checkpoint, CheckpointDone, CheckpointJob};
 use crate::error::StorageError;
 
 impl Log {
@@ -116,18 +116,20 @@ impl Log {
         let before = std::mem::replace(&mut self.checkpoint, done.checkpoint);
         self.spare_checkpoint = (before.membership == self.checkpoint.membership).then_some(before.applied);
         // Ignore failures: an old file does no harm, and the next checkpoint tries to remove it again.
-        let _ = self.remove_older_checkpoints();
+        let _ = self.remove_older_of(done.stored);
         Ok(())
     }
 
     /// Removes the checkpoints before the newest one, except the fallback. Tries all, and returns the first failure.
     pub(super) fn remove_older_checkpoints(&self) -> Result<(), StorageError> {
+        self.remove_older_of(checkpoint::list(&*self.disk, &self.dir)?)
+    }
+
+    fn remove_older_of(&self, stored: Vec<RaftIndex>) -> Result<(), StorageError> {
         let mut removed = Ok(());
-        for name in self.disk.read_dir(&self.dir).map_err(StorageError::io("read", &self.dir))? {
-            if Checkpoint::index_of_name(&name)
-                .is_some_and(|applied| applied < self.checkpoint.applied && Some(applied) != self.spare_checkpoint)
-            {
-                let path = self.dir.join(name);
+        for applied in stored {
+            if applied < self.checkpoint.applied && Some(applied) != self.spare_checkpoint {
+                let path = self.dir.join(Checkpoint::file_name(applied));
                 removed = removed.and(self.disk.remove_file(&path).map_err(StorageError::io("remove", &path)));
             }
         }

@@ -28,15 +28,14 @@ use crate::journal::key::Key;
 use crate::log::epochs::Epochs;
 use crate::log::journaled::Journaled;
 use crate::log::{Flushes, Log, LogConfig, OpenLog, Tail};
+use crate::recovery::sealed_ends::{SealedEnd, SealedEnds};
 use crate::recovery::unflushed::UnflushedLog;
 use crate::recovery::{
     Answered, CheckpointDecision, CheckpointFact, IndexFacts, SegmentDecision, SegmentFacts, WalkEnd,
     decide_checkpoint, decide_log_start, decide_no_segments, decide_segment, first_needed, keeps_spare, trusted_slots,
 };
 use crate::repair::incoming::{self, PROGRESS_NAME};
-use crate::segment::batch_index::{
-    BLOCK_BYTES, BLOCK_SLOTS, Slot, blocks_of, decode_block, valid_prefix, write_blocks,
-};
+use crate::segment::batch_index::{BLOCK_BYTES, BLOCK_SLOTS, Slot, blocks_of, valid_prefix, write_blocks};
 use crate::segment::segment_name::SegmentName;
 use crate::segment::slots::{SealedFiles, replace_index_file};
 use crate::segment::walk::{Step, Walker};
@@ -541,6 +540,23 @@ impl WalkedSegment {
         }
     }
 
+    /// Describes a sealed segment by its index alone. `next` is the following segment.
+    fn unread(name: SegmentName, end: SealedEnd, next: SegmentName) -> Self {
+        let batches = (next.first_index.get() - name.first_index.get()) as usize;
+        Self {
+            name,
+            log: None,
+            index: None,
+            slots: Vec::new(),
+            last_slot: Some(end.last_slot),
+            end_offset: next.base_offset,
+            end_index: next.first_index,
+            file_bytes: end.file_bytes,
+            index_slots: batches,
+            index_blocks: blocks_of(batches),
+        }
+    }
+
     fn end(&self) -> u64 {
         self.last_slot.map_or(0, |slot| slot.end_position())
     }
@@ -695,13 +711,17 @@ impl LogWalk<'_> {
     /// Checks every segment of the log during recovery. Returns whether the last segment that recovery keeps must be
     /// truncated, because it ends in invalid bytes or the next segment does not continue it.
     fn walk(&mut self, names: &[SegmentName]) -> Result<bool, OpenError> {
+        let ends = SealedEnds { disk: &**self.disk, dir: self.dir, applied: self.checkpoint.applied };
+        let mut known_ends = ends.read_ahead(names).into_iter();
         let mut names = names.iter().copied().peekable();
         while let Some(name) = names.next() {
             let next = names.peek().copied();
-            if let Some(next) = next
-                && let Some(segment) = self.sealed_by_its_index(name, next)?
-            {
-                self.segments.push(segment);
+            let end = match (known_ends.next().flatten(), next) {
+                (None, Some(next)) => ends.read(name, next)?,
+                (known, _) => known,
+            };
+            if let Some((end, next)) = end.zip(next) {
+                self.segments.push(WalkedSegment::unread(name, end, next));
                 continue;
             }
             let (segment, end, detail) = self.walk_segment(name, next)?;
@@ -753,42 +773,6 @@ impl LogWalk<'_> {
         self.may_offload
             && name.base_offset <= self.checkpoint.offloadable_to()
             && name.first_index <= self.checkpoint.applied.next()
-    }
-
-    /// Recovers a sealed segment from its index, without reading its batches. Returns `None` unless both conditions
-    /// hold:
-    ///
-    /// - The checkpoint covers the whole segment.
-    /// - The last index block is consistent with the length of the segment file and with `next`, the following segment.
-    fn sealed_by_its_index(&self, name: SegmentName, next: SegmentName) -> Result<Option<WalkedSegment>, OpenError> {
-        if next.first_index > self.checkpoint.applied.next() || next.first_index <= name.first_index {
-            return Ok(None);
-        }
-        let batches = (next.first_index.get() - name.first_index.get()) as usize;
-        let Ok(index) = self.disk.open(&name.index_path(self.dir), OpenMode::Read) else { return Ok(None) };
-        let Some(last_block) = read_block(&*index, name, blocks_of(batches) - 1) else { return Ok(None) };
-        let Some(last_slot) = last_block.last().copied() else { return Ok(None) };
-        let path = name.log_path(self.dir);
-        let file_bytes = self.disk.file_len(&path).map_err(OpenError::io("open", &path))?;
-        let before_last = (blocks_of(batches) - 1) * BLOCK_SLOTS;
-        let agrees = before_last + last_block.len() == batches
-            && last_slot.end_position() <= file_bytes
-            && last_slot.base_offset(name.base_offset).plus(last_slot.takes_offsets().into()) <= next.base_offset;
-        if !agrees {
-            return Ok(None);
-        }
-        Ok(Some(WalkedSegment {
-            name,
-            log: None,
-            index: None,
-            slots: Vec::new(),
-            last_slot: Some(last_slot),
-            end_offset: next.base_offset,
-            end_index: next.first_index,
-            file_bytes,
-            index_slots: batches,
-            index_blocks: blocks_of(batches),
-        }))
     }
 
     /// Scans the batches of the segment `name` during log recovery, skipping ahead as far as the segment's index file
@@ -915,10 +899,4 @@ impl LogWalk<'_> {
             self.epochs.push(EpochStart { epoch: slot.epoch, index, offset });
         }
     }
-}
-
-fn read_block(index: &dyn DiskFile, name: SegmentName, number: usize) -> Option<Vec<Slot>> {
-    let mut bytes = vec![0; BLOCK_BYTES];
-    index.read_exact_at(&mut bytes, (number * BLOCK_BYTES) as u64).ok()?;
-    decode_block(name, number as u32, &bytes)
 }

@@ -12,7 +12,8 @@ use flowstone_protocol::{
 };
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{
-    Disk, EntryBody, Log, LogConfig, LogEntry, OpenError, Read, ReadError, ReplicaIdentity, SimDisk, StorageError,
+    Disk, EntryBody, Log, LogConfig, LogEntry, OpenError, OpenMode, Read, ReadError, ReplicaIdentity, SimDisk,
+    StorageError,
 };
 
 const DIR: &str = "/data/replica";
@@ -333,4 +334,32 @@ fn headers_after_the_checkpoint_are_not_read_again_and_end_with_a_cut() {
     let checkpoint = log.new_checkpoint(before_last, Bytes::new(), Bytes::new());
     log.write_checkpoint(checkpoint).expect("written");
     assert_eq!(log.bytes_after_checkpoint(), 512);
+}
+
+/// Such a log is opened by several threads, which the simulator never does.
+#[test]
+fn log_with_very_many_segments_rebuilds_a_lost_index_and_refuses_a_short_segment() {
+    let disk = SimDisk::new(1).shared();
+    let mut log = create(&disk);
+    for number in 0..1_030 {
+        // Each batch fills a segment, and neighbours differ in length.
+        let mut builder = RecordBatchBuilder::new(Compression::None);
+        builder.append(NOW, None, Some(&vec![7; 1_400 + number]), []).expect("a small record");
+        let (index, term) = (log.last_index().next(), log.last_term());
+        log.append(&[LogEntry { index, term, body: EntryBody::Batch(builder.build()) }], NOW).expect("appended");
+    }
+    crate::source::settle(&mut log);
+    crate::source::checkpoint(&mut log);
+    let (before, flushed) = (stored(&mut log), log.last_index().get());
+    drop(log);
+    let mut segments = disk.read_dir(Path::new(DIR)).expect("listed");
+    segments.retain(|name| name.ends_with(".log"));
+    segments.sort();
+    assert_eq!(segments.len(), 1_030);
+
+    disk.remove_file(&Path::new(DIR).join(&segments[600]).with_extension("index")).expect("removed");
+    assert!(stored(&mut open(&disk, flushed).expect("opens")) == before);
+    let short = disk.open(&Path::new(DIR).join(&segments[800]), OpenMode::ReadWrite).expect("opened");
+    short.set_len(1_000).expect("cut");
+    assert!(matches!(open(&disk, flushed), Err(OpenError::Quarantine { .. })));
 }
