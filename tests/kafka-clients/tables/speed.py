@@ -55,8 +55,12 @@ def cost_of_a_row(context: Context) -> str:
         sink = Sink(context, cluster)
     started = _seconds(sink.worker.process)
     sink.start()
+    sink.worker.process.wait_until("a third of the rows", lambda: sink.rows() >= COUNT // 3, 600)
+    cold_rows, warmed = sink.rows(), _seconds(sink.worker.process)
     sink.worker.process.wait_until("all rows", lambda: sink.rows() >= COUNT, 600)
     lines.append(_figures("Iceberg's sink", sink.worker.process, COUNT, started))
+    if cold_rows < COUNT:
+        lines.append(_figures("the sink after warming up", sink.worker.process, COUNT - cold_rows, warmed))
     expect_equal(sink.count_and_total(), (orders.count, orders.total), "the sink's count and total")
     return "\n".join(lines)
 

@@ -115,6 +115,9 @@ fn damage_that_leaves_a_leader_is_named_and_can_be_given_up() {
     broker.feed(&["produce", "rotten"], b"new").ok();
     broker.run(&["partition", "recover", "--all"]).fails(0, &["rotten/0 was recovered", "1 offset(s) cannot be read"]);
     assert_eq!(broker.run(&["consume", "rotten", "-e"]).text(), "rot-0\nrot-2\nnew\n");
+    let lake = folder.path().join("lake").display().to_string();
+    let copied = broker.run(&["table", "run", "rotten", "--once", "--to", &lake]);
+    copied.fails(0, &["the table cannot get what partition 0 has lost", "added 3 rows"]);
     broker.run(&["topic", "trim", "emptied", "0", "1", "--yes"]).ok();
     broker.run(&["cluster", "health", "--wait", "30s"]).ok();
 }

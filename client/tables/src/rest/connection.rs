@@ -131,7 +131,10 @@ impl Connection {
         };
         let answer = tokio::time::timeout(TIMEOUT, exchange).await;
         let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {TIMEOUT:?}")));
-        answer.map_err(|why| ErrorKind::Unavailable.because(format!("the catalog cannot be reached: {why}")))
+        answer.map_err(|why| {
+            let hint = if why.contains("certificate") { "; check the URL's host and `--catalog-ca`" } else { "" };
+            ErrorKind::Unavailable.because(format!("the catalog cannot be reached: {why}{hint}"))
+        })
     }
 }
 
