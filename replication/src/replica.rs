@@ -96,6 +96,8 @@ pub struct Replica<M: Machine> {
     truncation: Truncation,
     /// Requests and Raft messages that are queued while a truncation of the log is pending.
     held: Vec<Event<M>>,
+    /// The leader's order to take over, if it came too early, and the last tick at which it is followed.
+    take_over: Option<Box<(PeerMessage, u64)>>,
 
     machine: M,
     /// Index of the last entry that the state machine has received.
@@ -198,6 +200,7 @@ impl<M: Machine> Replica<M> {
             unflushed: UnflushedReadies::default(),
             truncation: Truncation::None,
             held: Vec::new(),
+            take_over: None,
             machine,
             applied,
             records,
@@ -401,7 +404,7 @@ impl<M: Machine> Replica<M> {
                 self.process_ready(ready, now, fx)?;
             }
             self.backlog.follow(self.raft.log_mut(), now);
-            if self.abort_orphans(now)? {
+            if self.abort_orphans(now)? || self.retry_take_over()? {
                 continue;
             }
             self.settle_transfer(fx);

@@ -5,11 +5,14 @@ use flowstone_protocol::{Error, ErrorCode, ReplicaId};
 use super::Replica;
 use super::state::LeadershipTransfer;
 use crate::effects::{Answer, Effects, Ended};
+use crate::peer::PeerMessage;
 use crate::reply::Reply;
 use crate::state_machine::Machine;
 
 /// Timeout of a leadership transfer, in ticks.
 const TRANSFER_TICKS: u64 = 20;
+/// Ticks for which a replica keeps an order to take over. The leader waits longer than that for its election.
+const TAKE_OVER_TICKS: u64 = 3;
 
 impl<M: Machine> Replica<M> {
     pub(super) fn transfer_leader(
@@ -73,6 +76,35 @@ impl<M: Machine> Replica<M> {
         fx.is_disk_slow = true;
         self.flushes.defer_slow(self.raft.ticks());
         Ok(self.raft.transfer_leader(to)?)
+    }
+
+    /// Handles the leader's order to begin an election at once.
+    ///
+    /// Raft ignores the order until the replica has applied the last change of members. In a move it follows that
+    /// change directly, and can overtake the news of its commit. The leader would then refuse writes for a whole election
+    /// timeout. So the order is kept for a moment, which to Raft is a delay in the network.
+    pub(super) fn take_over(&mut self, order: PeerMessage) -> Result<(), Ended> {
+        self.raft.step(order.clone())?;
+        if self.follows(order.from, order.term) {
+            self.take_over = Some(Box::new((order, self.raft.ticks() + TAKE_OVER_TICKS)));
+        }
+        Ok(())
+    }
+
+    /// Repeats a kept order to take over. Returns whether an election has begun.
+    pub(super) fn retry_take_over(&mut self) -> Result<bool, Ended> {
+        let Some(kept) = self.take_over.take() else { return Ok(false) };
+        let (order, until) = &*kept;
+        if self.raft.ticks() > *until || !self.follows(order.from, order.term) || self.guard.is_suspect() {
+            return Ok(false);
+        }
+        // Raft gets no message while a cut of the log waits.
+        if !self.truncation.is_waiting() {
+            self.raft.step(order.clone())?;
+        }
+        let is_ignored = self.follows(order.from, order.term);
+        self.take_over = is_ignored.then_some(kept);
+        Ok(!is_ignored)
     }
 
     /// Answers the request for a leadership transfer once another replica leads or the time limit is reached.

@@ -20,6 +20,7 @@ impl<M: Machine> Replica<M> {
                 }
                 return Ok(());
             }
+            PeerBody::TimeoutNow => return self.take_over(message),
             &PeerBody::SnapshotAnswer { index, failed } => {
                 let fits = self.raft.is_leader() && message.term == self.raft.term() && index <= self.raft.last_index();
                 return match (fits, failed) {
@@ -81,7 +82,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Returns whether this replica is a follower of `leader` in the given term.
-    fn follows(&self, leader: ReplicaId, term: Term) -> bool {
+    pub(super) fn follows(&self, leader: ReplicaId, term: Term) -> bool {
         self.raft.term() == term && self.raft.leader() == Some(leader)
     }
 

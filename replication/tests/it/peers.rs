@@ -173,6 +173,27 @@ fn leadership_transfer_during_membership_change_is_refused() {
     assert!(told, "{:?}", place.shell.sent);
 }
 
+#[test]
+fn order_to_take_over_waits_briefly_for_change_of_members() {
+    for (ticks, is_followed) in [(0, true), (4, false)] {
+        let mut place = one_of_three();
+        place.shell.step([append(2, no_op(), 1)]);
+        // The change is committed, but is applied only after its flush.
+        place.shell.holds_flushes = true;
+        let payload = MembershipChange::Remove(ReplicaId::new(CANDIDATE)).encode();
+        place.shell.step([append(3, EntryBody::Control { ctype: ControlType::Membership, payload }, 3)]);
+        place.shell.step([message(LEADER, 2, PeerBody::TimeoutNow)]);
+        for _ in 0..ticks {
+            place.shell.step([Event::Tick]);
+        }
+        assert_eq!(place.shell.replica.status().term, Term::new(2));
+        place.shell.holds_flushes = false;
+        place.shell.step([Event::FlushNow]);
+        let asks = place.shell.sent.iter().any(|it| matches!(it.body, PeerBody::Vote { transfer: true, .. }));
+        assert_eq!(asks, is_followed, "after {ticks} ticks: {:?}", place.shell.sent);
+    }
+}
+
 /// Makes the replica a follower, and appends an uncommitted membership change at index 3 that removes this replica from
 /// its Raft group.
 fn about_to_go(place: &mut Place) {
