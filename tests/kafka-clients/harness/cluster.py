@@ -80,17 +80,17 @@ class Cluster:
     """`bootstrap` has the addresses for Kafka clients, `servers` those for the `flowstone` command.
 
     `options` are added to every `flowstone` command. `program` runs the commands, and at first the brokers.
-    `racks` has the rack of each broker.
+    `racks` has the rack of each broker. `seed_count` limits the seeds to the first brokers.
     """
 
-    def __init__(self, context, size, settings, relayed, options=(), program=FLOWSTONE, racks=()):
+    def __init__(self, context, size, settings, relayed, options=(), program=FLOWSTONE, racks=(), seed_count=None):
         self._context = context
         self.program = program
         self.options = list(options)
         self.brokers = [Broker(context, id, relayed, program) for id in range(1, size + 1)]
         self.bootstrap = ",".join(broker.relay.address if relayed else broker.kafka for broker in self.brokers)
         self.servers = ",".join(broker.client for broker in self.brokers)
-        seeds = ",".join(broker.peer for broker in self.brokers)
+        seeds = ",".join(broker.peer for broker in self.brokers[:seed_count])
         for broker, rack in zip(self.brokers, racks):
             broker.settings["node.rack"] = rack
         for broker in self.brokers:

@@ -12,7 +12,7 @@ from pathlib import Path
 from harness import Failed, Skipped
 from harness.paths import FLOWSTONE, REPOSITORY
 
-from . import bulk, comparisons, everyday, keys, queues, small_writers, streams, table
+from . import bulk, comparisons, everyday, keys, queues, scale, small_writers, streams, table
 from .fleet import Load
 from .memory import ready_memory
 from .servers import NAMES, Servers
@@ -32,6 +32,8 @@ KEYS = "keys"
 QUEUES = "queues"
 # The same for the table of everyday loads.
 EVERYDAY = "everyday"
+# The same for the table of many brokers and segments.
+SCALE = "scale"
 # Counted seconds of `--load`.
 ONE_LOAD_SECONDS = 4
 
@@ -48,6 +50,8 @@ def main():
         return queues.main(sys.argv[2:])
     if sys.argv[1:2] == [EVERYDAY]:
         return everyday.main(sys.argv[2:])
+    if sys.argv[1:2] == [SCALE]:
+        return scale.main(sys.argv[2:])
     options = _options()
     selected = _select(options)
     rows, status = [], 0
