@@ -114,6 +114,9 @@ def quotas(twin: Twin) -> None:
     limits: list[tuple[Entity, str]] = [([("user", it)], "producer_byte_rate") for it in (user, None)]
     limits += [([("ip", it)], "connection_creation_rate") for it in (address, None)]
     limits += [([("user", user)], "consumer_byte_rate")]
+    for app in ("app", None):
+        limits += [([("client-id", app)], "producer_byte_rate")]
+        limits += [([("user", it), ("client-id", app)], "consumer_byte_rate") for it in (user, None)]
     for version in twin.versions("AlterClientQuotas"):
         try:
             for number, (entity, key) in enumerate(limits):
@@ -140,11 +143,13 @@ def odd_quotas(twin: Twin) -> None:
     set_quotas(twin, user, [("colour", 1.0)])
     set_quotas(twin, user, [(rate, 1.0), (rate, None)])
     set_quotas(twin, user, [])
+    set_quotas(twin, [("client-id", "app")], [("connection_creation_rate", 1.0)])
     odd: list[Entity] = [[], [("user", "")], [("ip", "")], [("colour", "red")], [*user, ("ip", None)]]
+    odd += [[("client-id", "")], [*user, ("client-id", "")], [("client-id", "app"), ("ip", None)]]
     for entity in odd:
         set_quotas(twin, entity, [(rate, 1.0)])
         set_quotas(twin, entity, [])
-    for kind, name, key in (("client-id", "app", rate), ("user", "*", rate), ("user", None, "request_percentage")):
+    for kind, name, key in (("client-id", "*", rate), ("user", "*", rate), ("user", None, "request_percentage")):
         set_quotas(twin, [(kind, name)], [(key, 1.0)], validate_only=True, known=[FEWER_QUOTAS])
     for kind, key in (("ip", rate), ("user", "connections")):
         set_quotas(twin, [(kind, None)], [(key, 1.0)], validate_only=True, known=[MORE_QUOTAS])

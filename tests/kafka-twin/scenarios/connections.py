@@ -41,8 +41,8 @@ def api_versions(twin: Twin) -> None:
             twin.send("ApiVersions", (3, 99), view=_essentials, known=[ANY_SOFTWARE], **{**SOFTWARE, field: name})
 
 
-def create_user(twin: Twin, mechanisms: Any = MECHANISMS) -> str:
-    name = twin.name(f"user-{len(mechanisms)}")
+def create_user(twin: Twin, mechanisms: Any = MECHANISMS, stem: str = "user") -> str:
+    name = twin.name(f"{stem}-{len(mechanisms)}")
     for number, digest in (MECHANISMS[it] for it in mechanisms):
         salted = hashlib.pbkdf2_hmac(digest, PASSWORD, SALT, ITERATIONS)
         key = {"name": name, "mechanism": number, "iterations": ITERATIONS, "salt": SALT, "salted_password": salted}

@@ -29,6 +29,7 @@ class Connection:
         self._address = address
         self._socket: socket.socket | None = None
         self._correlation_id = 0
+        self.client_id = CLIENT_ID
 
     def close(self) -> None:
         if self._socket:
@@ -43,7 +44,7 @@ class Connection:
         codec = Codec(self._schemas, f"{api}Request", version)
         self._correlation_id = correlation_id = self._correlation_id + 1
         key = self._schemas.messages[f"{api}Request"].api_key
-        header = struct.pack(">hhih", key, version, correlation_id, len(CLIENT_ID)) + CLIENT_ID
+        header = struct.pack(">hhih", key, version, correlation_id, len(self.client_id)) + self.client_id
         self.write_frame(header + b"\0" * codec.is_flexible + codec.encode(fields, self._side))
         if api == "Produce" and fields.get("acks", 0) == 0:
             return Struct
