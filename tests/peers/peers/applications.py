@@ -6,7 +6,7 @@ import collections
 import contextlib
 import sys
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from harness import Context, Skipped
@@ -30,6 +30,8 @@ KAFKA_SETTINGS = {
     # Otherwise its controller would take the broker for dead after each suspension.
     "broker.session.timeout.ms": 3_600_000,
 }
+# The server and the topic's setting with which each system gives the other's promise.
+OTHER_PROMISES = {"relaxed": ("flowstone", flowstone.RELAXED[1]), "kafka-flushed": ("kafka", "flush.messages=1")}
 # Flushes by which a record of the crowd may be later than with Kafka.
 CROWD_FLUSHES = 1.3
 
@@ -62,6 +64,13 @@ class Applications:
         yield from self._rows(load, ours, "earlier", earlier, {figure: wanted})
         if kafka:
             yield from self._rows(load, ours, "kafka", kafka, {})
+
+    def equal_promises(self) -> Iterator[Row]:
+        relaxed, kafka, ours, flushed = self._compare("requests", "relaxed", "kafka", "flowstone", "kafka-flushed")
+        for promise, one, other in (("neither flushes", relaxed, kafka), ("both flush", ours, flushed)):
+            what = f"{self._label('requests')}, {promise}: {PER_SECOND}"
+            yield Row("equal-promises", what, one[PER_SECOND], "Kafka", other[PER_SECOND], at_least(1))
+        yield Row("", "the same, only Flowstone flushes", ours[PER_SECOND], "Kafka", kafka[PER_SECOND])
 
     def crowd(self) -> Iterator[Row]:
         ours, kafka, flush = self._compare("crowd", "flowstone", "kafka", flush=self._flush)
@@ -96,20 +105,22 @@ class Applications:
         self, context: Context, load: str, name: str, size: int = 1, on_volume: bool = False
     ) -> Callable[[Context], Figures]:
         """Starts a load on a server, and warms both up. Returns the measurement of one turn."""
+        name, topic_setting = OTHER_PROMISES.get(name, (name, ""))
         if name == "kafka":
-            return self._kafka_side(context, load)
-        application = Application(context, self.servers.start(context, name, size, on_volume, FLOWSTONE_SETTINGS), load)
+            return self._kafka_side(context, load, topic_setting)
+        server = self.servers.start(context, name, size, on_volume, FLOWSTONE_SETTINGS)
+        application = Application(context, replace(server, topic_setting=topic_setting), load)
         application.warm_up(WARM_UP_SECONDS)
         return lambda _context: application.measure(self.seconds)
 
-    def _kafka_side(self, context: Context, load: str) -> Callable[[Context], Figures]:
+    def _kafka_side(self, context: Context, load: str, topic_setting: str) -> Callable[[Context], Figures]:
         """Suspends Kafka between its turns, because an idle JVM goes on compiling. Its clients wait with it."""
         warm_up = self.warm_up
         if not self._kafka:
             self._kafka = self.servers.start(self.shared, "kafka", 1, self.on_volume, KAFKA_SETTINGS)
             warm_up *= JVM_WARM_UP_FACTOR
         with while_resumed(self._kafka.pids):
-            application = Application(context, self._kafka, load)
+            application = Application(context, replace(self._kafka, topic_setting=topic_setting), load)
             application.warm_up(warm_up)
             suspend([application.pid])
         pids = [*self._kafka.pids, application.pid]

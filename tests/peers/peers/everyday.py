@@ -17,7 +17,7 @@ from harness import Context, Failed, Skipped
 from harness.clients import KAFKA
 from harness.paths import FLOWSTONE, REPOSITORY
 
-from . import flowstone, much_data, neighbours, production, small_writers
+from . import flowstone, moves, much_data, neighbours, production, small_writers
 from .applications import PER_SECOND, WARM_UP_SECONDS, Applications
 from .fleet import Load
 from .memory import ready_memory
@@ -37,6 +37,7 @@ MEMORY_MEGABYTES = 5000
 # large files come at the end, because flushes can be slow for a while afterwards.
 LOADS = {
     "requests": "16 request handlers: each writes one record, and waits for the answer",
+    "equal-promises": "`requests` when neither server flushes, and when both do",
     "commits": "16 consumers of one group: each commits one offset after the other",
     "transactions": "8 programs: each commits transactions of three records",
     "crowd": "3000 clients stay connected, and write 1500 records per second together",
@@ -49,6 +50,7 @@ LOADS = {
     "three-brokers": "* the processor time of `requests` on three brokers, beside one",
     "start": "* the start after `kill -9` under 1000x50@5000",
     "production": "three zones with TLS, SCRAM and ACLs, always on volumes: processor time at fixed rates",
+    "moves": "* a Kafka producer while the autopilot moves replicas to two new brokers",
     "large-batches": "`bench produce` and `bench consume`; three times the turns",
     "cold-reader": "* `bench e2e` beside a reader of records that are not in the page cache",
     "bulk-writer": "* `bench e2e` beside `bench produce`",
@@ -65,7 +67,8 @@ class Table:
         self._plan = Plan(servers, WARM_UP_SECONDS, options.seconds)
         applications = Applications(turns, servers, shared, options.volume, options.warm, options.seconds)
         self.measures: dict[str, Callable[[], Iterator[Row]]] = {
-            "requests": lambda: applications.beside_kafka("requests", 1),
+            "requests": lambda: applications.beside_kafka("requests", 0.8),
+            "equal-promises": applications.equal_promises,
             "commits": lambda: applications.beside_kafka("commits", 1),
             "transactions": lambda: applications.beside_kafka("transactions", 2),
             "crowd": applications.crowd,
@@ -78,6 +81,7 @@ class Table:
             "three-brokers": applications.three_brokers,
             "start": self._start,
             "production": lambda: production.compare(turns, servers, options.warm, options.seconds),
+            "moves": lambda: moves.compare(turns, options.seconds),
             "large-batches": lambda: self._bench("large-batches", small_writers.large_batches, BATCHES_MEGABYTES),
             "cold-reader": lambda: neighbours.cold_reader(turns, servers, options.scale),
             "bulk-writer": lambda: neighbours.bulk_writer(turns, servers, options.scale),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import re
@@ -25,6 +26,8 @@ LEAD_IN_SECONDS = 1.5
 WARM_UP_BYTES = 170_000_000
 # Larger records could bypass the journal.
 WARM_UP_RECORD_BYTES_MAX = 6000
+
+_topic_numbers = itertools.count()
 
 
 @dataclass(frozen=True)
@@ -86,7 +89,7 @@ class Application(_Clients):
     """The clients of one everyday load, on a new topic. They are idle between the calls."""
 
     def __init__(self, context: Context, server: Server, load: str) -> None:
-        super().__init__(context, server, load, ["-load", load])
+        super().__init__(context, server, f"{load}-{next(_topic_numbers)}", ["-load", load])
 
     def warm_up(self, seconds: float) -> None:
         if seconds:

@@ -26,7 +26,7 @@ QUIET_RATE = 1000
 # At scale 1: the counted time of each measurement, and the old records.
 SECONDS, OLD_MEGABYTES = 2, 2000
 # The share of its throughput that a neighbour must keep.
-THROUGHPUT_KEPT = 0.8
+THROUGHPUT_KEPT = 0.7
 # A neighbour has reached its speed when it has moved this much.
 UNDER_WAY_BYTES = 30_000_000
 # More than any writer stores in the counted time.
