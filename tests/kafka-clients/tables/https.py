@@ -23,10 +23,13 @@ def _proxy(context: Context, authority: Authority, port: int) -> str:
 
     class Forward(socketserver.BaseRequestHandler):
         def handle(self) -> None:
-            with contextlib.suppress(OSError), tls.wrap_socket(self.request, server_side=True) as client:
-                with socket.create_connection(("127.0.0.1", port)) as server:
-                    while data := (source := select.select([client, server], [], [])[0][0]).recv(65536):
-                        (server if source is client else client).sendall(data)
+            with (
+                contextlib.suppress(OSError),
+                tls.wrap_socket(self.request, server_side=True) as client,
+                socket.create_connection(("127.0.0.1", port)) as server,
+            ):
+                while data := (source := select.select([client, server], [], [])[0][0]).recv(65536):
+                    (server if source is client else client).sendall(data)
 
     proxy = context.enter_context(socketserver.ThreadingTCPServer(("127.0.0.1", 0), Forward))
     proxy.daemon_threads = True
