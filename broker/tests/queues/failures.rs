@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_protocol::pb::JobOutcome;
 use flowstone_protocol::{ErrorCode, pb};
+use flowstone_test_support::until_within;
 
 use crate::cluster::transactor::Transactor;
 use crate::queues::support::*;
@@ -156,7 +157,11 @@ async fn accept_whose_marker_a_log_has_lost_is_aborted() {
 
     pending.bring_back(&mut world).await;
     first_partition(&world, "mail", |it| it.open.is_some_and(|open| open.locked == 1)).await;
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    until_within(Duration::from_secs(180), "the end of the job's lock", async || {
+        let open = first_partition(&world, "mail", |_| true).await.open;
+        if open.is_some_and(|open| open.locked == 0) { Ok(()) } else { Err(format!("{open:?}")) }
+    })
+    .await;
     assert_eq!(values(&Worker::join(&world, 1, "mail").await.take(1).await), ["job"]);
 }
 
