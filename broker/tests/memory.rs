@@ -12,7 +12,7 @@ fn resident_bytes() -> i64 {
     let pages = std::fs::read_to_string("/proc/self/statm").expect("readable");
     // The third field is the number of shared pages. They are mapped log files in the page cache, and do not count.
     let fields: Vec<i64> = pages.split_whitespace().map(|field| field.parse().expect("a number")).collect();
-    (fields[1] - fields[2]) * 4096
+    (fields[1] - fields[2]) * rustix::param::page_size() as i64
 }
 
 #[tokio::test]

@@ -35,6 +35,7 @@ mod state;
 pub(crate) mod writer;
 
 use std::path::Path;
+use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -295,7 +296,10 @@ impl Log {
 
     /// Returns whether compacted segments are being written, either by a compaction pass or by a repair.
     pub fn is_compacting(&self) -> bool {
-        Arc::strong_count(&self.compaction.busy) > 1
+        let is_busy = Arc::strong_count(&self.compaction.busy) > 1;
+        // The count is read without ordering. Whoever finds the writer gone must also see its `Busy::is_unsure`.
+        fence(Ordering::Acquire);
+        is_busy
     }
 
     /// Returns whether `compaction` was started by this `Log` instance. Returns false if the log was reopened after the

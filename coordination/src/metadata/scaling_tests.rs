@@ -120,9 +120,9 @@ fn captured_state_is_encoded_without_later_changes() {
 
 /// Returns the resident memory of this process in bytes.
 fn resident() -> usize {
-    let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux");
-    let pages: usize = statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("a number");
-    pages * 4096
+    let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
+    kib.and_then(|kib| kib.trim().parse::<usize>().ok()).expect("a number") << 10
 }
 
 /// Returns the processor time of this thread. The kernel updates it every few milliseconds.

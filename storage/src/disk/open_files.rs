@@ -9,7 +9,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
@@ -272,6 +272,8 @@ impl RealFile {
         let Ok(mut descriptor) = self.descriptor.try_lock() else { return false };
         // A use in progress holds a second reference. If it is a write, it may not have set `dirty` yet.
         let Some(file) = descriptor.file.take_if(|file| Arc::strong_count(file) == 1) else { return false };
+        // The count is read without ordering, and the last write has set `dirty` before it dropped its reference.
+        fence(Ordering::Acquire);
         // The lock is held during the flush, so that the user's next flush waits for its result.
         if self.dirty.swap(false, Ordering::AcqRel) && !matches!(descriptor.closing_flush, Some(Err(_))) {
             // The caller may be a shard, so this flush waits for no turn.
