@@ -46,6 +46,7 @@ pub fn main() -> ExitCode {
     completion::answer_shell(command_line::model);
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let cli = command_line::parse(&arguments).unwrap_or_else(|error| error.exit());
+    flowstone_platform::process::allow_usual_open_files();
     let ended = run(cli);
     flowstone_broker::telemetry::flush();
     status::clear();

@@ -173,6 +173,8 @@ impl DataDir {
                 || name.starts_with("hard-state-")
                 || name.ends_with(small_file::TEMPORARY_SUFFIX)
                 || name == "lost+found"
+                // The Finder of macOS leaves this file in folders that it has shown.
+                || name == ".DS_Store"
         };
         if let Some(other) = names.iter().find(|name| !is_ours(name)) {
             return Err(DataDirError::NotEmpty { path: path.to_owned(), found: other.clone() });
@@ -192,6 +194,7 @@ impl DataDir {
             match disk.sync_dir(parent) {
                 // The directory is not readable for this user, so this process did not create it.
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => break,
+                Err(error) if takes_no_flush(&error) => {}
                 flushed => flushed.map_err(DataDirError::io(parent))?,
             }
         }
@@ -429,6 +432,13 @@ impl DataDir {
             flushed => flushed.map_err(DataDirError::io(&changed)),
         }
     }
+}
+
+/// Returns whether a flush failed because its file system has none, as may hold for the read-only root of macOS. That
+/// is harmless above a data directory. On the directory's own file system, the flush of the manifest fails too.
+fn takes_no_flush(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    matches!(Errno::from_io_error(error), Some(Errno::ROFS | Errno::INVAL | Errno::NOTSUP | Errno::NOTTY))
 }
 
 fn replicas_in(disk: &dyn Disk, root: &Path) -> Result<Vec<TopicPartition>, DataDirError> {

@@ -56,6 +56,16 @@ fn ignored_hangup_is_noticed() {
 }
 
 #[test]
+fn limit_of_256_open_files_is_raised() {
+    if std::env::var_os(IN_CHILD).is_some() {
+        portable::process::allow_usual_open_files();
+        return assert_eq!(rustix::process::getrlimit(rustix::process::Resource::Nofile).current, Some(1024));
+    }
+    let child = shell("ulimit -Sn 256; exec \"$@\"", "limit_of_256_open_files_is_raised").output().expect("run");
+    assert!(String::from_utf8_lossy(&child.stdout).contains("1 passed"), "{child:?}");
+}
+
+#[test]
 fn process_ends_with_its_parent() {
     if std::env::var_os(IN_CHILD).is_some() {
         portable::process::end_with_parent().expect("watching");

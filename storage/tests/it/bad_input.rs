@@ -811,6 +811,15 @@ fn read_only_data_directory_is_refused() {
 }
 
 #[test]
+fn files_of_the_finder_are_ignored() {
+    let (folder, disk) = real();
+    for file in [".DS_Store", "topics/.DS_Store"] {
+        std::fs::write(folder.path().join(file), "...").expect("written");
+        open_dir(&disk, folder.path()).expect("opened");
+    }
+}
+
+#[test]
 fn folder_with_other_files_is_refused() {
     let (folder, disk) = real();
     std::fs::write(folder.path().join("thesis.tex"), "...").expect("written");

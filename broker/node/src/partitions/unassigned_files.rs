@@ -35,7 +35,7 @@ impl SetAside {
             if name.ends_with(DIVERGED_SUFFIX) {
                 found.diverged += 1;
                 found.has_metadata |= name.starts_with(&metadata);
-            } else if !name.ends_with(DAMAGED_SUFFIX) {
+            } else if !name.ends_with(DAMAGED_SUFFIX) && !name.starts_with('.') {
                 found.unknown += 1;
             }
         }

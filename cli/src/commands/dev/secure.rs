@@ -28,9 +28,10 @@ const FOLDER: &str = "tls";
 /// Name of the file with the administrator's password. `flowstone dev --secure` writes this file first. The file
 /// therefore also marks a folder that this command has already used.
 const PASSWORD_FILE: &str = "admin.password";
-/// Maximum length in bytes of a data directory's path such that the brokers' Unix sockets can be created inside it. The
-/// operating system limits a socket's path to 107 bytes.
-const DATA_DIR_BYTES_MAX: usize = 107 - "/broker-99/admin.sock".len();
+/// Maximum length in bytes of a data directory's path such that the brokers' Unix sockets can be created inside it. Linux
+/// limits a socket's path to 107 bytes, and macOS to 103.
+const DATA_DIR_BYTES_MAX: usize =
+    (if flowstone_platform::IS_PORTABLE { 103 } else { 107 }) - "/broker-99/admin.sock".len();
 /// Time limit for creating the administrator account of a secure development cluster.
 const SETUP_MAX: Duration = Duration::from_secs(60);
 

@@ -30,6 +30,9 @@ pub fn stats() -> ProcessStats {
     }
 }
 
+/// Does nothing: a command can do with the 1 024 open files that Linux allows by default.
+pub fn allow_usual_open_files() {}
+
 /// Adds `niceness` to the nice value of the calling thread, unless the system forbids that.
 pub fn lower_thread_priority(niceness: i32) {
     let _ = rustix::process::nice(niceness);

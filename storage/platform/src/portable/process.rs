@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Signal, getpid, getppid, kill_process};
+use rustix::process::{Resource, Rlimit, Signal, getpid, getppid, getrlimit, kill_process, setrlimit};
 
 use super::c_library;
 use crate::ProcessStats;
@@ -20,6 +20,12 @@ pub fn stats() -> ProcessStats {
         cpu_seconds: c_library::cpu_seconds(),
         ..ProcessStats::default()
     }
+}
+
+/// Raises the limit on open files to the default of Linux, if the hard limit allows that. macOS begins with 256.
+pub fn allow_usual_open_files() {
+    let limit = getrlimit(Resource::Nofile);
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.current.map(|files| files.max(1024)), ..limit });
 }
 
 /// Does nothing: `nice` would slow down the whole process.
