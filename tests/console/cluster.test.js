@@ -41,7 +41,7 @@ unit('a cause says that partitions work only if all have a leader, and a disk wa
   assert.match(said(health)[1], /^warn: The disk of broker 1 is 95 % full/);
   assert.deepEqual(said({ ...health, leaderless: 2 }).slice(0, 2), [
     'bad: 2 partitions have no leader. They cannot be written or read.',
-    'warn: Broker 3 is down. This affects 18 partitions. Start it.',
+    'warn: Broker 3 is down. This affects 18 partitions, internal ones included. Start it.',
   ]);
 });
 

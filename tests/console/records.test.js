@@ -223,3 +223,25 @@ test('the history of a key comes from the key index', async ({ cluster, open }) 
   await page.getByText('From the key index').waitFor();
   await beginsWith(page, '0:4', '0:2', '0:0');
 });
+
+test('with a partition down, the list has the others and says what is missing, until it returns', async ({ cluster, open }) => {
+  const topic = await ordersTopic(cluster);
+  const page = await open('#/topics');
+  let isDown = true;
+  const described = await page.evaluate(async (name) => (await fetch(`../api/v1/topics/${name}`)).json(), topic);
+  Object.assign(described.partitions[1], { leader: null, error: 'no leader; see `flowstone cluster health`' });
+  await page.route(`**/api/v1/topics/${topic}`, (route) => (isDown ? route.fulfill({ json: described }) : route.continue()));
+  // A request that needs the partition waits for a leader.
+  await page.route(`**/api/v1/topics/${topic}/{records,offsets}?*`, async (route) => {
+    if (!isDown || new URL(route.request().url()).searchParams.get('partition') === '0') await route.continue();
+  });
+  await page.evaluate((name) => { location.hash = `#/topics/${name}`; }, topic);
+  await beginsWith(page, '0:299', '0:298');
+  const notice = page.getByText('The records of partition 1 are missing below.');
+  await notice.waitFor();
+  await page.locator('.timeline-plot svg').waitFor();
+  assert.equal(await page.locator('.cause code').textContent(), 'flowstone cluster health');
+  isDown = false;
+  await beginsWith(page, '1:299', '0:299');
+  await notice.waitFor({ state: 'detached' });
+});

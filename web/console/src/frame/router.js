@@ -9,7 +9,7 @@ import { card, header } from '../kit/layout.js';
 import { Page } from '../kit/page.js';
 import { session } from '../kit/session.js';
 import { empty, gatherMissing, loading } from '../kit/states.js';
-import { sentence } from '../kit/text.js';
+import { prose } from '../kit/prose.js';
 import { PAGES } from '../pages.js';
 
 /** @import { Child } from '../kit/dom.js' */
@@ -97,7 +97,7 @@ function broken(error) {
     header('This page cannot be shown'),
     card(null, h('div.state',
       h('p', 'The broker may be down, or may have been upgraded since the console was opened.'),
-      h('p.dim', sentence(asError(error).message)),
+      h('p.dim', prose(asError(error).message)),
       h('p', button('Reload', () => location.reload(), { main: true })))),
   ];
 }

@@ -3,6 +3,7 @@
 import { cluster, setTitle } from './cluster.js';
 import { h, redraw } from './dom.js';
 import { ago } from './format.js';
+import { withCode } from './prose.js';
 import { shown } from './text.js';
 
 /** @import { Child } from './dom.js' */
@@ -58,14 +59,14 @@ export function causes(list) {
   return list.length > 0 && h('div.causes', list.map(({ level, title, text, action }) => (
     h('div.cause', { class: `is-${level}` },
       flag(level),
-      h('p', h('b', title), ' ', text),
+      h('p', h('b', withCode(title)), ' ', withCode(text)),
       action && h('a.button.end', { href: action[1] }, action[0]))
   )));
 }
 
 /** A warning above a page's content, or in a form. @param {...Child} content */
 export function warning(...content) {
-  return h('div.notice.is-warn', flag('warn'), h('div', content));
+  return h('div.notice.is-warn', flag('warn'), h('div', withCode(content)));
 }
 
 /** A state that is not healthy. The shape tells the level to those who do not see the colour. @param {Level} level @param {Child} [text] */

@@ -6,6 +6,7 @@ import { h } from './dom.js';
 import { ago } from './format.js';
 import { flag, warning } from './layout.js';
 import { aclCommand, refusal } from './session.js';
+import { prose } from './prose.js';
 import { sentence } from './text.js';
 
 /** @import { Child } from './dom.js' */
@@ -75,7 +76,7 @@ export function loading() {
 
 /** @param {Error} error @param {string} [note] */
 export function failure(error, note) {
-  return h('p.notice.is-bad', flag('bad'), h('span', h('span', { role: 'alert' }, sentence(error.message)), note && ` ${note}`));
+  return h('p.notice.is-bad', flag('bad'), h('span', h('span', { role: 'alert' }, prose(error.message)), note && ` ${note}`));
 }
 
 /** Says that there is nothing yet, and shows the commands that change that. @param {Child} title @param {Child} [text] @param {...string} commands */
@@ -90,6 +91,6 @@ export function denied(need, error) {
     h('h2', need ? refusal([], need) : 'Permission denied'),
     line
       ? [h('p.dim', 'An administrator can allow it with this command:'), command(line)]
-      : error && h('p.dim', sentence(error.message)),
+      : error && h('p.dim', prose(error.message)),
     error instanceof ApiError && h('code.dim', error.code));
 }

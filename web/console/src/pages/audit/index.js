@@ -48,6 +48,6 @@ export default function audit(page) {
         tone: (name, text) => (name === 'value.result' && Object.hasOwn(TONES, text) ? TONES[text] : undefined),
       },
     });
-    return [heading, browser.view(data.partitions.length)];
+    return [heading, browser.view(data.partitions)];
   };
 }

@@ -8,7 +8,8 @@ import { ago, bytes, count, duration, plural } from '../../kit/format.js';
 import { card, causes, flag, header, updated } from '../../kit/layout.js';
 import { empty, loaded } from '../../kit/states.js';
 import { localTable } from '../../kit/table.js';
-import { sentence, shown } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
+import { shown } from '../../kit/text.js';
 import { inMaintenance, maintenanceActions } from '../brokers/maintenance.js';
 import { pause, resume, whyNot } from './changes.js';
 import { diskShare, figures, share } from './figures.js';
@@ -66,7 +67,7 @@ function summary(it) {
     : `Broker ${it.controller} planned ${ago(it.planned_at_ms)}.`;
   return card(null, h('div.pad',
     h('p', h('b', title), ' ', text),
-    it.brakes.map((brake) => h('p', sentence(brake))),
+    it.brakes.map((brake) => h('p', prose(brake))),
     h('p.dim', planned, ` Loads are means over ${duration(it.window_ms)}. `,
       it.pinned_partitions > 0 && `${plural(it.pinned_partitions, 'partition is', 'partitions are')} pinned. `,
       h('a', { href: href(['settings'], { match: 'autopilot' }) }, 'Settings'))));

@@ -5,6 +5,7 @@ import { h } from '../../kit/dom.js';
 import { ago, bytes, count, time } from '../../kit/format.js';
 import { bar, cardWith, flag } from '../../kit/layout.js';
 import { localTable } from '../../kit/table.js';
+import { prose } from '../../kit/prose.js';
 import { sentence, shown } from '../../kit/text.js';
 import { placeName } from '../replicas/plan.js';
 
@@ -20,7 +21,7 @@ const COLUMNS = /** @satisfies {Record<string, Column<Step>>} */ ({
   partition: { title: 'Partition', cell: (step) => h('a', { href: href(['replicas'], { topic: step.topic, partition: step.partition }) }, placeName(step)) },
   change: { title: 'Change', cell: change },
   size: { title: 'Copies', right: true, wide: true, cell: (step) => (step.kind === 'move' ? bytes(step.bytes) : '') },
-  reason: { title: 'Why', cell: ({ reason }) => h('div.wrap.why', sentence(reason)) },
+  reason: { title: 'Why', cell: ({ reason }) => h('div.wrap.why', prose(reason)) },
 });
 
 /** @param {Page} page @param {Schemas['Autopilot']} it @param {Schemas['Move'][]} progress */
@@ -62,7 +63,7 @@ export function actionsCard(page, { actions, controller, feature_level: level })
       COLUMNS.change,
       COLUMNS.size,
       { title: 'Result', cell: ({ outcome }) => shown(outcome.replaceAll('_', ' ')) },
-      { title: 'Why', cell: ({ reason, error }) => h('div.wrap.why', sentence(reason), error !== null && [' ', flag('warn', `Failed. ${sentence(error)}`)]) },
+      { title: 'Why', cell: ({ reason, error }) => h('div.wrap.why', prose(reason), error !== null && [' ', flag('warn', `Failed. ${sentence(error)}`)]) },
     ],
   }));
 }

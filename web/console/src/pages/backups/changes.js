@@ -9,7 +9,8 @@ import { bytes, count, plural, time } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
 import { commandLine } from '../../kit/shell.js';
 import { table } from '../../kit/table.js';
-import { sentence, shown } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
+import { shown } from '../../kit/text.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Values } from '../../kit/dialog.js' */
@@ -36,7 +37,7 @@ export function createBackup() {
     run: () => api.post('/backups'),
     done: ({ number, partial }) => (partial === null
       ? `Backup ${number} is complete`
-      : h('p', flag('warn', `Backup ${number} is only partial.`), ' ', sentence(partial))),
+      : h('p', flag('warn', `Backup ${number} is only partial.`), ' ', prose(partial))),
   });
 }
 
@@ -109,7 +110,7 @@ export function restoreTopic(backup) {
 function caveats({ topics, warnings }) {
   const lost = topics.flatMap((topic) => topic.lost).map(({ partition, first_offset: first, end_offset: end }) => (
     `Partition ${partition} has lost ${end === null ? `any offsets from ${first} on` : `the offsets from ${first} to before ${end}`}.`));
-  return [...lost, ...warnings.map((warning) => sentence(warning))].map((text) => h('p.warn', text));
+  return [...lost, ...warnings.map((warning) => prose(warning))].map((text) => h('p.warn', text));
 }
 
 /** @param {Schemas['Hold']} hold */

@@ -9,7 +9,8 @@ import { isRestricted, refusal, session } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
 import { empty, loaded } from '../../kit/states.js';
 import { localTable, table } from '../../kit/table.js';
-import { sentence, shown } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
+import { shown } from '../../kit/text.js';
 import { createBackup, enableArchive, releaseHold, restoreTopic, verifyBackup } from './changes.js';
 import { ageOf, archiveCauses, step, waiting } from './words.js';
 
@@ -105,7 +106,7 @@ function uploads({ brokers }) {
 /** @param {Page} page @param {Schemas['BackupList']} listed */
 function backupTable(page, listed) {
   return [
-    listed.unreadable.map((text) => h('p.notice.is-warn', flag('warn'), h('span', sentence(text)))),
+    listed.unreadable.map((text) => h('p.notice.is-warn', flag('warn'), h('span', prose(text)))),
     localTable(page, listed.backups, {
       label: 'Backups',
       sort: '-number',

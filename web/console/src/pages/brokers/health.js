@@ -48,9 +48,10 @@ export function healthCauses(health) {
   // The controller has this cause for missing leaders that no broker explains.
   const election = health.causes.find(({ broker, partitions }) => broker === null && partitions > 0);
   if (health.leaderless) {
+    const lacksInternal = health.partitions.some(({ topic, problem }) => problem === 'leaderless' && topic.startsWith('__'));
     found.push({
       level: 'bad',
-      title: `${plural(health.leaderless, 'partition has', 'partitions have')} no leader.`,
+      title: `${plural(health.leaderless, 'partition has', 'partitions have')} no leader${lacksInternal ? ', internal ones included' : ''}.`,
       text: `${health.leaderless === 1 ? 'It' : 'They'} cannot be written or read.${election ? ` ${advice(election)}` : ''}`,
       action: showReplicas(health, null),
     });
@@ -78,7 +79,7 @@ function explained(cause, health) {
   const mendsItself = remedy.startsWith('wait');
   const reach = partitions > 0 && (health.leaderless === 0 && !/\bdisk\b|\blost\b/.test(what)
     ? `${count(partitions)} ${partitions === 1 ? 'partition lacks' : 'partitions lack'} a replica, internal ones included, but can be written and read.`
-    : `This affects ${plural(partitions, 'partition')}.`);
+    : `This affects ${plural(partitions, 'partition')}, internal ones included.`);
   return {
     level: /\bis full\b|\bare lost\b|\d hangs\b/.test(what) ? 'bad' : 'warn',
     title: sentence(what),
@@ -92,11 +93,16 @@ export function healthNotes(health) {
   return (health?.notes ?? []).map((note) => ({
     level: 'warn',
     title: sentence(note.what),
-    text: advice(note),
+    text: `${hasInternal(note) ? 'Internal partitions are included. ' : ''}${advice(note)}`,
     action: note.broker !== null ? ['Show broker', href(['brokers', note.broker])]
-      : note.partitions > 0 ? ['Show replicas', href(['replicas'], { internal: note.topics.some(({ topic }) => topic.startsWith('__')) })]
+      : note.partitions > 0 ? ['Show replicas', href(['replicas'], { internal: hasInternal(note) })]
         : undefined,
   }));
+}
+
+/** The headings of pages count only the partitions of users' topics. @param {{ topics: { topic: string }[] }} note */
+function hasInternal({ topics }) {
+  return topics.some(({ topic }) => topic.startsWith('__'));
 }
 
 /** @param {{ remedy: string }} cause */

@@ -9,7 +9,8 @@ import { count, plural, zone } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
 import { commandLine } from '../../kit/shell.js';
 import { table } from '../../kit/table.js';
-import { sentence, shown } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
+import { shown } from '../../kit/text.js';
 import { sampleTable } from '../resend/sample.js';
 import { resetCommand, resetEffect, resetRequest } from './reset.js';
 
@@ -101,7 +102,7 @@ function preview({ items: changes, skipped = [], notes = [] }) {
   return [
     h('p', h('b', skips ? flag('warn', text) : text)),
     skipped.length > 0 && sampleTable(skipped, 'Skipped records'),
-    notes.map((note) => h('p.notice.is-warn', flag('warn'), h('span', sentence(note)))),
+    notes.map((note) => h('p.notice.is-warn', flag('warn'), h('span', prose(note)))),
     table(listed, {
       label: 'New offsets',
       key: ({ topic, partition }) => `${topic}/${partition}`,

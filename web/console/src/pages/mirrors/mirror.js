@@ -8,7 +8,8 @@ import { count, plural, time } from '../../kit/format.js';
 import { card, cardWith, causes, facts, flag, header, updated } from '../../kit/layout.js';
 import { empty, loaded } from '../../kit/states.js';
 import { localTable } from '../../kit/table.js';
-import { sentence, shown } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
+import { shown } from '../../kit/text.js';
 import { causesOf, skipsOf, stateOf, syncedOf } from './words.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
@@ -53,7 +54,7 @@ function details(mirror) {
 /** Lists what the source has and the mirror does not get. @param {Mirror} mirror */
 function leftOut({ left_out: list }) {
   if (!list) return 'Not known';
-  return list.length === 0 ? 'Nothing' : list.map(({ text }) => h('div.wrap', sentence(text.replace(/^left out: /, ''))));
+  return list.length === 0 ? 'Nothing' : list.map(({ text }) => h('div.wrap', prose(text.replace(/^left out: /, ''))));
 }
 
 /** Lists the partitions that have stopped or skipped offsets. @param {Page} page @param {Mirror} mirror */
@@ -71,7 +72,7 @@ function partitionCard(page, { topics }) {
         title: 'Partition',
         cell: ({ topic, partition }) => h('a.name', { href: href(['topics', topic], { partition }) }, `${shown(topic)}/${partition}`),
       },
-      { title: 'Why it has stopped', cell: ({ stopped }) => h('div.wrap', stopped === null ? h('span.dim', 'Still copied') : sentence(stopped)) },
+      { title: 'Why it has stopped', cell: ({ stopped }) => h('div.wrap', stopped === null ? h('span.dim', 'Still copied') : prose(stopped)) },
       { title: 'Lag', right: true, wide: true, cell: (row) => count(row.lag_offsets) },
       { title: 'Skipped', right: true, wide: true, cell: skipsOf },
     ],

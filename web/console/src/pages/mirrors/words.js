@@ -58,5 +58,5 @@ export function causesOf({ promoted, partitions_stopped: stopped, synced_age_ms:
 /** Returns the mirrors that the cluster's health names. @param {Schemas['Health'] | undefined} health @returns {Cause[]} */
 export function mirrorCauses(health) {
   return (health?.mirror_problems ?? []).map(({ what }) => (
-    { level: 'warn', title: sentence(what.replaceAll('`', '')), action: ['Show mirrors', href(['mirrors'])] }));
+    { level: 'warn', title: sentence(what), action: ['Show mirrors', href(['mirrors'])] }));
 }

@@ -6,7 +6,8 @@ import { h } from '../../kit/dom.js';
 import { choice, field } from '../../kit/fields.js';
 import { card } from '../../kit/layout.js';
 import { loaded } from '../../kit/states.js';
-import { sentence, shown } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
+import { shown } from '../../kit/text.js';
 import { allow, mayNotAdminister, remove } from './acls.js';
 import { RESOURCES, kindOf, operationsOf, principalOf, resourceText, testCommand } from './rules.js';
 
@@ -73,7 +74,7 @@ function verdict(question, { allowed, reason, acl }) {
   const lacking = /** @type {const} */ ({ principal, permission: 'allow', operation, resource, name, prefix: false, host: '*' });
   return [
     h('h2', `${allowed ? 'Yes' : 'No'}. ${shown(principal)} may ${allowed ? '' : 'not '}${operation} ${resourceText({ resource, name })}`),
-    h('p.dim', sentence(reason)),
+    h('p.dim', prose(reason)),
     acl && h('p', button('Remove that ACL…', () => remove(acl), { disabled })),
     !acl && !allowed && isExact && h('p', button('Allow…', () => allow(lacking), { disabled })),
     isExact && command(testCommand(question)),

@@ -9,7 +9,8 @@ import { plural } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
 import { commandLine } from '../../kit/shell.js';
 import { table } from '../../kit/table.js';
-import { sentence, shown } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
+import { shown } from '../../kit/text.js';
 import { targetField } from '../groups/changes.js';
 import { resetRequest } from '../groups/reset.js';
 
@@ -199,7 +200,7 @@ function holdField(bytes) {
 
 /** A result with warnings stays in its dialog. @param {string} text @param {string[]} [warnings] */
 function withWarnings(text, warnings) {
-  return warnings ? [h('p', `${text}.`), warnings.map((warning) => h('p.warn', sentence(warning)))] : text;
+  return warnings ? [h('p', `${text}.`), warnings.map((warning) => h('p.warn', prose(warning)))] : text;
 }
 
 function forceField() {

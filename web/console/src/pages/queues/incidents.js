@@ -7,6 +7,7 @@ import { choice, field } from '../../kit/fields.js';
 import { count, plural } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
 import { commandLine } from '../../kit/shell.js';
+import { prose } from '../../kit/prose.js';
 import { sentence, shown } from '../../kit/text.js';
 import { sampleTable } from '../resend/sample.js';
 
@@ -97,6 +98,6 @@ function leftOut({ retried_before: before, refused, refusals, warnings }) {
     before > 0 && h('p.dim', `Retried before, and left out: ${count(before)}.`),
     refused > 0 && h('p', flag('warn', `${plural(refused, 'dead letter')} cannot be retried`)),
     refusals.slice(0, REFUSALS_MAX).map(({ partition, offset, reason }) => h('p.dim', `Partition ${partition}, offset ${offset}: ${sentence(reason)}`)),
-    warnings.map((warning) => h('p.warn', sentence(warning))),
+    warnings.map((warning) => h('p.warn', prose(warning))),
   ];
 }

@@ -9,7 +9,8 @@ import { refusal } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
 import { empty } from '../../kit/states.js';
 import { localTable } from '../../kit/table.js';
-import { sentence, shown } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
+import { shown } from '../../kit/text.js';
 import { changeJob } from './incidents.js';
 import { ageOf, openText, openTotal } from './words.js';
 
@@ -83,7 +84,7 @@ export function partitions(page, described) {
         by: ({ progress, error }) => progress?.stall ?? error,
         cell: ({ progress, error }) => (progress && !progress.stall
           ? openText(progress.open) || h('span.dim', 'Nothing open')
-          : h('div.wrap', flag('warn', progress ? 'Stalled' : 'Unknown'), ' ', h('span.dim', sentence(progress?.stall ?? error ?? '')))),
+          : h('div.wrap', flag('warn', progress ? 'Stalled' : 'Unknown'), ' ', h('span.dim', prose(progress?.stall ?? error ?? '')))),
       },
     ],
   }));

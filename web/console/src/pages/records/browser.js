@@ -22,9 +22,11 @@ import { isFollowing, positionAt, selectionOf } from './selection.js';
 import { readingButton, statusView } from './status.js';
 import { countRecords, Timeline } from './timeline.js';
 import { columnMenu, exportMenu, orderControls, partitionMenu, resendButton } from './tools.js';
+import { Unavailable } from './unavailable.js';
 
 /** @import { Child } from '../../kit/dom.js' */
 /** @import { Page } from '../../kit/page.js' */
+/** @import { Topic } from '../topics/heading.js' */
 /** @import { Preset } from './columns.js' */
 /** @import { Look } from './list.js' */
 /** @import { Listing, Row } from './listing.js' */
@@ -49,6 +51,7 @@ export class RecordBrowser {
   #counted;
   #groups;
   #leftOut;
+  #unavailable = new Unavailable();
   /** @type {RecordPanel | undefined} */
   #panel;
   /** @type {{listing: Listing, key: string, look: Look, menu: Child} | undefined} */
@@ -76,7 +79,7 @@ export class RecordBrowser {
     this.#applyAddress();
     page.whileVisible((visible) => this.#reader.run(visible));
     this.#counted = this.#pollTimeline();
-    this.#leftOut = new LeftOut(page, topic);
+    this.#leftOut = new LeftOut(page, topic, () => this.#reader.listing.selection);
     this.#groups = page.poll(
       async (signal) => (this.#panel ? api.get('/groups', { query: { topic, sort: '-lag' }, signal }) : null),
       { key: () => `${Boolean(this.#panel)}` },
@@ -97,11 +100,13 @@ export class RecordBrowser {
     this.#counted.refresh();
   }
 
-  /** @param {number} partitions */
-  view(partitions) {
-    const [page, reader] = [this.#page, this.#reader];
+  /** @param {Topic['partitions']} described */
+  view(described) {
+    const [page, reader, partitions] = [this.#page, this.#reader, described.length];
     const { listing, error } = reader;
-    const { selection } = listing;
+    if (this.#unavailable.update(described, listing)) queueMicrotask(() => this.#applyAddress() && this.#counted.refresh());
+    // An export of the wanted partitions fails while one is down. It must not be incomplete without a word.
+    const selection = selectionOf(page);
     if (error instanceof ApiError && error.status === 403) {
       const group = selection.from?.match(/^group:(.*)$/s)?.[1];
       const isGroupDenied = group !== undefined && error.message.includes(' group `');
@@ -119,6 +124,7 @@ export class RecordBrowser {
         this.#partitionMenu.view,
         orderControls(page, selection)),
       mistake !== undefined ? mistakeView(selection.filter ?? '', mistake, error?.message ?? '') : [
+        this.#unavailable.view(selection),
         this.#leftOut.view(listing),
         !this.#isTopicEmpty() && h('section.card.timeline',
           h('div.row', statusView(page, reader), h('span.row.end',
@@ -145,8 +151,9 @@ export class RecordBrowser {
     ];
   }
 
+  /** Returns whether a new list has begun. */
   #applyAddress() {
-    const selection = selectionOf(this.#page);
+    const selection = this.#unavailable.narrow(selectionOf(this.#page));
     const isNew = JSON.stringify(selection) !== JSON.stringify(this.#reader.listing.selection);
     const place = /^\d+:\d+$/.test(this.#page.get('record')) ? this.#page.get('record') : '';
     if (place !== (this.#panel?.place ?? '')) {
@@ -158,6 +165,7 @@ export class RecordBrowser {
     if (isNew || (isFollowing(this.#page) && this.#reader.following === 'off')) this.#list.scrollToTop();
     if (isNew) this.#reader.restart(selection);
     this.#applyFollowing();
+    return isNew;
   }
 
   /** New rows would move those that the user looks at, so scrolling and an open panel pause following. */
@@ -256,7 +264,7 @@ export class RecordBrowser {
   /** Explains why the list has no rows. */
   #nothing() {
     const { listing, following } = this.#reader;
-    const { filter, from, until, partition } = listing.selection;
+    const { filter, from, until, partition } = selectionOf(this.#page);
     if (this.#isTopicEmpty()) {
       if (!this.#hasBegunFollowing) queueMicrotask(() => this.#page.set({ follow: true }));
       this.#hasBegunFollowing = true;

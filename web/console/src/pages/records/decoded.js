@@ -3,7 +3,8 @@
 import { href } from '../../kit/address.js';
 import { h } from '../../kit/dom.js';
 import { flag } from '../../kit/layout.js';
-import { sentence, shown } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
+import { shown } from '../../kit/text.js';
 import { formatName, usesOtherRegistry } from '../schemas/registry.js';
 import { contentOf, literal } from './fields.js';
 import { unquote } from './json.js';
@@ -37,7 +38,7 @@ export function schemaNote({ decoded, reading }) {
     format === 'PROTOBUF' && recordName && h('small', `, message ${shown(recordName)}`),
     decoded.other_record_name && h('p', flag('warn', 'Two readings.'), ` If Java or Go wrote this record, it may be the message ${shown(decoded.other_record_name)}.`),
     decoded.unknown_fields && h('p', flag('warn', 'Not complete.'), ' The record has fields that its schema does not describe. The JSON leaves them out.'),
-    reason && h('p', flag('warn', `Not decoded: ${REASONS[reason] ?? reason}.`), ' ', sentence(message)));
+    reason && h('p', flag('warn', `Not decoded: ${REASONS[reason] ?? reason}.`), ' ', prose(message)));
 }
 
 /** Returns the filter that selects a decoded key, if it can be written. It compares each field. @param {Part} key */

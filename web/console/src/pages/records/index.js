@@ -45,6 +45,6 @@ export default function records(page) {
       || described.data?.allowed.includes('read') === false;
     if (wasDenied && !isDenied) queueMicrotask(() => browser.reload());
     wasDenied = isDenied;
-    return topicPage(page, described, (topic) => browser.view(topic.partitions.length), options);
+    return topicPage(page, described, (topic) => browser.view(topic.partitions), options);
   };
 }

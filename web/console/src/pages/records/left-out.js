@@ -17,15 +17,15 @@ export class LeftOut {
   #page;
   #held;
 
-  /** @param {Page} page @param {string} topic */
-  constructor(page, topic) {
+  /** @param {Page} page @param {string} topic @param {() => Listing['selection']} listed */
+  constructor(page, topic, listed) {
     this.#page = page;
     let before = 0;
     // A stream that follows does not tell why it is silent. In a busy topic some transaction is open at any moment, so
     // only a second finding counts.
     this.#held = page.poll(async (signal) => {
       if (!isFollowing(page)) return (before = 0);
-      const selection = selectionOf(page);
+      const selection = listed();
       const query = { from: 'end', partition: partitionsOf(selection), isolation: selection.isolation };
       const answer = await api.raw('GET', '/topics/{topic}/records', { path: { topic }, query: { ...query, limit: 1, cut: 1 }, signal });
       const now = /** @type {number} */ ((await answer.json()).progress.left_out.behind_transaction);
@@ -43,7 +43,7 @@ export class LeftOut {
   /** @param {Listing} listing */
   view(listing) {
     const page = this.#page;
-    const { filter = '', partition } = listing.selection;
+    const { filter = '', partition } = selectionOf(page);
     const [later, held] = [listing.leftOut.after_until, this.behindTransaction(listing)];
     if (later > 0 && later <= SEARCHED_UNASKED_MAX) queueMicrotask(() => page.set({ late: true }));
     /** @param {string} text @param {string} link */

@@ -8,7 +8,8 @@ import { bytes } from '../../kit/format.js';
 import { stringifyExact } from '../../kit/json.js';
 import { warning } from '../../kit/layout.js';
 import { commandLine, quote } from '../../kit/shell.js';
-import { sentence, shown } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
+import { shown } from '../../kit/text.js';
 import { usesOtherRegistry } from '../schemas/registry.js';
 import { Destination } from './destination.js';
 import { draftOf, isKeyKept, isToEncode, isValueKept, keyOf, recordOf } from './draft.js';
@@ -70,7 +71,7 @@ export async function produce(topic, original, forms, left) {
     title: original ? 'Produce again' : `Produce to ${topic}`,
     verb: 'Produce',
     fields: (values) => [
-      encodings.error && warning(h('b', 'Schemas are not offered. '), sentence(encodings.error.message)),
+      encodings.error && warning(h('b', 'Schemas are not offered. '), prose(encodings.error.message)),
       original && field('Topic', 'topic', { value: topic, required: true }),
       h('div.row',
         field('Key', 'key', { value: textOf('key'), class: 'm', placeholder: 'null', ...encodingOf('key', values)?.verdict(values) }),

@@ -6,7 +6,8 @@ import { h } from '../../kit/dom.js';
 import { choice } from '../../kit/fields.js';
 import { commandLine } from '../../kit/shell.js';
 import { table } from '../../kit/table.js';
-import { sentence, shown } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
+import { shown } from '../../kit/text.js';
 import { cancelSummary } from './move-words.js';
 import { placeName } from './plan.js';
 
@@ -48,7 +49,7 @@ function outcomes(result) {
   const sorted = [...moves.filter(({ outcome }) => outcome !== 'cancelled'), ...moves.filter(({ outcome }) => outcome === 'cancelled')];
   return [
     h('p', h('b', cancelSummary(result))),
-    notes.map((note) => h('p.warn', sentence(note))),
+    notes.map((note) => h('p.warn', prose(note))),
     moves.length > 0 && table(sorted.slice(0, LISTED_MAX), {
       label: 'Moves to cancel',
       key: placeName,

@@ -7,6 +7,7 @@ import { choice, field } from '../../kit/fields.js';
 import { bytes, clock, count, plural } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
 import { commandLine } from '../../kit/shell.js';
+import { prose } from '../../kit/prose.js';
 import { sentence, shown } from '../../kit/text.js';
 import { sampleTable } from './sample.js';
 
@@ -90,7 +91,7 @@ function preview({ to, records, bytes: size, partitions, sample, notes, warnings
       h('p', h('b', `${plural(records, 'record')} will be sent to ${shown(to ?? '')}`), ` (${bytes(size)}): ${named.join(', ')}.`),
       h('p.dim', notes.map(sentence).join(' ')),
     ],
-    [...repeated, ...warnings].map((warning) => h('p.notice.is-warn', flag('warn'), h('span', sentence(warning)))),
+    [...repeated, ...warnings].map((warning) => h('p.notice.is-warn', flag('warn'), h('span', prose(warning)))),
     records > 0 && sampleTable(sample, 'Oldest records'),
   ];
 }

@@ -3,12 +3,12 @@
 import { ApiError } from '../../kit/api.js';
 import { h } from '../../kit/dom.js';
 import { empty } from '../../kit/states.js';
-import { sentence } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
 import { usesOtherRegistry } from './registry.js';
 
 /** Explains a refusal because of the feature level, or of a topic with the registry's name. @param {Error | undefined} error */
 export function unavailable(error) {
-  return error instanceof ApiError && error.code === 'UNSUPPORTED' && empty('The schema registry is not available', sentence(error.message));
+  return error instanceof ApiError && error.code === 'UNSUPPORTED' && empty('The schema registry is not available', prose(error.message));
 }
 
 export function otherRegistryNotice() {

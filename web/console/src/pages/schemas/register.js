@@ -6,7 +6,8 @@ import { h } from '../../kit/dom.js';
 import { area, choice, field } from '../../kit/fields.js';
 import { flag } from '../../kit/layout.js';
 import { commandLine, quote } from '../../kit/shell.js';
-import { sentence, shown } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
+import { shown } from '../../kit/text.js';
 import { compact } from '../records/json.js';
 import { obstacle } from './changes.js';
 import { ask, FORMATS, pathOf, subjectLink, unless } from './registry.js';
@@ -54,8 +55,8 @@ export function addVersion(subject, base) {
       return { reasons: known ? [] : messages, warnings, known };
     },
     showPlan: ({ reasons, warnings, known }) => h('div.plan', { role: 'status', ref: (element) => element.scrollIntoView({ block: 'center' }) },
-      reasons.map((reason) => h('p.notice.is-bad', flag('bad'), h('span', sentence(reason)))),
-      warnings.map((warning) => h('p.notice.is-warn', flag('warn'), h('span', sentence(warning)))),
+      reasons.map((reason) => h('p.notice.is-bad', flag('bad'), h('span', prose(reason)))),
+      warnings.map((warning) => h('p.notice.is-warn', flag('warn'), h('span', prose(warning)))),
       reasons.length === 0 && !known && h('p', h('b', 'The schema is valid, and the subject’s level of compatibility accepts it.'))),
     refuse: ({ reasons, known }) => {
       if (known) return `The subject has this schema already, as version ${known.version}.`;

@@ -6,8 +6,9 @@ import { h, styles } from '../../kit/dom.js';
 import { choice, field } from '../../kit/fields.js';
 import { bytes, duration, plural } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
+import { prose, withCode } from '../../kit/prose.js';
 import { localTable } from '../../kit/table.js';
-import { sentence, shown } from '../../kit/text.js';
+import { shown } from '../../kit/text.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Child } from '../../kit/dom.js' */
@@ -67,11 +68,6 @@ export function settingsTable(page, settings, owner) {
   }));
 }
 
-/** Shows what a help text has between backticks as code. @param {string} text */
-function withCode(text) {
-  return text.split('`').map((part, index) => (index % 2 ? h('code', part) : part));
-}
-
 /** Writes milliseconds and bytes with a larger unit. @param {Pick<Setting, 'key' | 'value'>} setting */
 function readable({ key, value }) {
   const format = key.endsWith('.ms') ? duration : key.endsWith('.bytes') ? bytes : undefined;
@@ -110,7 +106,7 @@ function steps(setting, owner, changeOf) {
       return { after: configs.find(({ key }) => key === setting.key) ?? { ...setting, value: setting.default }, losses, told };
     },
     showPlan: (/** @type {{ after: Setting, losses: Loss[], told?: string }} */ { after, losses, told }) => {
-      const danger = told ? sentence(told) : warning(setting, after.value);
+      const danger = told ? prose(told) : warning(setting, after.value);
       return [
         h('p', `From ${readable(setting)} to `, h('b', readable(after)), '.'),
         danger && h('p.notice.is-warn', flag('warn'), h('span', danger)),
@@ -127,7 +123,7 @@ function lossList(losses) {
   const size = (/** @type {Loss} */ { lost }) => Number(lost ?? Number.MAX_SAFE_INTEGER);
   const named = losses.toSorted((a, b) => size(b) - size(a)).slice(0, LOSSES_MAX);
   return [
-    named.map(({ message }) => h('p', h('b', sentence(message)))),
+    named.map(({ message }) => h('p', h('b', prose(message)))),
     named.length < losses.length && h('p', `And ${plural(losses.length - named.length, 'more topic')}.`),
   ];
 }
@@ -140,6 +136,9 @@ function warning({ key, value: before }, after) {
     case 'retention.ms':
     case 'retention.bytes':
       return limit(after) < limit(before) && 'Records beyond the new limit will be deleted for good.';
+    case 'local.retention.ms':
+    case 'local.retention.bytes':
+      return Number(after) >= 0 && `Only closed segments leave the disks. Keep ${key.replace('local.retention', 'segment')} well below this limit.`;
     case 'cleanup.policy':
       return 'Records that the new policy does not keep will be deleted for good.';
     case 'errors.deadletterqueue.topic.name':

@@ -8,6 +8,7 @@ import { bytes, compact, duration, plural } from '../../kit/format.js';
 import { card, causes, header, tabs } from '../../kit/layout.js';
 import { refusal } from '../../kit/session.js';
 import { empty, failure, loaded } from '../../kit/states.js';
+import { prose } from '../../kit/prose.js';
 import { sentence } from '../../kit/text.js';
 import { queuesLine } from '../queues/of-topic.js';
 import { subjectsLine } from '../schemas/of-topic.js';
@@ -53,7 +54,7 @@ export function topicPage(page, described, view, { action, changed } = {}) {
   const status = error instanceof ApiError ? error.status : 0;
   if (error && status === 404) {
     const list = h('a', { href: href(['topics']) }, 'Show all topics');
-    return [header(name, { parent }), card(null, empty('No such topic', [sentence(error.message), ' ', list]))];
+    return [header(name, { parent }), card(null, empty('No such topic', [prose(error.message), ' ', list]))];
   }
   if (!topic || status === 403) {
     const need = { operation: tab ? 'describe' : 'read', topic: name };

@@ -6,7 +6,7 @@ import { bytes, count, plural } from '../../kit/format.js';
 import { card, flag } from '../../kit/layout.js';
 import { loaded } from '../../kit/states.js';
 import { localTable } from '../../kit/table.js';
-import { sentence } from '../../kit/text.js';
+import { prose } from '../../kit/prose.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Child } from '../../kit/dom.js' */
@@ -57,6 +57,6 @@ function indexTable(page, replicas) {
 
 /** @param {Schemas['ReplicaIndex']} index */
 function stateOf({ is_ready: isReady, problem, indexed_to: reached, last_stable_offset: end }) {
-  if (problem !== null) return h('div.wrap', flag('warn', sentence(problem)));
+  if (problem !== null) return h('div.wrap', flag('warn', prose(problem)));
   return isReady ? 'Ready' : flag('warn', `Being built, ${plural(Math.max(0, end - reached), 'offset')} left`);
 }

@@ -7,6 +7,7 @@ import { h } from '../../kit/dom.js';
 import { flag, warning } from '../../kit/layout.js';
 import { refusal } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
+import { prose } from '../../kit/prose.js';
 import { sentence, shown } from '../../kit/text.js';
 import { hasKeyIndex } from './key-index.js';
 
@@ -72,7 +73,7 @@ export function placementNotice(topic, placement) {
 export function placementRemark(topic, polled) {
   if (!polled) return false;
   const { data: placement, error } = polled;
-  if (!placement) return error ? warning('It is not known where the keys lie. ', sentence(error.message)) : h('p.dim', 'Sampling the keys…');
+  if (!placement) return error ? warning('It is not known where the keys lie. ', prose(error.message)) : h('p.dim', 'Sampling the keys…');
   if (!isMisplaced(placement)) return h('p.dim', finding(placement));
   const better = betterOf(placement);
   return warning(finding(placement), better && [' Set the partitioner first:', command(setCommand(topic, better))]);
