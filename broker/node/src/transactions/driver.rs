@@ -96,11 +96,14 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
             // Read in every iteration, also for the group coordinators: the clock must be read regularly to detect that it
             // was set ahead.
             let expires_at = node.expiry_clock.now();
-            let led = led_tables(&node);
             let mut turns = Vec::new();
             while let Some(turn) = endings.begin_due(Instant::now()) {
                 turns.push(turn);
             }
+            if !looks && !is_time && turns.is_empty() {
+                continue;
+            }
+            let led = led_tables(&node);
             if looks || is_time {
                 let forget_by = expires_at.filter(|_| is_time && forgot.elapsed() >= forget_every);
                 if forget_by.is_some() {
