@@ -189,8 +189,9 @@ async fn ending(client: &Client) -> Result {
     let failed = client.producer().build().await?;
     let ended = run(&mut group, &failed).await;
     failed.close(Duration::from_secs(10)).await?; // sends what is in the buffer
-    group.close(Duration::from_secs(10)).await?; // commits, and leaves: others take over at once, also after an error
-    ended
+    ended?; // after an error, the batch stays uncommitted
+    group.close(Duration::from_secs(10)).await?; // commits, and leaves: others take over at once
+    Ok(())
 }
 
 async fn transactions(client: &Client, group: &mut GroupConsumer) -> Result {
