@@ -331,7 +331,8 @@ mod tests {
     fn reading_will_not_update_the_access_time() {
         let (disk, dir) = (RealDisk::new(OPEN_MAX), tempfile::tempdir().expect("a folder"));
         let file = disk.open_files.open(|| File::create(dir.path().join("segment"))).expect("created");
-        assert!(fcntl_getfl(&file).expect("open").contains(OFlags::NOATIME));
+        let flags = rustix::fs::fcntl_getfl(&file).expect("open");
+        assert_eq!(flags.contains(rustix::fs::OFlags::NOATIME), !flowstone_platform::IS_PORTABLE);
     }
 
     #[test]
