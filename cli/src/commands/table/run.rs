@@ -166,6 +166,7 @@ pub(super) async fn run(args: &RunArgs, common: &Common) -> Outcome {
         let bound = scrapes::listen(address, move |path| page(&monitor, path)).await?;
         say(format_args!("the metrics are at http://{bound}/metrics"));
     }
+    memory::return_at_once();
     tokio::spawn(memory::return_unused());
     say(format_args!("copying {} into the table {}", settings.topic, settings.table));
     let (mut signals, (stop, stopped)) = (StopSignals::new()?, watch::channel(false));

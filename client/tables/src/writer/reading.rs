@@ -19,7 +19,7 @@ use crate::patience::Patience;
 use crate::topic::{self, Topic, cursor, of_cluster};
 
 /// Bytes that each broker may send ahead. Nothing is read during a commit, so an outage takes no more memory.
-const PREFETCH_BYTES: usize = 2 << 20;
+const PREFETCH_BYTES: usize = 1 << 20;
 /// Interval at which a writer with `is_once` looks whether other writers have finished.
 const FINISH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without a record after which a writer that has some to read counts as stalled.
@@ -120,12 +120,7 @@ impl Writer<'_> {
 
     async fn reader(&self, version: &Version, partitions: &[i32]) -> Result<Reader> {
         let (name, progress) = (&self.settings.topic, &version.progress);
-        let mut reader = self
-            .client
-            .consumer()
-            .prefetch_bytes(PREFETCH_BYTES >> std::env::var("FLOWSTONE_TRY_SHIFT").map_or(0, |it| it.len()))
-            .reader()
-            .map_err(of_cluster)?;
+        let mut reader = self.client.consumer().prefetch_bytes(PREFETCH_BYTES).reader().map_err(of_cluster)?;
         for &partition in partitions {
             reader.add(name, partition, cursor(progress.position(partition))).await.map_err(of_cluster)?;
         }

@@ -13,10 +13,7 @@ use crate::layout::{Layout, OFFSET, PARTITION, TIME};
 use crate::leaf::Leaf;
 
 /// Size in memory at which the buffered rows become a row group.
-static GROUP_BYTES: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| tried("GROUP", 10) << 20);
-fn tried(name: &str, default: usize) -> usize {
-    std::env::var(format!("FLOWSTONE_TRY_{name}")).ok().and_then(|it| it.parse().ok()).unwrap_or(default)
-}
+const GROUP_BYTES: usize = 10 << 20;
 const NO_BOUNDS: [(i64, i64); 3] = [(i64::MAX, i64::MIN); 3];
 
 /// A Parquet file with at least one row, and what a manifest says about it. Bounds are inclusive.
@@ -64,7 +61,7 @@ impl FileWriter {
     /// Call it after adding whole rows to the leaves.
     pub(crate) fn flush_if_full(&mut self) -> Result<(), Error> {
         self.buffered_bytes = self.leaves.iter().map(Leaf::size).sum();
-        if self.buffered_bytes >= *GROUP_BYTES { self.flush() } else { Ok(()) }
+        if self.buffered_bytes >= GROUP_BYTES { self.flush() } else { Ok(()) }
     }
 
     /// Ends the file. Returns `None` if it has no rows.
@@ -82,7 +79,7 @@ impl FileWriter {
             return Ok(());
         }
         // A buffer that grows is in memory twice while it is copied. Reserved pages take none until they are written.
-        let capacity = if self.buffered_bytes >= *GROUP_BYTES { self.expected_bytes + *GROUP_BYTES } else { 0 };
+        let capacity = if self.buffered_bytes >= GROUP_BYTES { self.expected_bytes + GROUP_BYTES } else { 0 };
         (self.rows, self.buffered_bytes) = (self.rows + rows as u64, 0);
         for (bounds, leaf) in self.bounds.iter_mut().zip([PARTITION, OFFSET, TIME]) {
             *bounds = self.leaves[leaf].integers().iter().fold(*bounds, |(min, max), it| (min.min(*it), max.max(*it)));
@@ -109,11 +106,10 @@ impl FileWriter {
 /// Only the encodings of Parquet's version 1, which every engine reads.
 fn properties() -> Arc<WriterProperties> {
     let builder = WriterProperties::builder()
-        .set_compression(Compression::ZSTD(ZstdLevel::try_new(1 - tried("FAST", 0) as i32).unwrap_or_default()))
+        .set_compression(Compression::ZSTD(ZstdLevel::default()))
         .set_statistics_enabled(EnabledStatistics::Chunk)
         // A column of unique values gives up its dictionary at this size.
-        .set_dictionary_page_size_limit(tried("DICT", 128) << 10)
-        .set_data_page_row_count_limit(tried("PAGE", 20000))
+        .set_dictionary_page_size_limit(128 << 10)
         .set_column_dictionary_enabled("_offset".into(), false);
     Arc::new(builder.build())
 }
