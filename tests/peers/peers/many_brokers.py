@@ -43,7 +43,7 @@ def measure(turns: Turns, brokers: int, each: int, seconds: float) -> Iterator[R
         with _light_load(context, cluster):
             yield from _costs(cluster, f"{RATE} records/s", seconds)
             yield from _rolling_restart(cluster)
-            yield from _healing(cluster)
+            yield from _healing(cluster, brokers * each)
         cluster.expect_no_crash()
 
 
@@ -105,19 +105,26 @@ def _restart(cluster: Cluster, broker: Broker) -> tuple[float, float, float]:
     return may_stop - began, stopped - may_stop, time.monotonic() - stopped
 
 
-def _healing(cluster: Cluster) -> Iterator[Row]:
+def _healing(cluster: Cluster, partitions: int) -> Iterator[Row]:
     """Kills the broker that leads most partitions, apart from the controller."""
     cluster.cli("cluster", "config", "set", f"autopilot.dead_after={DEAD_AFTER_SECONDS}s")
     controller, listed = cluster.json("cluster", "info")["controller"], cluster.json("broker-admin", "list")
     chosen = max((it for it in listed if it["id"] != controller), key=lambda it: it["leaders"])
 
-    def has_no(what: str) -> bool:
-        return any(it["id"] == chosen["id"] and not it[what] for it in cluster.json("broker-admin", "list"))
+    def has_new_leaders() -> bool:
+        others = (it for it in cluster.json("broker-admin", "list") if it["id"] != chosen["id"])
+        # The metadata is one more partition.
+        return bool(sum(it["leaders"] for it in others) > partitions)
+
+    def is_healed() -> bool:
+        # Each question makes all brokers report all their replicas.
+        time.sleep(1)
+        return any(it["id"] == chosen["id"] and not it["replicas"] for it in cluster.json("broker-admin", "list"))
 
     cluster.broker(chosen["id"]).kill()
     began = time.monotonic()
-    wait_for("new leaders", lambda: has_no("leaders"))
-    yield _row(f"`kill -9`, until the metadata has {chosen['leaders']} new leaders, s", time.monotonic() - began)
-    wait_for("the healing", lambda: has_no("replicas"), timeout=600)
+    wait_for("new leaders", has_new_leaders)
+    yield _row(f"`kill -9`, until its {chosen['leaders']} partitions have new leaders, s", time.monotonic() - began)
+    wait_for("the healing", is_healed, timeout=600)
     what = f"until its {chosen['replicas']} replicas are replaced, with `dead_after={DEAD_AFTER_SECONDS}s`, s"
     yield _row(what, time.monotonic() - began)
