@@ -166,6 +166,7 @@ impl Joining {
         let client = self.network.client();
         let request = HelloRequest {
             caller: None,
+            is_probe: false,
             seeds: self.config.cluster.seeds.clone(),
             peer_address: self.me.peer_address.clone(),
             feature_level: self.me.feature_level,

@@ -55,6 +55,28 @@ impl Generations {
         }
     }
 
+    /// Returns a checksum of the known brokers and their directories. Brokers with the same one can exchange just the
+    /// numbers. That matters, because the controller sends all generations to every broker twice a second.
+    pub fn directories_checksum(&self) -> u64 {
+        checksum(&self.known.lock())
+    }
+
+    /// Returns the numbers of [`Self::all`], if [`Self::directories_checksum`] is `of_directories`.
+    pub fn numbers(&self, of_directories: u64) -> Option<Vec<u64>> {
+        let known = self.known.lock();
+        (checksum(&known) == of_directories).then(|| known.values().map(|it| it.number).collect())
+    }
+
+    /// Records another broker's [`Self::numbers`], unless the known directories have changed meanwhile.
+    pub fn note_numbers(&self, of_directories: u64, numbers: &[u64]) {
+        let mut known = self.known.lock();
+        if known.len() == numbers.len() && checksum(&known) == of_directories {
+            for (old, new) in known.values_mut().zip(numbers) {
+                old.number = old.number.max(*new);
+            }
+        }
+    }
+
     /// Compares this broker's `directory` with the generation that broker `by` knows.
     pub fn compare(&self, directory: DirectoryId, known: &Generation, by: BrokerId) {
         let own = self.own();
@@ -72,6 +94,15 @@ impl Generations {
             );
         }
     }
+}
+
+/// Brokers of all releases must compute the same. A weighted sum is enough, because the ids of directories are random.
+fn checksum(known: &BTreeMap<BrokerId, Generation>) -> u64 {
+    let of_one = |it: &Generation| {
+        let id = <[u8; 16]>::try_from(&it.directory_id[..]).map_or(0, u128::from_be_bytes);
+        ((id >> 64) as u64 ^ id as u64).wrapping_mul(2 * u64::from(it.broker_id.cast_unsigned()) + 1)
+    };
+    known.values().map(of_one).fold(0, u64::wrapping_add)
 }
 
 #[cfg(test)]
@@ -93,6 +124,25 @@ mod tests {
             assert_eq!(generations.is_outdated(), is_outdated, "{known:?}");
             assert_eq!(generations.own(), if is_outdated { 6 } else { 5 });
         }
+    }
+
+    #[test]
+    fn bare_numbers_pass_only_between_brokers_that_know_the_same_directories() {
+        let other = |number| Generation { broker_id: 4, ..generation(20, number) };
+        let (controller, broker) = (Generations::default(), Generations::default());
+        controller.note([generation(7, 9), other(1)]);
+        broker.note([other(5)]);
+        assert_eq!(controller.numbers(broker.directories_checksum()), None);
+
+        broker.note([generation(7, 2)]);
+        let asked = broker.directories_checksum();
+        let numbers = controller.numbers(asked).expect("the same directories");
+        broker.note_numbers(asked, &numbers);
+        assert_eq!(broker.all(), [generation(7, 9), other(5)]);
+
+        broker.note([generation(8, 1)]);
+        broker.note_numbers(asked, &numbers);
+        assert_eq!(broker.all(), [generation(8, 1), other(5)], "a late answer says nothing about a new directory");
     }
 
     #[test]

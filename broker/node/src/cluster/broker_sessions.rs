@@ -165,6 +165,7 @@ pub(crate) async fn heartbeat(
     }
     let degraded = control.verdicts.to_messages(Instant::now());
     let trials = control.verdicts.trial_messages(Instant::now());
+    let numbers = request.directories_checksum.and_then(|checksum| control.book.generations().numbers(checksum));
     let mut answer = control.table.with(|table| BrokerHeartbeatResponse {
         trials,
         failed_brokers: control.verdicts.failed().into_iter().map(BrokerId::get).collect(),
@@ -178,7 +179,8 @@ pub(crate) async fn heartbeat(
         metadata_recovery: table.recovery(),
         full_brokers: control.state.full(table).iter().map(|broker| broker.get()).collect(),
         slow_brokers: control.state.slow(table).iter().map(|broker| broker.get()).collect(),
-        generations: control.book.generations().all(),
+        generations: if numbers.is_some() { Vec::new() } else { control.book.generations().all() },
+        generation_numbers: numbers.unwrap_or_default(),
         hung_brokers: control
             .lagging
             .note_disk(from, request.disk_hangs, |broker| table.broker(broker).is_some_and(|known| !known.fenced)),

@@ -179,6 +179,7 @@ impl Heartbeats {
             disk_slow: (reported.is_degraded && reported.is_controller_older)
                 || open.iter().any(|partition| partition.replica.is_disk_slow(now)),
             generation: self.control.book.generations().own(),
+            directories_checksum: Some(self.control.book.generations().directories_checksum()),
             lagging_replica_ids: self.control.lagging.of(self.control.me),
             lag_checksums: self.control.lagging.checksums(),
             disk_hangs: self.control.disk.hangs(),
@@ -202,11 +203,15 @@ impl Heartbeats {
                 }
                 self.control.verdicts.follow(&answer, self.control.leads(), Instant::now());
                 reported.is_controller_older = !answer.finds_degraded;
-                if answer.generations.is_empty() {
+                if answer.generations.is_empty() && answer.generation_numbers.is_empty() {
                     // The controller runs an older release, which does not update the lists of other brokers.
                     self.control.lagging.keep_only(self.control.me);
                 }
                 self.control.book.generations().note(answer.generations);
+                self.control
+                    .book
+                    .generations()
+                    .note_numbers(request.directories_checksum(), &answer.generation_numbers);
                 self.control.lagging.set_hung(&answer.hung_brokers);
                 for report in answer.lag_reports {
                     self.control.lagging.set(BrokerId::new(report.broker_id), report.replica_ids);

@@ -155,6 +155,7 @@ impl PeerCalls for PeerService {
         }
         let control = self.joined.control().ok();
         let brokers = match &control {
+            _ if request.is_probe => Vec::new(),
             Some(control) => control.table.with(|table| {
                 let known = table.brokers().map(|broker| (broker.id, broker.peer_address.clone()));
                 known.collect::<Vec<_>>()

@@ -69,6 +69,7 @@ pub fn run(
 /// Returns `broker`, and the time that it took to answer; `None` if it did not.
 async fn probe(control: Arc<ControllerClient>, broker: BrokerId) -> (BrokerId, Option<Duration>) {
     let began = Instant::now();
-    let answer = control.peers.round_trip(broker, HelloRequest::default(), PROBE_MAX).await;
+    let answer =
+        control.peers.round_trip(broker, HelloRequest { is_probe: true, ..HelloRequest::default() }, PROBE_MAX).await;
     (broker, answer.is_ok().then(|| began.elapsed()))
 }
