@@ -27,7 +27,7 @@ SETTLING_SECONDS = 5
 DEAD_AFTER_SECONDS = 5
 
 
-def measure(turns: Turns, brokers: int, each: int, seconds: float) -> Iterator[Row]:
+def measure(turns: Turns, brokers: int, each: int, seconds: float, restarts: int) -> Iterator[Row]:
     """The cluster has one topic of `each` partitions for every broker, with three replicas."""
     with turns.context() as context:
         racks = [f"rack-{number % RACKS}" for number in range(brokers)]
@@ -42,7 +42,7 @@ def measure(turns: Turns, brokers: int, each: int, seconds: float) -> Iterator[R
         yield from _costs(cluster, "at rest", seconds)
         with _light_load(context, cluster):
             yield from _costs(cluster, f"{RATE} records/s", seconds)
-            yield from _rolling_restart(cluster)
+            yield from _rolling_restart(cluster, restarts)
             yield from _healing(cluster, brokers * each)
         cluster.expect_no_crash()
 
@@ -84,11 +84,11 @@ def _light_load(context: Context, cluster: Cluster) -> Iterator[None]:
     expect_equal(stored, list(range(feeding.result())), "the records of the light load")
 
 
-def _rolling_restart(cluster: Cluster) -> Iterator[Row]:
+def _rolling_restart(cluster: Cluster, restarts: int) -> Iterator[Row]:
     began = time.monotonic()
-    times = [_restart(cluster, broker) for broker in cluster.brokers]
+    times = [_restart(cluster, broker) for broker in cluster.brokers[:restarts]]
     cluster.wait_until_healthy()
-    yield _row("rolling restart, until the cluster is healthy, s", time.monotonic() - began)
+    yield _row(f"rolling restart of {len(times)} brokers, until all is healthy, s", time.monotonic() - began)
     for step, seconds in zip(("until it may stop", "stopping", "starting"), zip(*times)):
         yield _row(f"of that, for a broker: {step}, s", *seconds)
 

@@ -27,8 +27,9 @@ def main(arguments: list[str]) -> int:
     status = 0
     with tempfile.TemporaryDirectory(prefix="peers-", dir=options.dir.absolute()) as directory:
         turns = Turns(directory, options.turns, 0)
+        cluster = (options.brokers, options.each, options.seconds, options.restarts or options.brokers)
         measures = {
-            "brokers": functools.partial(many_brokers.measure, turns, options.brokers, options.each, options.seconds),
+            "brokers": functools.partial(many_brokers.measure, turns, *cluster),
             "segments": functools.partial(many_segments.measure, turns, options.segments),
         }
         for name in options.loads or LOADS:
@@ -58,6 +59,7 @@ def _options(arguments: list[str]) -> argparse.Namespace:
     add("--brokers", type=int, default=30, help="number of brokers (default: 30)")
     add("--each", type=int, default=200, metavar="PARTITIONS", help="partitions for each broker (default: 200)")
     add("--seconds", type=float, default=10, help="time over which processor time is counted (default: 10)")
+    add("--restarts", type=int, metavar="BROKERS", help="end the rolling restart after so many (default: all)")
     add("--segments", type=int, default=40_000, help="number of segments; each needs 90 kB of disk (default: 40000)")
     add("--turns", type=int, default=3, help="starts with each number of segments (default: 3)")
     add("--dir", type=Path, default=REPOSITORY / "target", help="folder for data (default: target)")
