@@ -17,10 +17,6 @@ const SEGMENTS_PER_THREAD_MIN: usize = 512;
 /// Maximum number of threads for one log. After a restart of the machine they mostly wait for the disk.
 const THREADS_MAX: usize = 8;
 
-pub(super) static TRY: std::sync::LazyLock<[bool; 4]> = std::sync::LazyLock::new(|| {
-    ["SERIAL", "RAW", "SUMMARY", "NOSTAT"].map(|name| std::env::var_os(format!("FLOWSTONE_TRY_{name}")).is_some())
-});
-
 /// The end of a sealed segment whose index agrees with its file and with the next segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SealedEnd {
@@ -50,10 +46,7 @@ impl SealedEnds<'_> {
         let batches = (next.first_index.get() - name.first_index.get()) as usize;
         let Some(last_slot) = self.last_slot(name, batches) else { return Ok(None) };
         let path = name.log_path(self.dir);
-        let file_bytes = match TRY[3] {
-            true => last_slot.end_position(),
-            false => self.disk.file_len(&path).map_err(OpenError::io("open", &path))?,
-        };
+        let file_bytes = self.disk.file_len(&path).map_err(OpenError::io("open", &path))?;
         let agrees = last_slot.end_position() <= file_bytes
             && last_slot.base_offset(name.base_offset).plus(last_slot.takes_offsets().into()) <= next.base_offset;
         Ok(agrees.then_some(SealedEnd { last_slot, file_bytes }))
@@ -63,7 +56,7 @@ impl SealedEnds<'_> {
     /// `names`. Where one is missing or `None`, the caller reads that segment itself, and so meets its error.
     pub(super) fn read_ahead(self, names: &[SegmentName]) -> Vec<Option<SealedEnd>> {
         let threads = (names.len() / SEGMENTS_PER_THREAD_MIN).min(THREADS_MAX);
-        if threads < 2 || TRY[0] {
+        if threads < 2 {
             return Vec::new();
         }
         let (mut ends, each) = (vec![None; names.len()], names.len().div_ceil(threads));
@@ -83,22 +76,10 @@ impl SealedEnds<'_> {
 
     /// Returns the last entry of a segment's index, if that is intact and has exactly `batches` entries.
     fn last_slot(self, name: SegmentName, batches: usize) -> Option<Slot> {
-        static SAME: std::sync::OnceLock<Slot> = std::sync::OnceLock::new();
-        if let Some(slot) = SAME.get().filter(|_| batches == 1) {
-            return Some(*slot);
-        }
         let (number, mut bytes) = (blocks_of(batches) - 1, [0; BLOCK_BYTES]);
-        if TRY[1] {
-            let index = std::fs::File::open(name.index_path(self.dir)).ok()?;
-            std::os::unix::fs::FileExt::read_exact_at(&index, &mut bytes, (number * BLOCK_BYTES) as u64).ok()?;
-        } else {
-            let index = self.disk.open(&name.index_path(self.dir), OpenMode::Read).ok()?;
-            index.read_exact_at(&mut bytes, (number * BLOCK_BYTES) as u64).ok()?;
-        }
+        let index = self.disk.open(&name.index_path(self.dir), OpenMode::Read).ok()?;
+        index.read_exact_at(&mut bytes, (number * BLOCK_BYTES) as u64).ok()?;
         let slots = decode_block(name, number as u32, &bytes)?;
-        if TRY[2] && batches == 1 {
-            SAME.get_or_init(|| slots[0]);
-        }
         slots.last().copied().filter(|_| number * BLOCK_SLOTS + slots.len() == batches)
     }
 }
