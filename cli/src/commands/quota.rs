@@ -127,6 +127,19 @@ pub(crate) fn entity(text: &str) -> Result<String, String> {
     }
 }
 
+/// Explains a valid entity that probably does not mean what was intended.
+fn likely_mistake(entity: &str) -> Option<&'static str> {
+    const PAIR: &str = "all of this is one name; for a client id of one user, write ClientId:ID@User:NAME";
+    match client_id_and_user(entity) {
+        Some((id, _)) if id != "*" && id.contains('*') => {
+            Some("a client id is no pattern, so only this exact id matches")
+        }
+        Some((id, None)) if id.contains('@') => Some(PAIR),
+        None if entity.contains("@ClientId:") => Some(PAIR),
+        _ => None,
+    }
+}
+
 /// Parses bytes per second, such as `1000`, `1.5MB` or `10MiB/s`.
 pub(crate) fn byte_rate(text: &str) -> Result<u64, String> {
     match crate::values::size::parse(text.strip_suffix("/s").unwrap_or(text)) {
@@ -180,6 +193,9 @@ pub(crate) async fn run(command: QuotaCommand, common: &Common) -> Outcome {
             security.set_quotas(&args.entity, limits).await?;
             let user = client_id_and_user(&args.entity).and_then(|(_, user)| user);
             principal::note_if_unknown(&security, user.unwrap_or(&args.entity)).await;
+            if let Some(note) = likely_mistake(&args.entity) {
+                say(format_args!("note: {note}"));
+            }
             (args.entity, "set")
         }
         QuotaCommand::Unset(args) => {
@@ -240,7 +256,9 @@ mod tests {
     fn client_id_is_told_from_user() {
         for text in ["ClientId:app", "ClientId:*@User:ann", "User:ClientId:app"] {
             assert_eq!(entity(text).as_deref(), Ok(text));
+            assert_eq!(likely_mistake(text), None);
         }
+        assert!(["ClientId:a*", "ClientId:a@b", "User:b@ClientId:a"].iter().all(|it| likely_mistake(it).is_some()));
         assert_eq!(entity("client-id:app"), Err("did you mean `ClientId:app`?".to_owned()));
         assert!(entity("ClientId:").is_err() && entity("ClientId:app@User:").is_err());
     }

@@ -14,6 +14,8 @@ use flowstone_coordination::access::{AccessRules, QuotaKey, SharedBy};
 use flowstone_protocol::{Error, ErrorCode};
 use parking_lot::Mutex;
 
+use crate::names::repeated;
+
 /// Maximum length of a single delay that a quota imposes on a client. Excess usage that would need a longer delay is
 /// ignored.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
@@ -25,6 +27,8 @@ const BURST: Duration = Duration::from_secs(1);
 const ACCOUNTS_MAX: usize = 100_000;
 /// Minimum interval between two searches for idle users and addresses, whose quota usage can be forgotten.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
+/// Minimum interval between two log messages about paused client ids.
+const LOG_EVERY: Duration = Duration::from_secs(60);
 
 /// Kind of usage that counts against a client's quota: bytes in, bytes out, or requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +66,8 @@ pub(crate) struct Quotas {
     /// the id, nor take the place of a user's.
     client_ids: Mutex<Accounts<u64>>,
     hasher: RandomState,
+    /// When a paused client id was last logged.
+    logged_at: Mutex<Option<Instant>>,
 }
 
 impl Quotas {
@@ -85,13 +91,28 @@ impl Quotas {
                 SharedBy::ClientId => self.hasher.hash_one(("", client_id)),
                 SharedBy::UserAndClientId => self.hasher.hash_one((user, client_id)),
             };
-            self.client_ids.lock().charge(&owner, key, rate, amount, now)
+            let wait = self.client_ids.lock().charge(&owner, key, rate, amount, now);
+            // The metrics name only users, because clients can invent any number of ids.
+            if !wait.is_zero() && self.may_log(now) {
+                let client = repeated(client_id);
+                tracing::info!(?client, user, quota = key.as_str(), rate, "a quota slows down a client id");
+            }
+            wait
         });
         let of_address = address.map(|address| address.to_canonical()).and_then(|address| {
             let rate = rules.address_limit(address, key)?;
             Some(self.addresses.lock().charge(&address, key, rate, amount, now))
         });
         of_user.max(of_address).unwrap_or_default()
+    }
+
+    fn may_log(&self, now: Instant) -> bool {
+        let mut logged_at = self.logged_at.lock();
+        let is_due = logged_at.is_none_or(|at| now >= at + LOG_EVERY);
+        if is_due {
+            *logged_at = Some(now);
+        }
+        is_due
     }
 
     /// Counts a connection against the user's quotas, until the returned guard is dropped.
