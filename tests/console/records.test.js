@@ -239,7 +239,7 @@ test('with a partition down, the list has the others and says what is missing, u
   await beginsWith(page, '0:299', '0:298');
   const notice = page.getByText('The records of partition 1 are missing below.');
   await notice.waitFor();
-  await page.locator('.timeline-plot svg').waitFor();
+  await page.locator('.timeline-plot .bins').waitFor();
   assert.equal(await page.locator('.cause code').textContent(), 'flowstone cluster health');
   isDown = false;
   await beginsWith(page, '1:299', '0:299');
