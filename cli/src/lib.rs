@@ -124,7 +124,7 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
 /// Creates the Tokio runtime for a broker's network I/O. It gets half of the cores; the threads that run the partitions
 /// get the rest.
 fn serving() -> Outcome<tokio::runtime::Runtime> {
-    let runtime = build(flowstone_security::trial!("IO", (cores() / 2).max(1)))?;
+    let runtime = build((cores() / 2).max(1))?;
     runtime.spawn(memory::return_unused());
     Ok(runtime)
 }

@@ -24,15 +24,6 @@
 
 #![forbid(unsafe_code)]
 
-macro_rules! wire_trial {
-    ($name:literal, $default:expr) => {{
-        static VALUE: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| {
-            std::env::var(concat!("FLOWSTONE_TRY_", $name)).ok().and_then(|it| it.parse().ok()).unwrap_or($default)
-        });
-        *VALUE
-    }};
-}
-
 mod archive;
 pub mod effects;
 mod handle;

@@ -155,10 +155,6 @@ impl RaftAdapter {
         Ok(adapter)
     }
 
-    pub(crate) fn skip_commits(&mut self, skip: bool) {
-        self.node.skip_bcast_commit(skip);
-    }
-
     pub(crate) fn log(&self) -> Ref<'_, Log> {
         self.node.store().log.borrow()
     }

@@ -178,7 +178,6 @@ impl<M: Machine> Replica<M> {
             config.campaigns_first,
         )
         .map_err(|Panicked(message)| CannotOpen(message))?;
-        raft.skip_commits(!config.internal && wire_trial!("SKIP", 0) > 0);
         // This replica will ask the new voters for their votes. One with a longer log refuses, and may not know that it
         // is a voter itself. It learns that from the commit index in the request.
         if let Some(index) = members.joint_committed_at() {

@@ -205,15 +205,6 @@ impl<M: Machine> Shard<M> {
     /// Runs the shard's event loop until the shard is stopped.
     pub(crate) fn run(mut self) {
         loop {
-            let (doze, gather) = (wire_trial!("DOZE", 0), wire_trial!("GATHER", 0));
-            if doze > 0 && self.flushes.in_flight > 0 {
-                self.port.inbox.doze(std::time::Duration::from_micros(doze), |it| {
-                    matches!(it, Message::Journaled { .. } | Message::Flushed { .. })
-                });
-            }
-            if gather > 0 {
-                std::thread::sleep(std::time::Duration::from_micros(gather).saturating_sub(self.now.elapsed()));
-            }
             let deadline = self.next_deadline();
             let polls = self.shared.config.busy_poll
                 && self.port.inbox.is_empty()
@@ -251,8 +242,6 @@ impl<M: Machine> Shard<M> {
     fn round(&mut self, now: Instant) -> bool {
         self.now = now;
         let mut taken = std::mem::take(&mut self.taken);
-        self.outbox.holds = self.flushes.in_flight > 0
-            && !taken.iter().any(|it| matches!(it, Message::Journaled { .. } | Message::Flushed { .. }));
         for message in taken.drain(..) {
             self.take(message);
         }

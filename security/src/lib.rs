@@ -29,16 +29,3 @@ pub use random::random;
 pub use rustls;
 pub use sasl::SaslError;
 pub use secret::Secret;
-
-pub use aws_lc_rs::aead;
-
-/// Reads a temporary switch.
-#[macro_export]
-macro_rules! trial {
-    ($name:literal, $default:expr) => {{
-        static VALUE: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
-            std::env::var(concat!("FLOWSTONE_TRY_", $name)).ok().and_then(|it| it.parse().ok()).unwrap_or($default)
-        });
-        *VALUE
-    }};
-}

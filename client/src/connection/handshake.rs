@@ -1,8 +1,5 @@
 //! Opens TLS connections to brokers, and decides whether a failed handshake is worth another attempt.
 
-#[path = "../../../broker/net/src/sockets/stream/records.rs"]
-mod records;
-
 use std::collections::HashSet;
 use std::io;
 use std::net::SocketAddr;
@@ -53,17 +50,7 @@ impl TlsConnections {
     }
 
     /// Connects to the broker at `address` and verifies its certificate, within the connect timeout.
-    pub(super) async fn open(&self, address: &ServerAddress) -> Result<Box<dyn super::connector::Transport>> {
-        let connection = self.open_tls(address).await?;
-        if flowstone_security::trial!("RECORDS", 0) == 0 {
-            return Ok(Box::new(connection));
-        }
-        let (socket, tls) = connection.into_inner();
-        let unread = socket.buffer().to_vec();
-        Ok(Box::new(records::Records::new(socket.into_inner(), tls.into(), &unread)))
-    }
-
-    async fn open_tls(&self, address: &ServerAddress) -> Result<Connection> {
+    pub(super) async fn open(&self, address: &ServerAddress) -> Result<Connection> {
         let name = tls::server_name(address.host()).map_err(|why| Error::new(ErrorCode::InvalidRequest, why))?;
         let files = self.files.clone();
         let connector = TlsConnector::from(crate::run_blocking(move || files.config(&[tls::ALPN_H2])).await?);
@@ -72,10 +59,8 @@ impl TlsConnections {
         let found: Vec<_> = found.map_err(|error| Error::cannot_reach(address, error).into_refusal())?.collect();
         let opening = async {
             let socket = self.open_socket(address, found).await?;
-            let socket = BufReader::with_capacity(flowstone_security::trial!("READ", BUFFER_BYTES >> 10) << 10, socket);
-            let handshake = connector.connect_with(name, socket, |tls| {
-                tls.set_buffer_limit(Some(flowstone_security::trial!("WRITE", 256) << 10))
-            });
+            let socket = BufReader::with_capacity(BUFFER_BYTES, socket);
+            let handshake = connector.connect_with(name, socket, |tls| tls.set_buffer_limit(Some(BUFFER_BYTES)));
             let mut connection = handshake.await.map_err(|error| self.failed(address, error))?;
             // In TLS 1.3 a broker refuses the client's certificate after the client has finished its handshake. Its
             // first message is then an alert, which HTTP/2 would report only as a broken connection.

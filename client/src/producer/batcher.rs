@@ -348,9 +348,7 @@ impl PartitionBatches {
         let added =
             Added { delivery: open.batch.delivery.clone(), index: open.builder.record_count() - 1, opened, sealed };
         // The next record probably has the same size. If it would not fit into the batch, the batch is closed now.
-        let is_early = open.builder.estimated_bytes() >= flowstone_security::trial!("EARLY", 1 << 20) << 10
-            && self.sent.len() + self.ready.len() < flowstone_security::trial!("EARLY_BELOW", 1);
-        if is_early || open.builder.estimated_bytes() + bytes > self.settings.batch_bytes {
+        if open.builder.estimated_bytes() + bytes > self.settings.batch_bytes {
             self.seal_open(now());
             return Ok(Some(Added { sealed: true, ..added }));
         }

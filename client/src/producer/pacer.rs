@@ -62,11 +62,7 @@ struct Place<'a> {
 impl Pacer {
     pub(crate) fn new(runtime: Handle, is_transactional: bool) -> Self {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let allowed_min = if is_transactional {
-            ALLOWED_MIN_IN_TRANSACTIONS
-        } else {
-            Duration::from_micros(flowstone_security::trial!("ALLOWED", ALLOWED_MIN.as_micros() as usize) as u64)
-        };
+        let allowed_min = if is_transactional { ALLOWED_MIN_IN_TRANSACTIONS } else { ALLOWED_MIN };
         let window = Window::new(Instant::now(), since_1970, allowed_min);
         Self {
             window: Mutex::new(window),
@@ -106,18 +102,7 @@ impl Pacer {
             }
         };
         if self.has_large_batch.swap(false, Ordering::Relaxed) {
-            match flowstone_security::trial!("YIELD", 0) {
-                0 => task::yield_now().await,
-                1 => {
-                    std::future::poll_fn(|context| {
-                        context.waker().wake_by_ref();
-                        std::task::Poll::Ready(())
-                    })
-                    .await;
-                    futures::pending!();
-                }
-                _ => {}
-            }
+            task::yield_now().await;
         }
         loop {
             checks.fetch_add(1, Ordering::Relaxed);

@@ -30,14 +30,13 @@ pub(crate) struct Inbox<T> {
 struct InboxState<T> {
     queue: Vec<T>,
     asleep: bool,
-    wakes: Option<fn(&T) -> bool>,
     closed: bool,
 }
 
 impl<T> Inbox<T> {
     pub(crate) fn new(requests_max: usize) -> Self {
         Self {
-            state: Mutex::new(InboxState { queue: Vec::new(), asleep: false, wakes: None, closed: false }),
+            state: Mutex::new(InboxState { queue: Vec::new(), asleep: false, closed: false }),
             wake: Condvar::new(),
             waiting: AtomicUsize::new(0),
             requests_max,
@@ -50,10 +49,9 @@ impl<T> Inbox<T> {
     }
 
     fn put(&self, mut state: MutexGuard<'_, InboxState<T>>, item: T) {
-        let wakes = state.wakes.is_none_or(|wakes| wakes(&item));
         state.queue.push(item);
         self.waiting.store(state.queue.len(), Ordering::Relaxed);
-        let asleep = wakes && std::mem::take(&mut state.asleep);
+        let asleep = std::mem::take(&mut state.asleep);
         drop(state);
         // Only the first push after the thread fell asleep costs a system call.
         if asleep {
@@ -135,15 +133,6 @@ impl<T> Inbox<T> {
         debug_assert!(taken.is_empty());
         std::mem::swap(&mut self.lock().queue, taken);
         self.waiting.store(0, Ordering::Relaxed);
-    }
-
-    pub(crate) fn doze(&self, time: Duration, wakes: fn(&T) -> bool) {
-        let mut state = self.lock();
-        if !state.queue.iter().any(wakes) {
-            (state.asleep, state.wakes) = (true, Some(wakes));
-            state = self.wake.wait_timeout(state, time).unwrap_or_else(PoisonError::into_inner).0;
-            (state.asleep, state.wakes) = (false, None);
-        }
     }
 
     /// Closes the queue and returns the items that still wait.

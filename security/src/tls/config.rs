@@ -63,7 +63,6 @@ fn verifying(verifier: ServerVerifier, identity: Option<&Identity>, alpn: &[&[u8
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     config.resumption = Resumption::disabled();
     config.enable_early_data = false;
-    config.enable_secret_extraction = crate::trial!("RECORDS", 0) > 0;
     Arc::new(config)
 }
 
@@ -88,7 +87,6 @@ pub fn server_config(identity: &Identity, clients: ClientCertificates<'_>, alpn:
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;
-    config.enable_secret_extraction = crate::trial!("RECORDS", 0) > 0;
     Arc::new(config)
 }
 

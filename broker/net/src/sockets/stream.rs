@@ -1,6 +1,5 @@
 //! The byte stream of one connection: plain TCP, TLS over TCP, a Unix socket, or a pipe in memory.
 
-mod records;
 mod slices;
 
 use std::io;
@@ -24,7 +23,6 @@ const WRITE_BUFFER_BYTES: usize = 256 << 10;
 pub enum ByteStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<ReadAhead>>),
-    Records(Box<records::Records>),
     Local(UnixStream),
     Pipe(DuplexStream),
 }
@@ -33,32 +31,9 @@ impl ByteStream {
     /// Wraps a TLS connection whose handshake is complete.
     pub fn tls(stream: impl Into<TlsStream<ReadAhead>>) -> Self {
         let mut stream = stream.into();
-        if flowstone_security::trial!("RECORDS", 0) > 0 {
-            let (ahead, connection) = match stream {
-                TlsStream::Client(stream) => {
-                    let (ahead, connection) = stream.into_inner();
-                    (ahead, connection.into())
-                }
-                TlsStream::Server(stream) => {
-                    let (ahead, connection) = stream.into_inner();
-                    (ahead, connection.into())
-                }
-            };
-            return Self::Records(Box::new(records::Records::new(
-                ahead.socket,
-                connection,
-                &ahead.buffer[ahead.taken..],
-            )));
-        }
         match &mut stream {
-            TlsStream::Client(stream) => stream
-                .get_mut()
-                .1
-                .set_buffer_limit(Some(flowstone_security::trial!("WRITE", WRITE_BUFFER_BYTES >> 10) << 10)),
-            TlsStream::Server(stream) => stream
-                .get_mut()
-                .1
-                .set_buffer_limit(Some(flowstone_security::trial!("WRITE", WRITE_BUFFER_BYTES >> 10) << 10)),
+            TlsStream::Client(stream) => stream.get_mut().1.set_buffer_limit(Some(WRITE_BUFFER_BYTES)),
+            TlsStream::Server(stream) => stream.get_mut().1.set_buffer_limit(Some(WRITE_BUFFER_BYTES)),
         }
         Self::Tls(Box::new(stream))
     }
@@ -70,7 +45,6 @@ macro_rules! write_to {
         match $this.get_mut() {
             ByteStream::Plain(stream) => Pin::new(stream).$method($($argument),*),
             ByteStream::Tls(stream) => Pin::new(stream).$method($($argument),*),
-            ByteStream::Records(stream) => Pin::new(stream).$method($($argument),*),
             ByteStream::Local(stream) => Pin::new(stream).$method($($argument),*),
             ByteStream::Pipe(stream) => Pin::new(stream).$method($($argument),*),
         }
@@ -82,7 +56,6 @@ impl AsyncRead for ByteStream {
         let filled = buf.filled().len();
         let read = match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
-            Self::Records(stream) => Pin::new(stream).poll_read(cx, buf),
             Self::Local(stream) => Pin::new(stream).poll_read(cx, buf),
             Self::Pipe(stream) => Pin::new(stream).poll_read(cx, buf),
             Self::Tls(stream) => match ready!(Pin::new(stream).poll_read(cx, buf)) {
@@ -115,7 +88,6 @@ impl AsyncWrite for ByteStream {
         let written = ready!(match self.get_mut() {
             Self::Plain(socket) => send_file::poll_write_parts(socket, cx, bufs),
             Self::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-            Self::Records(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
             Self::Local(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
             Self::Pipe(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
         })?;
@@ -173,7 +145,7 @@ impl ReadAhead {
         self.buffer.clear();
         self.taken = 0;
         ready!(self.socket.poll_read_ready(cx))?;
-        self.buffer.reserve_exact(flowstone_security::trial!("READ", READ_AHEAD_BYTES >> 10) << 10);
+        self.buffer.reserve_exact(READ_AHEAD_BYTES);
         pin!(self.socket.read_buf(&mut self.buffer)).poll(cx).map_ok(drop)
     }
 }

@@ -21,10 +21,6 @@ const WAITING_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     queues: BTreeMap<BrokerId, Queue>,
-    lazy: BTreeMap<BrokerId, Queue>,
-    highest: Option<BrokerId>,
-    pub(crate) holds: bool,
-    pub(crate) held_until: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -44,13 +40,6 @@ impl Outbox {
 
     /// Queues a message like [`Self::push`], but lets it wait if no commit depends on it.
     pub(crate) fn push_or_delay(&mut self, to: BrokerId, message: GroupMessage, now: Instant) {
-        self.highest = self.highest.max(Some(to));
-        let lazy = wire_trial!("LAZY", 0);
-        if lazy > 0 && self.highest == Some(to) && matches!(message.message.body, PeerBody::Append { .. }) {
-            let due = Some(now + Duration::from_micros(lazy));
-            self.lazy.entry(to).or_insert(Queue { messages: Vec::new(), due }).messages.push(message);
-            return;
-        }
         let queue = self.queues.entry(to).or_insert(Queue { messages: Vec::new(), due: Some(now + DELAY_MAX) });
         if !may_wait(&message.message.body) || queue.messages.len() + 1 >= WAITING_MAX {
             queue.due = None;
@@ -65,21 +54,13 @@ impl Outbox {
 
     /// Removes and returns the messages that must be sent now.
     pub(crate) fn take_due(&mut self, now: Instant) -> impl Iterator<Item = (BrokerId, Vec<GroupMessage>)> {
-        let hold = Duration::from_micros(wire_trial!("HOLD", 0));
-        let holds = self.holds
-            && self.queues.values().any(|queue| queue.due.is_none_or(|due| due <= now))
-            && now < *self.held_until.get_or_insert(now + hold);
-        if !holds {
-            self.held_until = None;
-        }
-        let due = self.queues.extract_if(.., move |_, queue| !holds && queue.due.is_none_or(|due| due <= now));
-        let due = due.chain(self.lazy.extract_if(.., move |_, queue| queue.due.is_none_or(|due| due <= now)));
+        let due = self.queues.extract_if(.., move |_, queue| queue.due.is_none_or(|due| due <= now));
         due.map(|(to, queue)| (to, queue.messages))
     }
 
     /// Returns when the first delayed message must be sent.
     pub(crate) fn due(&self) -> Option<Instant> {
-        self.held_until.or_else(|| self.queues.values().chain(self.lazy.values()).filter_map(|queue| queue.due).min())
+        self.queues.values().filter_map(|queue| queue.due).min()
     }
 }
 
