@@ -149,12 +149,7 @@ fn cores() -> usize {
 }
 
 fn build(threads: usize) -> Outcome<tokio::runtime::Runtime> {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    if flowstone_security::trial!("GLOBAL", 0) > 0 {
-        builder.global_queue_interval(flowstone_security::trial!("GLOBAL", 0) as u32);
-    }
-    builder
-        .event_interval(flowstone_security::trial!("EVENT", 61) as u32)
+    tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name("flowstone-io")
         .enable_all()

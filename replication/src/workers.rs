@@ -72,7 +72,7 @@ impl ThreadPools {
             flush: FlushPool::new("flush", flush)?,
             large_flush: FlushPool::new("bulk", flush)?,
             // One more thread waits for the time of the next flush.
-            journal: FlushPool::new("journal", OVERLAPPING_FLUSHES_MAX + 3)?,
+            journal: FlushPool::new("journal", OVERLAPPING_FLUSHES_MAX + 1)?,
             read: FlushPool::new("read", read)?,
             work: FlushPool::new("work", work)?,
             clean: FlushPool::new("clean", 1)?,

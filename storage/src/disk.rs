@@ -37,17 +37,6 @@ pub use self::priority::small_writes_come_first;
 use self::protect::{DIR_MODE, FILE_MODE};
 use self::unflushed::FlushKind;
 
-/// Temporary: a number from the environment.
-#[macro_export]
-macro_rules! attempt {
-    ($name:literal, $default:expr) => {{
-        static VALUE: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| {
-            std::env::var(concat!("FLOWSTONE_TRY_", $name)).ok().and_then(|it| it.parse().ok()).unwrap_or($default)
-        });
-        *VALUE
-    }};
-}
-
 /// How [`Disk::open`] opens a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {

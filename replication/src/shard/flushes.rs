@@ -27,8 +27,6 @@ impl<M: Machine> Shard<M> {
         if took >= self.shared.config.tick * SLOW_FLUSH_TICKS {
             self.port.counters.disk_is_slow(self.now);
         }
-        let is_skipped = took.as_micros() as u64 > flowstone_storage::attempt!("AVG", u64::MAX);
-        let took = if is_skipped { self.flushes.average_time } else { took };
         self.flushes.average_time = (self.flushes.average_time * 7 + took) / 8;
         self.shared.data_dir.journal().set_slow(self.flushes.average_time >= SLOW_FLUSH);
     }
@@ -81,7 +79,6 @@ impl<M: Machine> Shard<M> {
     fn is_flush_alone(&self) -> bool {
         let bytes_max = self.shared.config.inline_flush_bytes_max;
         matches!(&self.flushes.requested[..], [(_, order)] if order.bytes <= bytes_max && bytes_max > 0)
-            && flowstone_storage::attempt!("INLINE", 1) == 1
             && self.flushes.in_flight == 0
             && self.flushes.average_time < SLOW_FLUSH
             && self.port.inbox.is_empty()

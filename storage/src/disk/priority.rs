@@ -68,24 +68,23 @@ impl Priority {
         {
             let mut state = self.lock();
             state.small.begin(began);
-            state.turns.small_running += 1;
+            state.turns.small_flush_began();
             state.credit.flush_began(began);
         }
         let flushed = flush();
         let now = Instant::now();
         let mut state = self.lock();
         state.small.end(now);
-        state.turns.small_running -= 1;
-        state.turns.note_small_flush(now - began);
-        if state.turns.is_held && state.turns.small_running == 0 && crate::attempt!("FULLGAP", 0) == 0 {
-            self.turn_changed.notify_all();
-        }
         if state.small.are_frequent(now) {
             let until = now.saturating_duration_since(*STARTED) + PAUSE_MAX;
             FIRST_UNTIL.store(until.as_micros() as u64, Ordering::Relaxed);
         }
         let wakes_reads = state.credit.flush_ended(began, now) && state.waiting_reads > 0;
+        let ends_gap = state.turns.small_flush_ended(now - began);
         drop(state);
+        if ends_gap {
+            self.turn_changed.notify_all();
+        }
         if wakes_reads {
             self.credit_given.notify_all();
         }

@@ -196,8 +196,7 @@ impl Files {
     /// Returns whether a file should be created now: to be ready when a current one is full, or for one more flush.
     pub(super) fn wants_file(&self) -> bool {
         let current = self.current().count();
-        let more = current == 0
-            || (self.lacks_file && current < (crate::attempt!("OVERLAP", OVERLAPPING_FLUSHES_MAX as u64) as usize));
+        let more = current == 0 || (self.lacks_file && current < OVERLAPPING_FLUSHES_MAX);
         let soon_full = self.current().filter(|file| file.end >= self.file_bytes / 2).count();
         self.file_bytes > 0
             && self.free.len() < soon_full + usize::from(more)

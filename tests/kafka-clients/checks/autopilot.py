@@ -143,6 +143,8 @@ def filled(context: Context, size: int) -> Cluster:
         count = round(STORED_BYTES * share / sum(SIZES) / FILLER_BYTES)
         client.write(TOPIC, [{"value": filler, "partition": partition}] * count)
     cluster.cli("cluster", "config", "set", f"autopilot.window={WINDOW}s", f"autopilot.dead_after={DEAD_AFTER}s")
+    # Other programs' files count too, and nothing moves to a disk near this limit.
+    cluster.cli("cluster", "config", "set", "autopilot.disk_max=95%")
     cluster.wait_until_healthy()
     return cluster
 

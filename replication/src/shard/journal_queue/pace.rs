@@ -46,16 +46,14 @@ pub(super) struct Began {
 
 impl Pace {
     pub(super) fn new() -> Self {
-        let (running_max, usual) =
-            (flowstone_storage::attempt!("OVERLAP", OVERLAPPING_FLUSHES_MAX as u64) as usize, Duration::ZERO);
+        let (running_max, usual) = (OVERLAPPING_FLUSHES_MAX, Duration::ZERO);
         Self { running: 0, running_max, last_began: None, usual, judged: 0, delayed: 0, since_change: 0 }
     }
 
     /// Returns when the next flush may begin; `None` if a running one must end first.
     pub(super) fn next_at(&self, now: Instant) -> Option<Instant> {
         let Some(last_began) = self.last_began.filter(|_| self.running > 0) else { return Some(now) };
-        let gap =
-            (self.usual / self.running_max as u32).max(GAP_MIN * flowstone_storage::attempt!("JGAP", 350) as u32 / 350);
+        let gap = (self.usual / self.running_max as u32).max(GAP_MIN);
         (self.running < self.running_max && self.usual >= SLOW_FLUSH).then(|| now.max(last_began + gap))
     }
 
@@ -86,7 +84,7 @@ impl Pace {
             return;
         }
         self.judged += 1;
-        self.delayed += u32::from(took > self.usual * flowstone_storage::attempt!("DELAYED", 150) as u32 / 100);
+        self.delayed += u32::from(took > self.usual * 3 / 2);
         if self.judged == JUDGED_TOGETHER {
             // The disk takes one request at a time, or its ration is used up. Records then wait longer than before.
             if self.delayed > JUDGED_TOGETHER / 2 {
@@ -97,8 +95,7 @@ impl Pace {
     }
 
     fn allow(&mut self, running_max: usize) {
-        (self.running_max, self.since_change) =
-            (running_max.clamp(1, flowstone_storage::attempt!("OVERLAP", OVERLAPPING_FLUSHES_MAX as u64) as usize), 0);
+        (self.running_max, self.since_change) = (running_max.clamp(1, OVERLAPPING_FLUSHES_MAX), 0);
     }
 }
 

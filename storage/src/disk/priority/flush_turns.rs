@@ -4,7 +4,11 @@
 //! their arrival. One that is larger than the turn is cut, and several smaller ones share a turn.
 //!
 //! Each turn has a fixed cost, during which the device's bandwidth is unused. Now and then a *probe* measures it: a turn
-//! of one page. The size of the other turns is adjusted until they take [`PROBES_PER_TURN`] times as long.
+//! of one page. The size of the other turns is adjusted until they take [`PROBES_PER_TURN`] times as long. The system
+//! may write a large page for a probe, so the time of small flushes limits the turns too.
+//!
+//! A small flush is up to three requests in a row, and each could find another turn before it. So the next turn leaves
+//! a *gap* in which the running small flushes can end.
 
 use std::time::{Duration, Instant};
 
@@ -13,6 +17,12 @@ const PROBES_PER_TURN: u32 = 5;
 const PROBE_BYTES: u64 = 4 << 10;
 /// Number of full turns between two probes.
 const PROBE_AFTER: u32 = 32;
+/// A turn takes at most as long as this many undisturbed small flushes, or [`TURN_TIME_ALLOWED`] if that is longer.
+const SMALL_FLUSHES_PER_TURN: u32 = 8;
+const TURN_TIME_ALLOWED: Duration = Duration::from_millis(2);
+/// A gap takes at most this part of the turn before it, and at most [`GAP_MAX`]. Small flushes may never pause.
+const GAP_PARTS: u32 = 4;
+const GAP_MAX: Duration = Duration::from_millis(1);
 const BYTES_MIN: u64 = 256 << 10;
 const BYTES_AT_FIRST: u64 = 1 << 20;
 const BYTES_MAX: u64 = 32 << 20;
@@ -38,13 +48,11 @@ pub(super) struct FlushTurns {
     /// Number of full turns before the next probe.
     probe_in: u32,
     suspended_until: Option<Instant>,
-    /// About the shortest time of recent small flushes.
+    /// Time of a small flush that meets no turn: about one in sixteen is faster.
     small_time: Option<Duration>,
-    /// End of the gap after the last turn.
+    small_running: usize,
+    /// Latest end of the gap after the last turn.
     gap_until: Option<Instant>,
-    /// Number of small flushes that are running.
-    pub(super) small_running: usize,
-    pub(super) is_held: bool,
 }
 
 #[derive(Debug)]
@@ -86,9 +94,8 @@ impl Default for FlushTurns {
             probe_in: 0,
             suspended_until: None,
             small_time: None,
-            gap_until: None,
             small_running: 0,
-            is_held: false,
+            gap_until: None,
         }
     }
 }
@@ -100,9 +107,16 @@ impl FlushTurns {
         self.enqueued - 1
     }
 
-    /// Notes how long a small flush took.
-    pub(super) fn note_small_flush(&mut self, took: Duration) {
-        self.small_time = Some(self.small_time.map_or(took, |time| took.min(time + time / 128)));
+    pub(super) fn small_flush_began(&mut self) {
+        self.small_running += 1;
+    }
+
+    /// Returns whether that ends a gap, so that a waiting flush can begin the next turn.
+    pub(super) fn small_flush_ended(&mut self, took: Duration) -> bool {
+        self.small_running -= 1;
+        let known = self.small_time.filter(|time| !time.is_zero()).unwrap_or(took);
+        self.small_time = Some(took.clamp(known - known / 8, known + known / 128));
+        self.small_running == 0 && self.running.is_none() && self.has_waiting()
     }
 
     /// Lets a flush begin, or returns the time after which it must ask again at the latest.
@@ -117,12 +131,10 @@ impl FlushTurns {
             Some(turn) => return Err(turn.began + TURN_TIME_MAX - now),
             None if is_first && self.suspended_until.is_some_and(|until| now < until) => None,
             None if is_first => {
-                let waits = self.small_running > 0 || crate::attempt!("FULLGAP", 0) == 1;
-                if let Some(until) = self.gap_until.filter(|until| waits && now < *until) {
-                    (self.handed_over, self.is_held) = (None, true);
+                if let Some(until) = self.gap_until.filter(|until| self.small_running > 0 && now < *until) {
+                    self.handed_over = None;
                     return Err(until - now);
                 }
-                self.is_held = false;
                 self.begin_turn(rest, now)
             }
             None => return Err(TURN_TIME_MAX),
@@ -145,7 +157,7 @@ impl FlushTurns {
         turn.flushes -= 1;
         let Some(turn) = self.running.take_if(|turn| turn.flushes == 0) else { return false };
         let took = now.saturating_duration_since(turn.began);
-        self.gap_until = Some(now + took * crate::attempt!("GAP", 0) as u32 / 100);
+        self.gap_until = Some(now + (took / GAP_PARTS).min(GAP_MAX));
         if turn.is_probe {
             self.probes.rotate_right(1);
             (self.probes[0], self.probe_in) = (Some(took), PROBE_AFTER);
@@ -179,12 +191,8 @@ impl FlushTurns {
     fn adjust(&mut self, took: Duration) {
         self.probe_in = self.probe_in.saturating_sub(1);
         let Some(&probe) = self.probes.iter().flatten().min() else { return };
-        let least = Duration::from_micros(crate::attempt!("TURN", 2_000));
-        let aim = (probe * PROBES_PER_TURN).min(self.small_time.map_or(Duration::MAX, |time| (time * 8).max(least)));
-        if crate::attempt!("TURNKB", 0) > 0 {
-            self.bytes = crate::attempt!("TURNKB", 0) << 10;
-            return;
-        }
+        let most = self.small_time.map_or(Duration::MAX, |time| (time * SMALL_FLUSHES_PER_TURN).max(TURN_TIME_ALLOWED));
+        let aim = (probe * PROBES_PER_TURN).min(most);
         if took <= aim {
             self.bytes = (self.bytes + self.bytes / 8).min(BYTES_MAX);
         } else if self.bytes == BYTES_MIN && took > 2 * aim {
@@ -244,6 +252,44 @@ mod tests {
             }
             let used = flushed as f64 / (now - since).as_secs_f64() / rate;
             assert!((0.77..0.83).contains(&used), "{used} of {rate} with a fixed cost of {fixed_micros} µs");
+        }
+    }
+
+    #[test]
+    fn small_flushes_limit_the_turns_if_probes_write_large_pages() {
+        // The device takes 2 ms for a MiB, and writes that much for a probe.
+        for (small_micros, expected) in [(100, TURN_TIME_ALLOWED), (500, Duration::from_millis(4))] {
+            let (mut turns, mut now) = (FlushTurns::default(), Instant::now());
+            let time = |bytes: u64| Duration::from_micros(bytes * 2_000 / MIB);
+            for number in 0..300 {
+                let share = enter(&mut turns, Rest { bytes: 1_000 * MIB, was_cut: false }, now);
+                let took = time(share.bytes_max.filter(|bytes| *bytes > PROBE_BYTES).unwrap_or(MIB));
+                now += took;
+                turns.end(share, now);
+                turns.small_flush_began();
+                turns.small_flush_ended(if number % 3 == 2 { Duration::from_micros(small_micros) } else { took });
+            }
+            assert!(time(turns.bytes).abs_diff(expected) < expected / 5, "{:?}", time(turns.bytes));
+        }
+    }
+
+    #[test]
+    fn next_turn_waits_for_running_small_flushes_but_only_briefly() {
+        for (turn_micros, gap_micros, do_they_end) in [(2_000, 500, true), (2_000, 500, false), (40_000, 1_000, false)]
+        {
+            let (mut turns, mut now) = (FlushTurns::default(), Instant::now());
+            let (share, next) = (enter(&mut turns, rest(MIB), now), turns.enqueue());
+            (0..2).for_each(|_| turns.small_flush_began());
+            now += Duration::from_micros(turn_micros);
+            turns.end(share, now);
+            let gap = Duration::from_micros(gap_micros);
+            assert_eq!(turns.admit(next, rest(MIB), now), Err(gap));
+            if do_they_end {
+                assert_eq!([gap; 2].map(|took| turns.small_flush_ended(took)), [false, true]);
+            } else {
+                now += gap;
+            }
+            assert!(turns.admit(next, rest(MIB), now).is_ok());
         }
     }
 

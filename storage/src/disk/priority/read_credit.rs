@@ -35,7 +35,6 @@ pub(super) struct ReadCredit {
     /// Times of the last two rounds without reads. The shorter one counts, so that a single pause changes nothing.
     unloaded: [Duration; 2],
     measured_at: Option<Instant>,
-    next_at: Option<Instant>,
 }
 
 impl Default for ReadCredit {
@@ -48,7 +47,6 @@ impl Default for ReadCredit {
             rounds_since_read: ROUNDS_TO_DRAIN,
             unloaded: [Duration::ZERO; 2],
             measured_at: None,
-            next_at: None,
         }
     }
 }
@@ -94,17 +92,7 @@ impl ReadCredit {
             let rested = self.given_at.filter(|_| self.round.is_none()).map(|at| now.saturating_duration_since(at));
             return Err(self.round_time().saturating_sub(rested.unwrap_or_default()).min(PAUSE_MAX));
         }
-        if self.round.is_some() && crate::attempt!("APART", 0) == 1 {
-            return Err(PAUSE_MAX);
-        }
-        if let Some(at) = self.next_at.filter(|at| now < *at) {
-            return Err(at - now);
-        }
-        let bytes = bytes.min(self.bytes_per_round as usize).min((crate::attempt!("PIECE", 1 << 20) << 10) as usize);
-        if let Some(micros) = (bytes as u64).checked_div(crate::attempt!("RATE", 0)) {
-            let from = self.next_at.unwrap_or(now).max(now - Duration::from_micros(500));
-            self.next_at = Some(from + Duration::from_micros(micros));
-        }
+        let bytes = bytes.min(self.bytes_per_round as usize);
         self.credit -= bytes as i64;
         self.rounds_since_read = 0;
         Ok(bytes)
@@ -117,8 +105,7 @@ impl ReadCredit {
 
     /// Returns the time that a round should take.
     fn round_time(&self) -> Duration {
-        (self.unloaded[0].min(self.unloaded[1]) * SLOWDOWN)
-            .max(ROUND_TIME_MIN * crate::attempt!("ROUND", 100) as u32 / 100)
+        (self.unloaded[0].min(self.unloaded[1]) * SLOWDOWN).max(ROUND_TIME_MIN)
     }
 }
 

@@ -181,7 +181,7 @@ impl Rate {
             return Ok(wanted);
         }
         let passed = self.credited_at.replace(now).map_or(BURST, |at| now.saturating_duration_since(at));
-        let burst = rate * BURST.as_secs_f64() * flowstone_storage::attempt!("BURST", 100) as f64 / 100.0;
+        let burst = rate * BURST.as_secs_f64();
         self.credit = burst.min(self.credit + rate * passed.as_secs_f64());
         if self.credit < 0.0 {
             return Err(Duration::from_secs_f64(-self.credit / rate));

@@ -38,7 +38,7 @@ pub(super) fn first_slice<'a>(parts: &'a [IoSlice<'_>]) -> Vec<IoSlice<'a>> {
 /// Charges the running task for `bytes` that it has moved. Without budget its next call waits until the runtime has
 /// run all other tasks, and has looked at the other sockets.
 pub(super) fn spend_budget(cx: &mut Context<'_>, bytes: usize) {
-    let calls = bytes * flowstone_storage::attempt!("SPEND", 1) as usize / (SLICE_BYTES / BUDGET);
+    let calls = bytes / (SLICE_BYTES / BUDGET);
     for _ in (0..calls).take_while(|_| coop::has_budget_remaining()) {
         if let Poll::Ready(call) = coop::poll_proceed(cx) {
             call.made_progress();
