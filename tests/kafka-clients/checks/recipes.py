@@ -15,7 +15,7 @@ PYTEST = "pytest==8.4.2"
 JUNIT = "org.junit.platform:junit-platform-console-standalone:1.13.4"
 SECTIONS = (REPOSITORY / "docs/integration-tests.md").read_text().split("\n## ")[1:]
 # The code blocks under each heading.
-BLOCKS = {part.split("\n")[0]: re.findall(r"^```\w*\n(.*?)^```", part, re.S | re.M) for part in SECTIONS}
+BLOCKS = {part.split("\n")[0]: re.findall(r"^```\w*\n(.*?)^```", part, re.DOTALL | re.MULTILINE) for part in SECTIONS}
 # Turns the recipe in a file into the command line that runs it.
 Prepare = Callable[[Path], list[str]]
 _covered: list[str] = []
