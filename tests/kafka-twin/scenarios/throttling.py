@@ -7,8 +7,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from harness.outcome import expect
+
 from twin import Batch, Known, Record, Topic, Twin, scenario
-from twin.values import KAFKA, SIDES
+from twin.values import FLOWSTONE, KAFKA, SIDES
 
 from .access_rules import ALL, TOPIC, Entity, acl, set_quotas
 from .connections import NO_LIFETIME, NO_VERSION_5, create_user, log_in
@@ -50,7 +51,7 @@ def is_paused(twin: Twin, topic: Topic, user: str | None, app: str, size: int, *
         response = client.connections[side].call("Produce", 9, acks=-1, timeout_ms=30_000, topic_data=[data])
         expect(response.responses[0].partition_responses[0].error_code == "NONE", f"{side} answered {response}")
         paused[side] = bool(response.throttle_time_ms)
-    twin.compare("paused", *paused.values(), **more)
+    twin.compare("paused", paused[KAFKA], paused[FLOWSTONE], **more)
     return paused[KAFKA]
 
 
