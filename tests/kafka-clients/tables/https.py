@@ -43,7 +43,7 @@ def catalog_is_used_only_with_a_trusted_certificate(context: Context) -> None:
     cluster, plain, authority = context.cluster(1), catalog(context), Authority(context)
     secured = dataclasses.replace(plain, url=_proxy(context, authority, int(plain.url.rpartition(":")[2])))
     orders, table = Orders(context, cluster, 1), Table(context, cluster, secured, "orders")
-    orders.write(100)
+    orders.write(100, version=2)
     expect_equal(table.copy("--catalog-ca", authority.ca), 100, "new rows")
     expect_equal(readers.query(Table(context, cluster, plain, "orders"), TOTALS).fetchone(), orders.ledger(), "totals")
     for flags in ([], ["--catalog-ca", Authority(context).ca]):
