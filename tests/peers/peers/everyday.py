@@ -80,7 +80,7 @@ class Table:
             "one-by-one": lambda: self._bench("one-by-one", small_writers.one_by_one, ROUND_TRIPS),
             "three-brokers": applications.three_brokers,
             "start": self._start,
-            "production": lambda: production.compare(turns, servers, options.warm, options.seconds),
+            "production": lambda: production.compare(turns, servers, options.warm, options.seconds, options.scale),
             "moves": lambda: moves.compare(turns, options.seconds),
             "large-batches": lambda: self._bench("large-batches", small_writers.large_batches, BATCHES_MEGABYTES),
             "cold-reader": lambda: neighbours.cold_reader(turns, servers, options.scale),
@@ -175,7 +175,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--turns", type=int, default=3, help="measurements of each server (default: 3)")
     add("--warm", type=float, default=20, metavar="SECONDS", help="Kafka's warm-up with each load (default: 20)")
     add("--seconds", type=float, default=5, help="counted time of each turn with Kafka's protocol (default: 5)")
-    add("--scale", type=float, default=1, help="factor for the records of `flowstone bench` (default: 1)")
+    add("--scale", type=float, default=1, help="factor for amounts, and the rates of `production` (default: 1)")
     add("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for the brokers of $FLOWSTONE")
     add("--dir", type=Path, default=REPOSITORY / "target", help="folder for data (default: target)")
     return parser

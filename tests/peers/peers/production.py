@@ -27,6 +27,9 @@ PROCESSOR = "us per record"
 SHOWN = (PROCESSOR, "acknowledged p50", "acknowledged p99", "read p50", "MiB")
 # Share of the rate that the group must read in each turn. A batch may arrive just after the counted time.
 KEPT_UP = Wanted(0.95, is_minimum=True, always=True)
+# Median latency beyond the linger from which a server counts as overloaded. It may still keep up, but its queues then
+# gather single records into batches, which cost less.
+OVERLOADED_FROM_MS = 50
 # Three JVMs compile on the same cores, so they get this many times the warm-up.
 KAFKA_WARM_UP_FACTOR = 6
 
@@ -35,25 +38,29 @@ KAFKA_WARM_UP_FACTOR = 6
 class Shape:
     name: str
     load: Load
-    linger: str
+    linger_ms: int
     # Share of the warm-up. The second shape finds most code compiled, and would fill the disk.
     warm_up_share: float
 
 
-SINGLE = Shape("single records", Load(24, 16, 1000), "0s", 1)
-BATCHES = Shape("large batches", Load(6, 1, 20_000), "100ms", 0.2)
+SINGLE = Shape("single records", Load(24, 16, 1000), 0, 1)
+BATCHES = Shape("large batches", Load(6, 1, 20_000), 100, 0.2)
 
 
-def compare(turns: Turns, servers: Servers, warm_up: float, seconds: float) -> Iterator[Row]:
+def compare(turns: Turns, servers: Servers, warm_up: float, seconds: float, scale: float) -> Iterator[Row]:
     with turns.context() as context:
         started = dict(_start(context, servers))
-        for shape in (SINGLE, BATCHES):
+        for usual in (SINGLE, BATCHES):
+            load = dataclasses.replace(usual.load, rate=round(scale * usual.load.rate))
+            shape = dataclasses.replace(usual, load=load)
             with turns.context() as clients:
                 sides = {name: _side(clients, name, it, shape, warm_up, seconds) for name, it in started.items()}
                 taken = turns.take(has_warm_up=False, **sides)
-            what = f"production, {shape.name}"
+            what = f"production, {shape.name}, {load}"
             for name, figures in taken.items():
                 yield Row("", f"{what}: share of the rate, {NAMES[name]}", figures["kept up"], wanted=KEPT_UP)
+                in_time = at_most(shape.linger_ms + OVERLOADED_FROM_MS)
+                yield Row("", "the same, not overloaded: p50, ms", figures["acknowledged p50"], wanted=in_time)
             ours = taken.pop("flowstone")
             for figure in SHOWN:
                 if not taken:
@@ -80,7 +87,7 @@ def _side(
 ) -> Callable[[Context], Figures]:
     """Starts and warms up a load, and returns the measurement of one turn. Kafka is suspended between its turns."""
     is_kafka = name == "kafka"
-    server = dataclasses.replace(server, client_options=[*server.client_options, "-linger", shape.linger])
+    server = dataclasses.replace(server, client_options=[*server.client_options, "-linger", f"{shape.linger_ms}ms"])
     with while_resumed(server.pids if is_kafka else []):
         fleet = _FleetWithoutCompilers(context, server, shape.load)
         fleet.warm_up(warm_up * shape.warm_up_share * (KAFKA_WARM_UP_FACTOR if is_kafka else 1))
