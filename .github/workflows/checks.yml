@@ -29,3 +29,23 @@ jobs:
           save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: .ci/install-tools --cargo-deny
       - run: .ci/run
+
+  quick-start:
+    strategy:
+      fail-fast: false
+      matrix:
+        machine: [ubuntu-24.04-arm, macos-15]
+    runs-on: ${{ matrix.machine }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: .ci/install-tools
+      - uses: Swatinem/rust-cache@v2
+        with:
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: cargo build --locked --profile try --workspace --bin flowstone
+      - run: PATH="$PWD/target/try:$PATH" .ci/quick-start README.md
+      - run: PATH="$PWD/target/try:$PATH" .ci/quick-start docs/quickstart.md
+      - run: cargo test --locked --profile try --package flowstone-platform

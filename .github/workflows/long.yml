@@ -49,7 +49,9 @@ jobs:
           path: target/ci
       # An artifact loses its mode.
       - run: chmod +x target/ci/flowstone
-      - run: .ci/install-tools ${{ (matrix.part == 'lint' || matrix.part == 'advisories') && '--cargo-deny' || '' }}
+      - run: .ci/install-tools "$PART"
+        env:
+          PART: ${{ matrix.part }}
       - run: .ci/run --release "$PART"
         env:
           PART: ${{ matrix.part }}

@@ -12,7 +12,7 @@ jobs:
   packages:
     strategy:
       matrix:
-        machine: [ubuntu-24.04, ubuntu-24.04-arm]
+        machine: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
     runs-on: ${{ matrix.machine }}
     timeout-minutes: 60
     steps:
@@ -21,9 +21,10 @@ jobs:
           persist-credentials: false
       - run: .ci/install-tools
       - run: packaging/build-release "$GITHUB_REF_NAME"
+      - run: PATH="$PWD/target/dist:$PATH" .ci/quick-start README.md
       - uses: actions/upload-artifact@v6
         with:
-          name: packages-${{ runner.arch }}
+          name: packages-${{ runner.os }}-${{ runner.arch }}
           path: target/packages/${{ github.ref_name }}
           if-no-files-found: error
 
