@@ -52,7 +52,7 @@ fn led_by_other_than_controller(world: &mut World, group: usize) -> (usize, usiz
     (others[0], others[1])
 }
 
-/// Holds back one call to `broker`. Without coordinators, a backup's calls are: offsets, cuts, tails.
+/// Holds back one call to `broker`. Without coordinators, a backup's calls are: progress, offsets, cuts, tails.
 fn stall_call(world: &mut World, broker: usize, number: usize) {
     let mut calls = 0;
     world.stall_if(move |request| {
@@ -208,7 +208,7 @@ pub(crate) fn writes_go_on_during_a_backup() -> Option<String> {
     let mut world = cluster(|plan, _| plan.keyed = true);
     let (leader, _) = led_by_other_than_controller(&mut world, KEYED);
     wait_for_tail(&mut world);
-    stall_call(&mut world, leader, 3);
+    stall_call(&mut world, leader, 4);
     let backup = world.begin_backup();
     world.run_for(2 * SECOND);
     world.stall_if(|_| false);
@@ -225,7 +225,7 @@ pub(crate) fn tail_outlasts_its_term() -> Option<String> {
         let mut world = cluster(|plan, _| plan.keyed = true);
         let (first, second) = led_by_other_than_controller(&mut world, KEYED);
         wait_for_tail(&mut world);
-        stall_call(&mut world, first, 3);
+        stall_call(&mut world, first, 4);
         let backup = world.begin_backup();
         world.wait_for_stalled(1);
         world.starve_tasks(first, Some(polls));
