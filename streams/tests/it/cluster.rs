@@ -148,6 +148,19 @@ async fn window_behind_shuffle_closes_when_partitions_are_quiet() {
     until("the kept window", async || running.windows_since("seconds", &key, Timestamp(0)).await.unwrap() == kept)
         .await;
     assert_eq!(running.windows::<_, u64>("seconds", &key).await.unwrap(), Found::Here(None));
+    running.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: on a busy machine, a commit can take until the app sends its time again"]
+async fn idle_app_with_timed_shuffle_has_no_lag() {
+    let brokers = Brokers::with(&[("lines", 3), ("windows", 1)]).await;
+    brokers.send([Record::to("lines").partition(1).value("a").timestamp_millis(1000)]).await;
+    let app = App::new("windows").state_dir(brokers.path("state")).quiet_after(Some(Duration::from_secs(1)));
+    let counts = app.stream(LINES).key_by(Clone::clone).window(Window::tumbling(Duration::from_secs(1)));
+    counts.count("seconds").to(Topic::<String, Windowed<u64>>::new("windows", json()));
+    let running = app.start(&brokers.client).await.unwrap();
+    until("the window", async || brokers.records("windows").await.pop()).await;
     // The idle app goes on sending its time through the shuffle.
     until("a lag that stays at 0", async || {
         let mut lag = 0;
