@@ -148,7 +148,7 @@ test('a subject is created, checked, compared and deleted', async ({ cluster, op
   await sees(dialog, 'already, as version 1');
   await fill(page, { Schema: order({ name: 'total', type: 'int' }) });
   await press(dialog, 'Preview');
-  await sees(dialog, '`total` is new and has no default; add one');
+  await sees(dialog, 'total is new and has no default; add one');
   await audit(page);
   await fill(page, { Schema: order({ name: 'total', type: 'int', default: 0, doc: HOSTILE }) });
   await press(dialog, 'Preview');
