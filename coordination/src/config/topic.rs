@@ -277,7 +277,7 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
     TopicKey {
         name: "min.insync.replicas",
         default: "1",
-        doc: "Replicas that must have a record before `acks=quorum` is answered; at most the majority.",
+        doc: "Accepted up to the majority of the replicas. `acks=quorum` always waits for that majority.",
         canonical: positive_count,
     },
     TopicKey {
