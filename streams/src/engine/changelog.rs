@@ -129,6 +129,19 @@ impl Changelog {
         last + 1 - (records as i64) < self.position.offset
     }
 
+    /// Returns whether this copy has read or written a record, which the log could have lost.
+    pub(crate) fn has_records(&self) -> bool {
+        self.stored.is_written || self.position.leader_epoch >= 0
+    }
+
+    /// Returns whether the log still has what this copy has, given the answer for [`position`](Self::position). If that
+    /// has a leader epoch, the broker has checked it.
+    pub(crate) fn is_continued_by(&self, fetch: &Fetch) -> Result<bool> {
+        let count = super::state::commits(&*self.local)?.to_be_bytes();
+        let wanted = (self.position().offset, Some(&[tag::COMMITS][..]), Some(&count[..]));
+        Ok(!self.stored.is_written || fetch.iter().next().is_some_and(|it| (it.offset, it.key, it.value) == wanted))
+    }
+
     /// Returns how many commits have changed the store. It is 0 if the log no longer has the last one.
     pub(super) fn commits(&self) -> Result<u64> {
         if self.stored.is_written { Ok(0) } else { super::state::commits(&*self.local) }

@@ -1,9 +1,10 @@
 //! Writes the commits of a worker's tasks to the cluster, and decides what a failure means.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flowstone_client::{Ack, Client, ErrorCode, Producer, Record, Transaction, TransactionalProducer};
 
+use super::losses::LossGuard;
 use super::orders::Claims;
 use crate::engine::{Commit, Destination, GroupPosition, Header, Outgoing, OwnedRecord, Task};
 use crate::error::{Error, ErrorKind, Result};
@@ -36,6 +37,7 @@ enum Writer {
 pub(super) struct Committer {
     client: Client,
     writer: Writer,
+    losses: LossGuard,
     /// Failed commits in a row during which a quota has paused the client.
     throttled: u32,
 }
@@ -57,7 +59,12 @@ impl Committer {
             }
             Delivery::AtLeastOnce | Delivery::AtMostOnce => Writer::Plain(settings.build().await?),
         };
-        Ok(Self { client: client.clone(), writer, throttled: 0 })
+        Ok(Self {
+            client: client.clone(),
+            writer,
+            losses: LossGuard::new(client, plan.settings.session_timeout),
+            throttled: 0,
+        })
     }
 
     /// Commits the parts. Returns `None` if that has failed, or if it is unknown whether it has. The transaction has ended
@@ -67,7 +74,7 @@ impl Committer {
     pub(super) async fn commit(&mut self, plan: &Plan, parts: &[Part<'_>]) -> Result<Option<LastOffsets>> {
         let throttled_before = self.client.writes_throttled();
         let written = match &mut self.writer {
-            Writer::Transactional(producer) => in_transaction(producer, plan, parts).await,
+            Writer::Transactional(producer) => in_transaction(producer, &mut self.losses, plan, parts).await,
             Writer::Plain(producer) => one_by_one(producer, plan, parts).await.map(Some),
         };
         let error = match written {
@@ -132,12 +139,14 @@ pub(super) fn is_passing(error: &flowstone_client::Error) -> bool {
     has_moved || error.kind() != flowstone_client::ErrorKind::Fatal
 }
 
-/// Returns `None` if it has aborted the transaction, because a changelog has lost records.
+/// Returns `None` if it has aborted the transaction, because a changelog may have lost records.
 async fn in_transaction(
     producer: &mut TransactionalProducer,
+    losses: &mut LossGuard,
     plan: &Plan,
     parts: &[Part<'_>],
 ) -> Sent<Option<LastOffsets>> {
+    let began = Instant::now();
     let transaction = producer.begin().await?;
     let sender = Sender::Transaction(&transaction);
     sender.results(plan, parts).await?;
@@ -151,12 +160,8 @@ async fn in_transaction(
     }
     transaction.flush().await?;
     let offsets = last_offsets(acks).await?;
-    // This commit would make the counts of a changelog and of `APP.tasks` agree again, and so hide a loss.
-    let is_shortened = |(part, offsets): (&Part<'_>, &Vec<Option<i64>>)| {
-        let mut written = part.task.changelogs().iter().zip(&part.commit.changes).zip(offsets);
-        written.any(|((log, changes), last)| last.is_some_and(|last| log.is_shortened(changes.len(), last)))
-    };
-    if parts.iter().zip(&offsets).any(is_shortened) {
+    if let Err(why) = losses.check(parts, &offsets, began).await {
+        tracing::warn!("a commit of app `{}` is aborted, and its tasks check their state: {why}", plan.name);
         return transaction.abort().await.map(|()| None);
     }
     transaction.commit().await.map(|()| Some(offsets))

@@ -10,6 +10,7 @@ mod commit;
 mod copies;
 mod denial;
 pub(crate) mod lookups;
+mod losses;
 mod metrics;
 mod orders;
 mod prepare;

@@ -48,6 +48,16 @@ async fn death_of_coordinator_or_leader_during_commit_counts_each_record_once() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changelog_recovered_with_loss_stops_the_app_until_it_is_resumed() {
+    lose_commit_and_resume(0).await;
+}
+
+/// These brokers have no dense offsets, so each new leader takes an offset.
+#[tokio::test(flavor = "multi_thread")]
+async fn loss_in_changelog_is_noticed_although_elections_have_taken_the_lost_offsets() {
+    lose_commit_and_resume(3).await;
+}
+
+async fn lose_commit_and_resume(elections_after_recovery: usize) {
     let mut scene = Scene::of(3, &[("words", 1), ("counts", 1)]).await;
     // With a long session, the task runs on through the outage.
     let running = scene.start(counting(scene.app("state").session_timeout(HANG))).await;
@@ -73,6 +83,12 @@ async fn changelog_recovered_with_loss_stops_the_app_until_it_is_resumed() {
     cluster.start(1).unwrap();
     cluster.start(3).unwrap();
     cluster.eventually(&["partition", "recover", CHANGELOG, "0", "--from", "3", "--yes"]).unwrap();
+    for _ in 0..elections_after_recovery {
+        let end = [(CHANGELOG, 0, flowstone_client::OffsetSpec::End)];
+        until("a leader", async || admin.list_offsets_linearizable(&end).await.is_ok()).await;
+        cluster.broker(3).kill().unwrap();
+        cluster.start(3).unwrap();
+    }
 
     // The next commit has more records than were lost.
     scene.send(numbered_words(40)).await;
