@@ -112,6 +112,10 @@ impl Archiver {
         self.starts.insert(replica, None);
         self.spawn(async move |it| {
             let (broker, start) = (it.process.broker, it.cuts.start(partition, &voter).await);
+            // A failure is cached for a while, so that without a pause no simulated time would pass.
+            if start.is_err() {
+                it.process.sleep(UPKEEP_EVERY).await;
+            }
             it.process.tell(move |world| {
                 let Some(archiver) = world.archiver(broker) else { return };
                 match start {
