@@ -24,7 +24,14 @@ const PROBE_BYTES: usize = 8 << 20;
 pub(crate) struct Folder {
     path: PathBuf,
     pub(crate) instance: String,
-    _lock: File,
+    lock: File,
+}
+
+impl Drop for Folder {
+    /// Closing the file is not enough: while another thread starts a program, that child has the file open too.
+    fn drop(&mut self) {
+        let _ = self.lock.unlock();
+    }
 }
 
 fn failure(path: &Path, error: &io::Error) -> Error {
@@ -77,7 +84,7 @@ impl Folder {
             if stored.is_none() {
                 fs::write(path.join("instance"), format!("{instance}\n"))?;
             }
-            Ok(Some(Self { path: std::path::absolute(path)?, instance: instance.to_string(), _lock: lock }))
+            Ok(Some(Self { path: std::path::absolute(path)?, instance: instance.to_string(), lock }))
         };
         take().map_err(|error| failure(path, &error))
     }
@@ -107,5 +114,20 @@ impl Folder {
         ignore_missing(fs::remove_dir_all(&discarded))?;
         ignore_missing(fs::rename(self.stores(), &discarded))?;
         ignore_missing(fs::remove_dir_all(&discarded))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn folder_is_free_although_a_child_has_inherited_its_lock_file() {
+        let place = tempfile::tempdir().unwrap();
+        let folder = Folder::try_take(place.path()).unwrap().unwrap();
+        let _inherited = folder.lock.try_clone().unwrap();
+        assert!(Folder::try_take(place.path()).unwrap().is_none());
+        drop(folder);
+        assert!(Folder::try_take(place.path()).unwrap().is_some());
     }
 }
