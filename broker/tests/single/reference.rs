@@ -88,6 +88,12 @@ async fn metrics_and_their_documentation_agree() {
     }
     // This metric exists only with TLS. The tests of TLS check it.
     assert!(documented.remove("flowstone_tls_certificate_expiry_days"), "{documented:?}");
+    // Only Linux tells these.
+    if flowstone_platform::IS_PORTABLE {
+        for name in ["resident_bytes", "virtual_bytes", "threads", "start_time_seconds"] {
+            assert!(documented.remove(format!("flowstone_process_{name}").as_str()), "{name}");
+        }
+    }
     let series = metrics.lines().filter(|line| !line.starts_with('#'));
     let names = series.map(|line| line.split(['{', ' ']).next().unwrap_or_default());
     // A histogram is written under three names.
