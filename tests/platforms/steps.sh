@@ -20,7 +20,9 @@ part_arm() {
     step "quick start on ARMv8.0" env PATH="$folder:$PATH" QEMU_CPU=cortex-a72 .ci/quick-start README.md
     choose_program
     step "cluster of both architectures" tests/platforms/mixed-cluster "$program" "$folder/flowstone"
-    step "tests on Arm" "$cargo_for" arm test --no-fail-fast --tests -p flowstone-protocol -p flowstone-storage
+    # Emulated and unoptimized, single model tests take many minutes.
+    step "tests on Arm" "$cargo_for" arm test --no-fail-fast --tests -p flowstone-protocol -p flowstone-storage \
+        --config=profile.dev.package.flowstone-{protocol,storage}.opt-level=1
 }
 
 part_portable() {
