@@ -43,7 +43,7 @@ class Shape:
     warm_up_share: float
 
 
-SINGLE = Shape("single records", Load(24, 16, 1000), 0, 1)
+SINGLE = Shape("single records", Load(24, 16, 200), 0, 1)
 BATCHES = Shape("large batches", Load(6, 1, 20_000), 100, 0.2)
 
 
