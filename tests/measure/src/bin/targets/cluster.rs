@@ -101,20 +101,21 @@ pub(crate) fn failover(_cli: &Cli, programs: &Programs, folder: &Folder) -> Resu
         cluster.healthy()?;
         let leader = cluster.leader(topic)?;
         writer.goes_on()?;
-        let at = Instant::now();
-        cluster.kill(leader);
-        killed.push(writer.next_after(at)?.as_secs_f64() * 1e3);
-        cluster.restart(programs, leader)?;
-    }
-    for _ in 0..FAILOVERS {
-        cluster.healthy()?;
-        let leader = cluster.leader(topic)?;
-        writer.goes_on()?;
         writer.longest_gap.store(0, Ordering::Relaxed);
         let to = (leader % BROKERS + 1).to_string();
         cluster.flowstone(&["partition", "transfer-leader", topic, "0", "--to", &to])?;
         writer.goes_on()?;
         handed.push(writer.longest_gap.load(Ordering::Relaxed) as f64 / 1e3);
+    }
+    // The kills come last, because they put brokers on trial, and those take no leadership.
+    for _ in 0..FAILOVERS {
+        cluster.healthy()?;
+        let leader = cluster.leader(topic)?;
+        writer.goes_on()?;
+        let at = Instant::now();
+        cluster.kill(leader);
+        killed.push(writer.next_after(at)?.as_secs_f64() * 1e3);
+        cluster.restart(programs, leader)?;
     }
     writer.stop()?;
     cluster.stop()?;
