@@ -20,9 +20,9 @@ part_arm() {
     step "quick start on ARMv8.0" env PATH="$folder:$PATH" QEMU_CPU=cortex-a72 .ci/quick-start README.md
     choose_program
     step "cluster of both architectures" tests/platforms/mixed-cluster "$program" "$folder/flowstone"
-    # Emulated and unoptimized, single model tests take many minutes.
+    # Calls are slow under QEMU. Without inlining, single model tests take many minutes.
     step "tests on Arm" "$cargo_for" arm test --no-fail-fast --tests -p flowstone-protocol -p flowstone-storage \
-        --config=profile.dev.package.flowstone-{protocol,storage}.opt-level=1
+        --config=profile.dev.package.{flowstone-{protocol,storage,random},crc-fast,crc32fast}.opt-level=2
 }
 
 part_portable() {
