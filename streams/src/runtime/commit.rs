@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use flowstone_client::{Ack, Client, ErrorCode, Producer, Record, Transaction, TransactionalProducer};
 
 use super::losses::LossGuard;
-use super::orders::Claims;
-use crate::engine::{Commit, Destination, GroupPosition, Header, Outgoing, OwnedRecord, Task};
+use super::part::{LastOffsets, Part};
+use crate::engine::{Destination, GroupPosition, Header, Outgoing, OwnedRecord};
 use crate::error::{Error, ErrorKind, Result};
 use crate::locked;
 use crate::plan::{Delivery, Plan, tasks_topic};
@@ -17,17 +17,6 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The app stops with an error once this many commits in a row have failed while a quota was pausing the client.
 const THROTTLED_MAX: u32 = 3;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// One task's part of a commit.
-pub(super) struct Part<'a> {
-    pub(super) number: i32,
-    pub(super) task: &'a Task,
-    pub(super) claims: &'a Claims,
-    pub(super) commit: &'a Commit,
-}
-
-/// For each part and each of its changelogs, the offset of the last record.
-pub(super) type LastOffsets = Vec<Vec<Option<i64>>>;
 
 enum Writer {
     Transactional(Box<TransactionalProducer>),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_client::{Client, Isolation};
 
-use super::commit::{LastOffsets, Part};
+use super::part::{LastOffsets, Part};
 use crate::engine::Changelog;
 
 /// A recovery with loss follows an outage of the partition, and both together take longer than this.

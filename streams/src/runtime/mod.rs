@@ -13,6 +13,7 @@ pub(crate) mod lookups;
 mod losses;
 mod metrics;
 mod orders;
+mod part;
 mod prepare;
 mod running;
 mod scrapes;

@@ -10,7 +10,8 @@ use crate::engine::{Commit, Task, Urgency};
 use crate::error::Result;
 use crate::layout::TaskId;
 use crate::plan::Delivery;
-use crate::runtime::commit::{Part, commit_position};
+use crate::runtime::commit::commit_position;
+use crate::runtime::part::Part;
 use crate::runtime::slot::Slot;
 use crate::timestamp::Timestamp;
 
