@@ -150,6 +150,10 @@ impl Task {
                         let (schemas, destination) = (schemas.clone(), destination.clone());
                         calls.spawn(async move { (id, schemas.import(&destination).await, None) });
                     }
+                    Effect::Ask(id, Request::Mirror) if matches!(mode, Mode::Run | Mode::Promote(_)) => {
+                        let erasures = erasures.clone();
+                        calls.spawn(async move { (id, erasures.list().await, None) });
+                    }
                     Effect::Ask(id, Request::End(request)) => {
                         let erasures = erasures.clone();
                         calls.spawn(async move { (id, erasures.promote(request).await, None) });

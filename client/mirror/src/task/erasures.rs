@@ -38,6 +38,8 @@ pub(super) struct Erasures {
     topics: Mutex<BTreeMap<(Bytes, Bytes), TopicErasures>>,
     problem: watch::Sender<Option<String>>,
     begun: watch::Sender<BTreeSet<TopicPartition>>,
+    /// The ids of the topics in the last answer of [`Self::list`].
+    listed: watch::Sender<Option<BTreeSet<Bytes>>>,
 }
 
 /// The result of a pass. Topics have their names at the destination.
@@ -59,10 +61,10 @@ impl Erasures {
         destination: Arc<DestinationCalls>,
         timeout: Duration,
     ) -> (Arc<Self>, JoinSet<()>) {
-        let (file, source, (topics, problem, begun)) =
+        let (file, source, (topics, problem, begun, listed)) =
             (file.clone(), Source::new(file.from.clone()), Default::default());
         let (erasures, mut task) =
-            (Arc::new(Self { file, source, destination, timeout, topics, problem, begun }), JoinSet::new());
+            (Arc::new(Self { file, source, destination, timeout, topics, problem, begun, listed }), JoinSet::new());
         if matches!(mode, Mode::Run | Mode::Promote(_)) {
             task.spawn(Arc::clone(&erasures).run(settings.round_interval));
         }
@@ -78,6 +80,22 @@ impl Erasures {
     /// Returns the partitions of the mirror that have begun an erasure since the last call.
     pub(super) fn take_begun(&self) -> BTreeSet<TopicPartition> {
         self.begun.send_replace(BTreeSet::new())
+    }
+
+    /// Answers [`Request::Mirror`]. A new topic is registered before the copier learns of it, and so before it has
+    /// records. The topics of the first answer are left to the pass that begins at the start.
+    pub(super) async fn list(&self) -> Answer {
+        let answer = self.destination.ask(Request::Mirror).await;
+        let Answer::Mirror(Ok(destination)) = &answer else { return answer };
+        let topics = destination.listed.mirrors.iter().flat_map(|mirror| &mirror.topics);
+        let ids: BTreeSet<Bytes> = topics.map(|topic| topic.topic_id.clone()).collect();
+        let has_new = self.listed.send_replace(Some(ids.clone())).is_some_and(|before| !ids.is_subset(&before));
+        let is_futile = !self.file.erasures && self.problem.borrow().is_some();
+        if has_new && !is_futile {
+            // A failure does not stop the copying. The next regular pass tries again, and warns.
+            drop(tokio::time::timeout(self.timeout, self.pass()).await);
+        }
+        answer
     }
 
     /// Promotes topics once they have all erasures, and then tells the source.

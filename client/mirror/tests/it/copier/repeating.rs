@@ -1,13 +1,16 @@
 //! Mirrors that repeat their source's erasures, and what the source learns of that.
 
+use std::time::Duration;
+
 use flowstone_client::copies::{ErasedPartition, Place, PlaceState};
 use flowstone_client::{AlterTopic, Client, NewTopic, Record};
-use flowstone_mirror::Outcome;
+use flowstone_mirror::task::Task;
+use flowstone_mirror::{Mode, Outcome, Settings};
 use flowstone_protocol::{TopicId, pb};
 
 use super::{all, file, finish, quick, run, sync};
 use crate::support::{client, cluster, records};
-use crate::world::until;
+use crate::world::{PATIENCE, until};
 
 async fn put(client: &Client, key: &str, value: &str) {
     let producer = client.producer().build().await.unwrap();
@@ -79,4 +82,25 @@ async fn mirror_repeats_erasures_on_request_and_before_its_promotion() {
     copier.shutdown().await;
     assert_eq!(values(&to).await, ["di", "new"]);
     assert_eq!(from.mirrors().forget("m", None, &[], false).await.unwrap(), ["t"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn source_knows_a_mirror_whose_copier_died_after_the_first_record() {
+    let (source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
+    let (from, to) = (client(&source).await, client(&destination).await);
+    from.admin().create_topic(NewTopic::new("t").partitions(1)).await.unwrap();
+    put(&from, "ada", "ada").await;
+    let without_later_passes = Settings { round_interval: Duration::from_secs(3600), ..quick() };
+    let copier = Task::new(file(&source, &destination, ""), without_later_passes, Mode::Run).timeout(PATIENCE);
+    let has_record = async || match to.admin().describe_topic("t").await {
+        Ok(topic) if topic.partitions[0].records > 0 => Ok(()),
+        other => Err(format!("{other:?}")),
+    };
+    tokio::select! {
+        outcome = copier.run() => panic!("the copier has ended: {outcome:?}"),
+        () = until("the copy of the record", has_record) => {}
+    }
+
+    from.keys("t").erase("ada").await.unwrap();
+    assert_eq!(mirror(&from, "ada", |_| true).await.records, PlaceState::Pending);
 }
