@@ -142,6 +142,7 @@ fn autopilot_marks_its_moves_and_outdated_ones_are_refused() {
 
     run(&mut cluster, shift(1, 2, Rule::Heal)).expect("begun");
     assert_eq!(first(&cluster, "t").autopilot_rule(), Some(Rule::Heal));
+    assert!(cluster.move_to("t", 0, &[3]).is_err_and(|error| error.message.contains("flowstone autopilot pause")));
     run(&mut cluster, cancel(2)).expect("its own");
     cluster.finish_moves();
     assert_eq!((first(&cluster, "t").autopilot_rule(), first(&cluster, "t").is_pinned()), (None, true));

@@ -126,9 +126,12 @@ pub(super) fn move_for(
         }
     }
     if entry.is_changing() {
+        let by = entry
+            .autopilot_rule()
+            .map_or("", |_| ", by the autopilot (`flowstone autopilot pause` prevents further moves)");
         return refuse(format!(
-            "topic `{}` partition {} is being moved already; wait until that is done, or cancel it: flowstone partition \
-             cancel-move {} {}",
+            "topic `{}` partition {} is being moved already{by}; wait until that is done, or cancel it: flowstone \
+             partition cancel-move {} {}",
             topic.name, tp.partition, topic.name, tp.partition
         ));
     }

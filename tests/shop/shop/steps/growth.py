@@ -13,10 +13,12 @@ def grow(shop: Shop) -> None:
     """A broker joins, and gets replicas from the autopilot. A single broker grows to three, with three replicas."""
     site = shop.primary
     if len(site.brokers) == 1:
+        site.cli("autopilot", "pause")
         site.add_broker()
         site.add_broker()
         site.wait_until_healthy()
         site.cli("topic", "alter", "__cluster_metadata", ".*", "-r", 3)
+        site.cli("autopilot", "resume")
         shop.trade()
         return
     new = site.add_broker()
