@@ -92,4 +92,7 @@ def _restore(shop: Shop, original: Site, backup: dict[str, Any], size: int) -> S
     site = shop.new_site(original.archive, size)
     site.cli("cluster", "restore", original.id, "--backup", backup["number"], "--yes")
     site.wait_until_healthy()
+    if size > 1:
+        # The topics of a single broker come back with one replica. The restore warns of that, and gives this remedy.
+        audit.eventually(lambda: site.cli("topic", "alter", ".*", "-r", size))
     return site
