@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -111,6 +113,19 @@ func consume(ctx context.Context) {
 	})
 }
 
+// sendAll sends the records together. Version 1.45 gets them one at a time: after a broken connection it can reorder
+// them, and then fails its own assertion "message out of sequence added to a batch".
+func sendAll(producer sarama.SyncProducer, records []*sarama.ProducerMessage) {
+	build, _ := debug.ReadBuildInfo()
+	size := len(records)
+	if strings.Contains(build.String(), "/sarama\tv1.45.") {
+		size = 1
+	}
+	for some := range slices.Chunk(records, size) {
+		cli.Check(producer.SendMessages(some))
+	}
+}
+
 func copyRecords(ctx context.Context) {
 	config := settings()
 	config.Producer.Transaction.ID = cli.Option("id")
@@ -136,7 +151,7 @@ func copyRecords(ctx context.Context) {
 					copies = append(copies, message(cli.Option("to"), record.Key, record.Value))
 				}
 				cli.Check(producer.BeginTxn())
-				cli.Check(producer.SendMessages(copies))
+				sendAll(producer, copies)
 				cli.Check(producer.AddMessageToTxn(records[len(records)-1], cli.Option("group"), nil))
 			case "commit":
 				cli.Check(producer.CommitTxn())
