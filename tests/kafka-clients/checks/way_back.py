@@ -122,7 +122,10 @@ class Upgrade:
     def hold(self) -> None:
         """Holds the upgrade through the only new broker, while an earlier one is the controller."""
         if self.controller().program == FLOWSTONE:
-            other = next(broker for broker in self.cluster.brokers if broker.program != FLOWSTONE)
+            rows = self.cluster.json("partition", "list", "--internal")
+            metadata = next(row for row in rows if row["topic"] == "__cluster_metadata")
+            voters = [self.cluster.broker(id) for id in metadata["replicas"] if id in metadata["in_sync"]]
+            other = next(broker for broker in voters if broker.program != FLOWSTONE)
             self.cluster.cli("partition", "transfer-leader", "__cluster_metadata", "0", "--to", other.id)
         expect_equal(self.upgrade("hold")["state"], "mixed", "the state after the hold")
         refused = self.context.start(self.upgrade_command("finish"))
