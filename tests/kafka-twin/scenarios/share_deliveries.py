@@ -32,7 +32,6 @@ RENEWING = {"is_renew_ack": True, "max_wait_ms": 0, "min_bytes": 0, "max_bytes":
 
 FETCHED = "records of a share fetch"
 CUT_BATCH = {1: delivers(FETCHED, "0x1"), 6: delivers(FETCHED, "0x1 1x1 2x1 3x1 4x1 5x1")}
-OTHER_STEPS = delivers(FETCHED, "0x4 1x4")
 GOES_ON = delivers(FETCHED, " ".join(f"{offset}x1" for offset in range(150, 200)))
 FROM_LOG_START = delivers(FETCHED, "6x1 7x1")
 NO_MARKERS = Known(FETCHED, "ShareFetch.*.gaps", flowstone=[])
@@ -227,7 +226,7 @@ def near_the_delivery_limit(twin: Twin) -> None:
     for _ in range(3):
         worker.fetch()
         worker.acknowledge([(0, 3, RELEASE)])
-    worker.fetch(view=only_deliveries, known=[OTHER_STEPS])
+    worker.fetch(view=only_deliveries)
 
 
 @scenario(slow=True)
