@@ -88,7 +88,8 @@ async fn mirror_repeats_erasures_on_request_and_before_its_promotion() {
 async fn source_knows_a_mirror_whose_copier_died_after_the_first_record() {
     let (source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let (from, to) = (client(&source).await, client(&destination).await);
-    from.admin().create_topic(NewTopic::new("t").partitions(1)).await.unwrap();
+    let topic = NewTopic::new("t").partitions(1).config("flowstone.key.index", "true").config("retention.ms", "-1");
+    from.admin().create_topic(topic).await.unwrap();
     put(&from, "ada", "ada").await;
     let without_later_passes = Settings { round_interval: Duration::from_secs(3600), ..quick() };
     let copier = Task::new(file(&source, &destination, ""), without_later_passes, Mode::Run).timeout(PATIENCE);
