@@ -77,7 +77,8 @@ async fn letters_written(client: &Client, queue: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn queue_continues_exactly_after_a_promotion_and_after_the_failback() {
     use JobOutcome::{Accept, Reject, ReleaseAfter};
-    let (first, second) = tokio::join!(cluster(1, &[]), cluster(2, &[]));
+    // A leader that moves back while it writes the dead letter would have it written twice.
+    let (first, second) = tokio::join!(cluster(1, &[]), cluster(2, &[("cluster.preferred_leaders", "false")]));
     let (a, b, topics) = (client(&first).await, client(&second).await, ["t", "dead"].map(String::from));
     for topic in &topics {
         a.admin().create_topic(NewTopic::new(topic)).await.unwrap();
@@ -105,6 +106,7 @@ async fn queue_continues_exactly_after_a_promotion_and_after_the_failback() {
     drop(copier);
 
     letters_written(&b, "q").await;
+    assert_eq!(records(&b, "dead", 0).await, [(0, "dead".to_owned()), (1, "due".to_owned())]);
     let jobs = take(&b, "q", 9).await;
     assert_eq!(Vec::from_iter(jobs.iter().map(|job| (job.receipt.offset(), job.deliveries))), [(4, 2)]);
     b.queue("q").settle(&[(jobs[0].receipt, Accept)]).await.unwrap();
