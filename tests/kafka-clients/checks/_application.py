@@ -82,6 +82,8 @@ class Application:
 
     def _start_copier(self) -> Process:
         options = {"to": self._output, "group": self._copiers, "id": self.driver.client.name}
+        # A transaction stays open during several restarts, which may take longer than the clients' default of a minute.
+        options["transaction.timeout.ms"] = "900000"
         return self.driver.start("copy", self._cluster, self._input, **options)
 
 

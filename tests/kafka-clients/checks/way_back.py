@@ -42,8 +42,6 @@ def way_back_during_moves(context: Context) -> str:
 class Upgrade:
     """Commands run with the earlier program, apart from `cluster upgrade`."""
 
-    restarts_before_transaction = 0
-
     def __init__(self, context: Context, size: int = 3) -> None:
         self.context, self.earlier = context, earlier_program()
         archive = context.path("archive")
@@ -97,9 +95,8 @@ class Upgrade:
         """Restarts each broker with `program`, the controller last, while a transaction is open."""
         cluster = self.cluster
         controller = self.controller()
+        self.application.begin()
         for number, broker in enumerate(sorted(cluster.brokers, key=lambda it: it is controller)):
-            if number == self.restarts_before_transaction:
-                self.application.begin()
             numbered.write(cluster, "compacted", [REPEATED] * REPEATS)
             self.repeated += REPEATS
             self.before_step()
@@ -202,9 +199,6 @@ class Upgrade:
 
 class MovingUpgrade(Upgrade):
     """Each step begins while partitions are being moved."""
-
-    # A transaction would time out during the moves of all four restarts.
-    restarts_before_transaction = 3
 
     def before_step(self) -> None:
         cluster = self.cluster
