@@ -100,6 +100,12 @@ impl Outbox {
         self.len
     }
 
+    /// Returns whether all outcomes that end a lock are confirmed.
+    pub(super) fn has_only_renewals(&self) -> bool {
+        let unsent = self.unsent.values().flat_map(|unsent| &unsent.entries);
+        unsent.chain(self.sent.values().flat_map(|sent| &sent.entries)).all(|entry| entry.outcome == Outcome::Renew)
+    }
+
     pub(super) fn add(&mut self, receipt: Receipt, mut outcome: Outcome, reply: Reply, deadline: Duration) {
         if let Outcome::Reject(reason) = &mut outcome {
             *reason = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned();

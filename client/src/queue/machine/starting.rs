@@ -129,9 +129,13 @@ impl Machine {
 
     /// Lets a record that must be alone start, once a crash would cost only long jobs a delivery.
     pub(super) fn clear_way_for_alone(&mut self, now: Duration) {
-        let is_clear = (self.is_quiet() && self.is_confirmed()) || self.patient_until <= now;
+        if self.alone != Some(Alone::Waiting) {
+            return;
+        }
+        // If a leader answers slowly, a renewal of the waiting record's own lock is always under way.
+        let is_clear = (self.is_quiet() && self.outbox.has_only_renewals()) || self.patient_until <= now;
         let is_free = self.running == 0 || (self.long_from <= now && self.running < self.settings.jobs_max);
-        if self.alone == Some(Alone::Waiting) && is_free && is_clear {
+        if is_free && is_clear {
             self.alone = Some(Alone::Ready(now));
         }
     }

@@ -154,6 +154,17 @@ fn suspect_waits_with_its_lock_until_the_worker_has_no_other() {
 }
 
 #[test]
+fn suspect_starts_although_a_renewal_is_always_under_way() {
+    let mut world = worker(8, &[0, 0]);
+    // A round trip takes longer than the time between two renewals.
+    world.delay = LOCK * 11 / 40;
+    world.logs[1].push(Stored { is_suspect: true, ..Stored::default() });
+    let suspect = world.next();
+    assert!(world.now < 2 * LOCK, "{:?}", world.now);
+    assert_eq!((world.stored(suspect).deliveries, world.given_back), (1, 0));
+}
+
+#[test]
 fn suspect_starts_beside_a_job_that_has_run_for_ten_seconds() {
     let mut world = worker(8, &[2, 0]);
     let (long, _longer) = (world.next(), world.next());
