@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::time::Instant;
 use tempfile::TempDir;
 
 /// Deliveries of a record. The test's own kills must not use them up.
@@ -18,6 +20,9 @@ const ATTEMPTS: &str = "8";
 const KEYS: usize = 20;
 /// The record whose command kills its worker.
 const POISON: usize = 7;
+
+/// Makes the tests with 50 workers take turns. With less than a core, their records arrive faster than they are finished.
+static FIFTY_WORKERS: Mutex<()> = Mutex::new(());
 
 /// The workers of the queue `mail`, whose records are numbers.
 struct Crew {
@@ -76,13 +81,19 @@ impl Crew {
     }
 
     /// Waits until `count` further commands have ended, or all that can.
-    fn goes_on(&mut self, count: usize) {
-        let wanted = self.done().len() + count;
+    fn goes_on(&mut self, cluster: &Cluster, count: usize) {
+        let (wanted, began) = (self.done().len() + count, Instant::now());
         until_within(HANG, "the workers go on", || {
             self.revive();
             let done = self.done();
-            let is_done = |number: usize| number % KEYS == POISON || done.contains(&number);
-            done.len() >= wanted || (0..self.written).all(is_done)
+            let (ended, done) = (done.len(), BTreeSet::from_iter(done));
+            let open = Vec::from_iter((0..self.written).filter(|it| it % KEYS != POISON && !done.contains(it)));
+            if ended >= wanted || open.is_empty() {
+                return Ok(());
+            }
+            // The commands are too costly for each look.
+            let state = if began.elapsed() > HANG / 2 { state_of_queue(cluster) } else { String::new() };
+            Err(format!("{ended} of {wanted} commands have ended, and these records are open: {open:?}\n{state}"))
         });
     }
 
@@ -105,6 +116,13 @@ impl Crew {
             assert_eq!(done, Vec::from_iter((key..self.written).step_by(KEYS).filter(|number| *number != POISON)));
         }
     }
+}
+
+/// Describes the queue `mail`, its dead letters and the cluster, for the message of a failure.
+fn state_of_queue(cluster: &Cluster) -> String {
+    [&["queue", "describe", "mail", "--open=20"][..], &["consume", "dead", "-e"], &["partition", "list"]]
+        .map(|command| cluster.ok(command).unwrap_or_else(|error| error.to_string()))
+        .join("\n")
 }
 
 /// Returns the number of records that `flowstone verify queue` has written.
@@ -135,11 +153,11 @@ fn survives_kills(rounds: usize, processes: usize, flags: &[&str]) -> Value {
         let (partition, to) = ((round % 3).to_string(), leader.to_string());
         cluster.eventually(&["partition", "transfer-leader", "jobs", &partition, "--to", &to]).expect("it leads");
         crew.write(&cluster, 160);
-        crew.goes_on(10);
+        crew.goes_on(&cluster, 10);
         crew.workers[round % processes] = crew.worker();
         cluster.broker(leader).kill().expect("it runs");
         cluster.wait_leader("checked", round % 3, Some(leader)).expect("another leads");
-        crew.goes_on(100);
+        crew.goes_on(&cluster, 100);
         verify_goes_on(&cluster, &mut crew);
     }
     verify.signal(Signal::INT).expect("it runs");
@@ -160,11 +178,13 @@ fn queues_finish_every_record_although_leaders_and_workers_are_killed() {
 #[test]
 #[ignore = "long: kills twelve leaders under 50 workers"]
 fn queues_of_fifty_workers_finish_every_record_although_leaders_and_workers_are_killed() {
+    let _turn = FIFTY_WORKERS.lock();
     eprintln!("{:#}", survives_kills(12, 6, &["--workers", "50"]));
 }
 
 #[test]
 #[ignore = "long: kills six leaders under 50 workers"]
 fn each_job_of_a_transaction_has_one_output_although_leaders_and_workers_are_killed() {
+    let _turn = FIFTY_WORKERS.lock();
     eprintln!("{:#}", survives_kills(6, 3, &["--workers", "50", "--rate", "100", "--transactions"]));
 }
