@@ -140,7 +140,16 @@ fn settle(
     // A joining replica without entries does not vote.
     let fresh: Vec<ReplicaLocation> = entry.joining().filter(|place| has_nothing(place.replica)).copied().collect();
     let mut possible_voter_sets = entry.possible_voter_sets();
-    possible_voter_sets.iter_mut().for_each(|voters| voters.retain(|voter| !fresh.contains(voter)));
+    for voters in &mut possible_voter_sets {
+        voters.retain(|voter| !fresh.contains(voter));
+        // A lost replica and its lost successor count once. Otherwise one broker of three would be half of the voters.
+        let is_lost = |place: &ReplicaLocation| told.contains_key(&place.replica);
+        for successor in entry.joining().filter(|place| is_lost(place)) {
+            if voters.contains(successor) {
+                voters.retain(|voter| voter == successor || voter.directory != successor.directory || !is_lost(voter));
+            }
+        }
+    }
     // With joint changes, no new replica votes while the move can be cancelled.
     let only_old_vote = table.feature_level() >= JOINT_CHANGES.cast_signed() && !entry.may_remove();
     let has_majority_of = |is_counted: &dyn Fn(&ReplicaLocation) -> bool| {
@@ -282,6 +291,24 @@ mod tests {
         assert!(entry.leaving().iter().any(|place| place.replica == replicas[1]) && entry.may_remove());
         assert_eq!(story.due(&cluster, 2).len(), 0, "a repeated report of a handled loss is ignored");
         story.tell(&cluster, tp, replicas[1], ReportedLoss::Lost);
+        assert_eq!(story.due(&cluster, 3).len(), 0);
+    }
+
+    #[test]
+    fn successor_that_is_lost_too_is_replaced_unless_another_voter_is_lost() {
+        let (mut cluster, tp, replicas) = world();
+        let mut story = Story::new();
+        story.tell(&cluster, tp, replicas[1], ReportedLoss::Lost);
+        let due = story.due(&cluster, 1);
+        cluster.run_all(due);
+        let successor = cluster.table().partition(tp).expect("there").replicas()[1].replica;
+        story.tell(&cluster, tp, successor, ReportedLoss::Lost);
+        let due = story.due(&cluster, 2);
+        assert!(
+            matches!(due[..], [MetadataCommand::ReplaceReplica { replica, .. }] if replica == successor),
+            "{due:?}"
+        );
+        story.tell(&cluster, tp, replicas[0], ReportedLoss::Lost);
         assert_eq!(story.due(&cluster, 3).len(), 0);
     }
 

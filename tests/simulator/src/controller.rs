@@ -253,13 +253,18 @@ impl World {
 
     /// Fails the run if a replica reports data loss although the simulator has not damaged its files.
     pub(crate) fn check_lost(&mut self, broker: usize, who: Listener, health: &Health) {
-        let Health::Lost { message, .. } = health else { return };
+        let Health::Lost { message, lost_memory, .. } = health else { return };
         // The replica may have been replaced without knowing it yet.
         let is_wanted = self.groups[self.group_of(who.tp)].places().any(|place| place.replica == who.replica);
         if !is_wanted {
             return;
         }
-        if !self.damaged.contains(&who) && !self.brokers[broker].rots {
+        if self.damaged.contains(&who) || self.brokers[broker].rots {
+            return;
+        }
+        if *lost_memory && self.may_distrust_copy(broker, who) {
+            self.damage(who);
+        } else {
             self.fail(&format!(
                 "{}: replica {} is lost, and nothing of it was damaged: {message}",
                 who.tp, who.replica

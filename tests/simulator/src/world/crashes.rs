@@ -97,6 +97,12 @@ impl World {
         }
     }
 
+    /// Returns whether `who` is a relaxed replica that has never run, on a machine whose power has failed. If its
+    /// process has ended with the copy, the broker cannot tell whether the power failed before or after that.
+    pub(crate) fn may_distrust_copy(&self, broker: usize, who: Listener) -> bool {
+        self.plan.is_relaxed(who.tp) && self.brokers[broker].boots > 0 && !self.last_index.contains_key(&who)
+    }
+
     /// Records that a replica may have lost data, because of a fault that the simulator has caused.
     pub(crate) fn damage(&mut self, who: Listener) {
         self.damaged.push(who);

@@ -73,6 +73,14 @@ fn every_seed_holds_and_replays_exactly() {
     );
 }
 
+#[test]
+fn relaxed_copy_that_ends_with_a_kill_after_a_power_failure_is_replaced() {
+    let _recording = panics::record();
+    for (seed, course) in [(1638, "the copy follows a recovery"), (3476, "the copy replaces a lost replica")] {
+        assert_eq!(run(seed).broken, None, "{course}");
+    }
+}
+
 /// Returns the kinds of events that have not occurred.
 fn missing(counts: &Counts) -> Vec<&'static str> {
     counts.missing("")
