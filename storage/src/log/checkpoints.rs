@@ -17,7 +17,7 @@ impl Log {
     }
 
     /// Returns the newest durable checkpoint and its file path, for
-    /// [`checkpoint::read_file`](crate::checkpoint::read_file). A snapshot for another replica consists of this
+    /// [`checkpoint::read_file`]. A snapshot for another replica consists of this
     /// checkpoint and the log entries from the current [`Self::first_index`] on.
     pub fn newest_checkpoint_file(&self) -> (&Checkpoint, PathBuf) {
         (&self.checkpoint, self.dir.join(Checkpoint::file_name(self.checkpoint.applied)))
