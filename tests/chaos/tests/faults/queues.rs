@@ -21,7 +21,7 @@ const KEYS: usize = 20;
 /// The record whose command kills its worker.
 const POISON: usize = 7;
 
-/// Makes the tests with 50 workers take turns. With less than a core, their records arrive faster than they are finished.
+/// Makes the tests with 50 workers take turns. With less than a core, such a test can time out.
 static FIFTY_WORKERS: Mutex<()> = Mutex::new(());
 
 /// The workers of the queue `mail`, whose records are numbers.
@@ -91,7 +91,7 @@ impl Crew {
             if ended >= wanted || open.is_empty() {
                 return Ok(());
             }
-            // The commands are too costly for each look.
+            // Describing the queue starts three processes, so it waits until a failure is likely.
             let state = if began.elapsed() > HANG / 2 { state_of_queue(cluster) } else { String::new() };
             Err(format!("{ended} of {wanted} commands have ended, and these records are open: {open:?}\n{state}"))
         });
