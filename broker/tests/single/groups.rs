@@ -591,6 +591,31 @@ async fn later_member_with_same_instance_id_replaces_earlier() {
     world.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn busy_member_learns_that_it_was_replaced() {
+    let mut world = World::with(&[]).await;
+    world.create("orders", 1).await;
+    found(&world).await;
+    let named = |id: u32| pb::JoinGroup { instance_id: "host-1".to_owned(), ..join(&id.to_string(), &["orders"]) };
+    let mut earlier = Member::join(&world, named(0)).await;
+    for id in 1..100 {
+        let heartbeat = ask(Ask::Heartbeat(pb::MemberHeartbeat { owned_set: id % 2 == 0, ..Default::default() }));
+        let ended = async {
+            loop {
+                // The stream may have ended already.
+                drop(earlier.requests.try_send(heartbeat.clone()));
+                if let Told::Ended(error) = earlier.told().await {
+                    return Error::from_detail(&error);
+                }
+            }
+        };
+        let (ended, later) = tokio::join!(ended, Member::join(&world, named(id)));
+        assert_eq!(ended.code, ErrorCode::FencedInstance, "replaced by member {id}");
+        earlier = later;
+    }
+    world.stop().await;
+}
+
 #[tokio::test]
 async fn assignments_follow_created_and_deleted_topics() {
     let mut world = World::with(SHORT).await;

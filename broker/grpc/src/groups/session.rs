@@ -118,6 +118,7 @@ async fn run(
         return Err(Error::new(ErrorCode::InvalidRequest, "a session begins with `join`"));
     };
     let report = TaskReport::new(asked.standbys, parse_readiness(asked.readiness.take().unwrap_or_default())?)?;
+    let instance = asked.instance_id.clone();
     let Joined { member, epoch, session_timeout_ms, heartbeat_interval } =
         join(node, caller, parse_join(asked)?, report).await?;
     let joined = pb::Joined {
@@ -134,6 +135,7 @@ async fn run(
     };
     session.member.disconnect();
     if let End::Over(error) = end {
+        let error = session.member.reason_for_end(&instance, error);
         node.metrics.refused(Api::Groups, &error);
         let told = pb::SessionResponse { response: Some(Told::Ended(error.to_detail())) };
         // If the client does not read, it gets no error, only the end of the stream.

@@ -280,6 +280,16 @@ impl Membership {
         decided(node, &self.led.partition, command).await.map(|_| ())
     }
 
+    /// Returns what to tell the member with this instance id, whose session ends because of `error`.
+    ///
+    /// The session may find its member gone before the join that has replaced it gives the reason. After
+    /// `UNKNOWN_MEMBER` the client would join again, and replace its successor.
+    pub fn reason_for_end(&self, instance: &str, error: Error) -> Error {
+        let holder = self.led.view.with(|table| table.group(&self.group)?.instance(instance).cloned());
+        let is_replaced = holder.is_some_and(|holder| holder != self.id);
+        if is_replaced && error.code == ErrorCode::UnknownMember { fenced_instance() } else { error }
+    }
+
     /// Returns the error for a member that is no longer in the group: the coordinator's reason for removing it if there
     /// is one, or else `UNKNOWN_MEMBER`.
     pub(super) fn no_member(&self) -> Error {
