@@ -264,10 +264,12 @@ impl Erasures {
     }
 
     /// Returns the index up to which a copy that is at `done` gets by removing the erased records below `reached`.
-    pub fn done_below(&self, done: RaftIndex, reached: Offset) -> RaftIndex {
+    /// `next_index` is the index of the log's entry at that offset.
+    pub fn done_below(&self, done: RaftIndex, reached: Offset, next_index: RaftIndex) -> RaftIndex {
         let left = self.all().iter().filter(|it| it.last_index > done && it.removes_to() > reached);
-        let first_left = left.map(|it| if it.index > done { it.index } else { it.last_index }).min();
-        first_left.map_or(self.last_index(), |index| RaftIndex::new(index.get() - 1)).max(done)
+        // A new erasure may have replaced an unfinished one of its key. That one ended before its own entry.
+        let first_left = left.map(|it| if it.index > done { it.index.min(next_index) } else { it.last_index }).min();
+        first_left.map_or(self.last_index(), |index| RaftIndex::new(index.get().saturating_sub(1))).max(done)
     }
 
     /// Applies the entry at `index` in a log that starts at `log_start`. Returns whether it has changed anything.

@@ -99,7 +99,8 @@ impl Log {
         let up_to = limits.up_to.min(self.checkpoint.applied);
         let mut inputs = self.inputs(Duration::ZERO, last_stable, &CompactionLimits { up_to, ..limits });
         inputs.retain(|input| input.name.base_offset < offsets.end);
-        let to = erasures.done_below(done, inputs.last().map_or(self.local_start().0, |input| input.end_offset));
+        let (reached, next_index) = inputs.last().map_or(self.local_start(), |it| (it.end_offset, it.end_index));
+        let to = erasures.done_below(done, reached, next_index);
         let is_finished = |step: RaftIndex| done < step && step <= to;
         if !erasures.all().iter().any(|it| is_finished(it.index) || is_finished(it.last_index)) {
             return None;

@@ -300,6 +300,25 @@ fn no_pass_begins_before_it_can_finish_an_erasure() {
 }
 
 #[test]
+fn erasure_that_a_later_one_has_replaced_is_not_done_early() {
+    let mut run = Run::new(0);
+    run.write(vec!["bob".into()], true);
+    let end = run.log.end_offset();
+    run.seal();
+    run.write(vec!["ada".into()], true);
+    run.erase("ada".into());
+    let replaced = run.log.last_index();
+    run.change(ErasureChange::Begin { key: KeyHash::of(b"bob"), end, tombstone_until: None });
+    run.erase("ada".into());
+    source::checkpoint(&mut run.log);
+    let pass = run.begin_erasure();
+    run.pass(pass);
+    run.check();
+    assert!(run.log.erased_to() < replaced, "the record of `ada` is in the active segment");
+    run.finish();
+}
+
+#[test]
 fn neither_a_failed_removal_nor_the_output_of_a_failed_pass_keeps_a_record() {
     for removals in 0..8 {
         let mut run = Run::new(0);
