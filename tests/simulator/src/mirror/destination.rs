@@ -198,6 +198,7 @@ pub(super) async fn append(caller: &Caller, request: pb::AppendCopiedRequest) ->
             batches: split_copied(request.batches, expected_offset, limits)?,
         };
         let handle = host.process.handle(tp)?;
+        let log_start = handle.status().log_start;
         let result = reply_to(|reply| handle.append_copied(copied, Permit::unbounded(), reply)).await;
         let outcome = result.as_ref().map(|answer| answer.is_appended).map_err(|error| error.code);
         host.process.tell(move |world| match outcome {
@@ -206,11 +207,12 @@ pub(super) async fn append(caller: &Caller, request: pb::AppendCopiedRequest) ->
             Ok(false) => world.counts.copies_misplaced += 1,
             Err(code) => world.counts.copies_after_promotion += u64::from(code == ErrorCode::NotAMirror),
         });
-        result
+        result.map(|answer| (answer, log_start))
     };
     let unknown = pb::AppendCopiedResult { request_id, end_offset: -1, source_epoch: -1, ..Default::default() };
     match caller.call(To::Leader(tp), append).await {
-        Ok(WritersAnswer { is_appended, state, end }) => pb::AppendCopiedResult {
+        Ok((WritersAnswer { is_appended, state, end }, log_start)) => pb::AppendCopiedResult {
+            log_start: Some(log_start.get()),
             end_offset: end.get(),
             source_epoch: state.source_epoch.get(),
             skipped_offsets: state.skipped_offsets,

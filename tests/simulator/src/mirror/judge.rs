@@ -73,8 +73,8 @@ impl World {
                 (None, false) => return Err(format!("a copier has written at offset {at} after the promotion")),
             };
             let deleted_to = source.start_at(batch.at);
-            if at <= deleted_to {
-                // The source cannot tell any more whether it had the records before this batch.
+            if at <= deleted_to.max(mirror.start_at(batch.at)) {
+                // One side has deleted the records before this batch, so they cannot be compared any more.
                 logs.clone_from(&all);
             }
             let (skipped_to, thinning) = (has_records.then_some(state.skipped_to), &self.mirroring.thinning);

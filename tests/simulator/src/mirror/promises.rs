@@ -114,8 +114,8 @@ impl World {
         let id = topic_id(&report.topic_id);
         self.mirroring.caught_up.extend((report.caught_up_at_ms > 0).then_some(id));
         for pair in self.mirrored().into_iter().filter(|(_, mirror)| mirror.topic == id) {
-            let stop = report.partitions.iter().find(|it| it.partition == pair.1.partition.get());
-            if let Some(stop) = stop.filter(|it| !it.stopped.is_empty()) {
+            let reported = report.partitions.iter().find(|it| it.partition == pair.1.partition.get());
+            if let Some(stop) = reported.filter(|it| !it.stopped.is_empty()) {
                 self.judge_stop(pair, &stop.stopped)?;
             }
             // The times are those of the controller's wall clock.
@@ -123,7 +123,8 @@ impl World {
                 let [synced, caught_up] = [report.synced_at_ms.max(report.synced_alone_at_ms), report.caught_up_at_ms]
                     .map(|time| moment_of_wall(Timestamp::new(time)));
                 let held = self.has_records(pair, synced.max(caught_up)).and_then(|()| self.has_offset(pair, synced));
-                held.and_then(|()| self.is_equal(pair, synced)).map_err(|what| {
+                let lacking = reported.and_then(|it| it.offsets_before_start).unwrap_or(0);
+                held.and_then(|()| self.is_equal(pair, synced, lacking)).map_err(|what| {
                     format!("recovery point: synced at {synced:?}, caught up at {caught_up:?}, but {what}")
                 })?;
                 self.counts.recovery_points += u64::from(report.synced_at_ms > 0);
@@ -159,13 +160,15 @@ impl World {
     }
 
     /// Checks that a mirror has the very batches that its source had before `time`, and still has. Unlike
-    /// [`Self::has_records`], it also holds for a source that has lost records.
-    fn is_equal(&self, (source, mirror): (TopicPartition, TopicPartition), time: Duration) -> Held {
+    /// [`Self::has_records`], it also holds for a source that has lost records. It leaves out the offsets before the
+    /// mirror's log start only as far as the copier reports them as `lacking`.
+    fn is_equal(&self, (source, mirror): (TopicPartition, TopicPartition), time: Duration, lacking: u64) -> Held {
         let (log, copy) = (self.transcripts.of(source), self.transcripts.of(mirror));
         if log.has_gap || copy.has_gap || self.is_compacted(source) {
             return Ok(());
         }
         let start = log.start_at(self.now);
+        let start = copy.start_at(self.now).clamp(start, start.plus(lacking as i64));
         let is_due = |it: &&Committed| it.at < time && it.fate == Fate::Visible && it.header.base_offset >= start;
         let is_copied = |original: &&Committed| {
             let at = copy.batches.binary_search_by_key(&original.header.base_offset, |it| it.header.base_offset);

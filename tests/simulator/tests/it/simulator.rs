@@ -81,6 +81,12 @@ fn relaxed_copy_that_ends_with_a_kill_after_a_power_failure_is_replaced() {
     }
 }
 
+#[test]
+fn emptied_mirror_reports_that_it_lacks_the_offsets_that_its_source_has_used_again() {
+    let _recording = panics::record();
+    assert_eq!(run(9001).broken, None);
+}
+
 /// Returns the kinds of events that have not occurred.
 fn missing(counts: &Counts) -> Vec<&'static str> {
     counts.missing("")
