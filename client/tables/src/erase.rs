@@ -9,7 +9,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
-use flowstone_client::Client;
+use flowstone_client::{Client, Isolation};
 use flowstone_erasure::{Key, Matcher};
 use flowstone_registry::{Registry, SchemaId};
 use flowstone_table_columns::{self as columns, Rewriter, scan};
@@ -63,22 +63,33 @@ impl Eraser {
     /// Notes records of the keys that writers have yet to add. Call it before [`Self::erase`].
     pub async fn search_topic(&mut self, client: &Client) -> Result<()> {
         let progress = self.table.load().await?.progress;
-        let (topic, mut found) = (Topic::look_up(client, &progress.topic).await?, Found::new());
+        let topic = Topic::look_up(client, &progress.topic).await?;
+        let (mut committed, mut unstable) = (Found::new(), Found::new());
         topic::check_id(&topic.description, &progress)?;
         loop {
             for info in &topic.offsets {
                 let from = progress.position(info.partition).offset.max(info.log_start);
-                topic::scan(client, info, from, info.last_stable_offset, |it| self.compare(it.key_bytes(), &mut found))
-                    .await?;
+                let stable_end = info.last_stable_offset.max(from);
+                for (offsets, isolation, found) in [
+                    (from..stable_end, Isolation::ReadCommitted, &mut committed),
+                    (stable_end..info.high_watermark, Isolation::ReadUncommitted, &mut unstable),
+                ] {
+                    topic::scan(client, info, offsets, isolation, |it| self.compare(it.key_bytes(), found)).await?;
+                }
             }
             if !self.load_schemas().await? {
                 break;
             }
         }
-        if !found.is_empty() {
-            let what = "has records of the keys that writers will add; run `flowstone key erase` with `--wait` first";
-            self.erased.unreached.push(format!("the topic {} {what}", progress.topic));
-        }
+        let which = match (committed.is_empty(), unstable.is_empty()) {
+            (true, true) => return Ok(()),
+            (false, _) => "that writers will add",
+            (true, false) => "in or behind an open transaction, which writers may add",
+        };
+        self.erased.unreached.push(format!(
+            "the topic {} has records of the keys {which}; run `flowstone key erase` with `--wait` first",
+            progress.topic
+        ));
         Ok(())
     }
 

@@ -1,6 +1,8 @@
 //! Compares a table's progress with its topic, and says what to do if they do not fit.
 
-use flowstone_client::{Client, Cursor, ErrorCode, OffsetInfo, OffsetSpec, RecordRef, TopicDescription};
+use std::ops::Range;
+
+use flowstone_client::{Client, Cursor, ErrorCode, Isolation, OffsetInfo, OffsetSpec, RecordRef, TopicDescription};
 use flowstone_tables::{Error, ErrorKind, Position, Progress, Result};
 
 /// A topic at one moment.
@@ -78,16 +80,19 @@ pub(crate) fn check_id(topic: &TopicDescription, progress: &Progress) -> Result<
     Ok(())
 }
 
-/// Calls `visit` with each committed record of one partition in `from..end`, but the tombstones of erasures.
+/// Calls `visit` with each record of one partition in `from..end`, but the tombstones of erasures.
 pub(crate) async fn scan(
     client: &Client,
     of: &OffsetInfo,
-    from: i64,
-    end: i64,
+    Range { start: from, end }: Range<i64>,
+    isolation: Isolation,
     mut visit: impl FnMut(RecordRef<'_>),
 ) -> Result<()> {
     const SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(60);
-    let (mut reader, mut next) = (client.consumer().reader().map_err(of_cluster)?, from);
+    if from >= end {
+        return Ok(());
+    }
+    let (mut reader, mut next) = (client.consumer().isolation(isolation).reader().map_err(of_cluster)?, from);
     reader.add(&of.topic, of.partition, cursor(Position::at(from))).await.map_err(of_cluster)?;
     while next < end {
         let silent =

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_client::Client;
+use flowstone_client::{Client, Isolation};
 use flowstone_table_columns::scan;
 use flowstone_tables::{Error, ErrorKind, Progress, Refusal, Result, Table, Version};
 use serde::Serialize;
@@ -73,8 +73,10 @@ pub async fn verify(client: &Client, table: &Table, version: &Version) -> Result
         let mut tally = tallies.remove(&info.partition).unwrap_or_else(|| Tally::new(info.partition, progress));
         let (from, end) = (info.log_start.max(tally.trusted_from), progress.position(info.partition).offset);
         let may_be_dropped = |time_ms| progress.dropped_before_ms > Some(time_ms);
-        topic::scan(client, info, from, end, |it| tally.add_record(it.offset(), may_be_dropped(it.timestamp())))
-            .await?;
+        topic::scan(client, info, from..end, Isolation::ReadCommitted, |it| {
+            tally.add_record(it.offset(), may_be_dropped(it.timestamp()))
+        })
+        .await?;
         let behind = (info.last_stable_offset - end).max(0);
         results.push(Verified { behind, ..tally.finish(if topic.may_be_compacted() { end } else { from }) });
     }

@@ -1,9 +1,11 @@
 //! `flowstone table erase`.
 
 use super::{Site, until_logged};
-use crate::running::Ended;
+use crate::running::{Ended, Running};
+use flowstone_test_support::blocking::until;
 use rustix::process::Signal;
 use serde_json::json;
+use std::io::Write;
 
 #[test]
 fn erased_key_leaves_all_files_and_a_late_writer_does_not_bring_it_back() {
@@ -43,6 +45,28 @@ fn erased_key_leaves_all_files_and_a_late_writer_does_not_bring_it_back() {
     std::fs::remove_file(lost).expect("removed");
     site.run("table erase t bob --dry-run").fails(1, &["would erase 1 row", "restore the file"]);
     site.run("table erase t bob --yes").fails(1, &["erased 1 row", "restore the file"]);
+}
+
+#[test]
+fn key_in_or_behind_an_open_transaction_leaves_the_erasure_incomplete() {
+    let site = Site::new("-p 1");
+    site.produce(3);
+    site.copy();
+    let mut open = Running::spawn(site.command("produce t -k = --transactional-id job"));
+    open.child.stdin.as_mut().expect("piped").write_all(b"k1=open\n").expect("sent");
+    until("the open record", || site.run("consume t -e --isolation read_uncommitted").text().contains("open"));
+    site.feed("produce t -k =", "k2=behind\n").ok();
+
+    site.run("table erase t k0 --yes").ok();
+    for key in ["k1", "k2"] {
+        site.run(&format!("table erase t {key} --yes")).fails(1, &["erased 1 row", "an open transaction"]);
+    }
+
+    // The next producer with this id aborts the transaction, and an aborted record becomes no row.
+    site.feed("produce t -k = --transactional-id job", "k3=last\n").ok();
+    until("the end of the transaction", || site.run("consume t -e").text().contains("last"));
+    site.run("table erase t k1 --yes").ok();
+    site.run("table erase t k2 --yes").fails(1, &["writers will add"]);
 }
 
 #[test]
