@@ -189,7 +189,13 @@ pub(super) async fn change_job(call: Call) -> Answer {
         (Action::Drop, None) => ChangeJob::drop(name, partition, offset),
         (Action::RunNow, None) => ChangeJob::run_now(name, partition, offset),
     };
-    let changed = call.admin()?.change_job(change.topic(topic.unwrap_or_default())).await?;
+    let changed = match call.admin()?.change_job(change.topic(topic.unwrap_or_default())).await {
+        // The offset is beyond the end, so 410 would wrongly say that its record was deleted.
+        Err(error) if error.code() == ErrorCode::OffsetOutOfRange => {
+            return Err(Failure::from(error).with_status(StatusCode::NOT_FOUND));
+        }
+        changed => changed?,
+    };
     if changed.before.is_none() {
         let message = format!("the queue has no unfinished job at offset {offset} of {}/{partition}", changed.topic);
         return Err(Failure::invalid(message).with_status(StatusCode::NOT_FOUND));

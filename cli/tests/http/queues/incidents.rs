@@ -20,6 +20,7 @@ async fn paused_queue_has_its_jobs_changed_and_retried_and_its_history_shows_tha
     let job = |action: &str, offset: u32| json!({"action": action, "partition": 0, "offset": offset});
     post("job", job("drop", 0)).await.ok();
     post("job", job("drop", 0)).await.fails(404, "INVALID_REQUEST");
+    post("job", job("drop", 2)).await.fails(404, "OFFSET_OUT_OF_RANGE");
     post("job", job("accept", 1)).await.fails(400, "INVALID_REQUEST");
     post("job", job("reject", 1)).await.ok();
     queue.once(|it| it["dead_letters"] == 1 && it["figures"]["lag"] == 0).await;
