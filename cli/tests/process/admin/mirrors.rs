@@ -161,6 +161,48 @@ fn forced_promotion_keeps_a_topic_apart_that_the_groups_have_passed() {
 }
 
 #[test]
+fn failback_after_a_forced_promotion_refuses_only_the_topic_with_uncopied_records() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let cluster = |name: &str| {
+        let kafka = free_address().to_string();
+        (Setup::new(&folder.path().join(name)).set(&format!("listen.kafka={kafka}")).start(), kafka)
+    };
+    let ((primary, primary_kafka), (standby, standby_kafka)) = (cluster("primary"), cluster("standby"));
+    let file = |name: &str, from: &str, to: &Daemon| {
+        let path = folder.path().join(format!("{name}.toml"));
+        let text = format!("name = '{name}'\ntopics = '.*'\nfrom.kafka = '{from}'\nto.server = '{}'", to.server);
+        std::fs::write(&path, text).expect("written");
+        path.to_str().expect("UTF-8").to_owned()
+    };
+    let (forth, back) = (file("forth", &primary_kafka, &standby), file("back", &standby_kafka, &primary));
+    let write = |cluster: &Daemon, value: &[u8]| {
+        for topic in ["ahead", "level"] {
+            cluster.feed(&["produce", topic], value).ok();
+        }
+    };
+    primary.run(&["topic", "create", "ahead", "level"]).ok();
+    write(&primary, b"copied\n");
+    let copier = Running::start(&["mirror", "run", &forth]);
+    wait_for_sync(&standby, "forth");
+    copier.signal(Signal::TERM).expect("it runs");
+    copier.end().ok();
+    primary.feed(&["produce", "ahead"], b"uncopied\n").ok();
+    flowstone(&["mirror", "promote", &forth, "--force"]).ok();
+    write(&standby, b"new\n");
+
+    primary.run(&["topic", "freeze", ".*"]).ok();
+    flowstone(&["mirror", "reverse", &back]).fails(1, &["1 topic joined", "topic ahead cannot be reversed", "save"]);
+    assert_eq!(primary.run(&["consume", "ahead", "-e"]).text(), "copied\nuncopied\n");
+    primary.run(&["topic", "delete", "ahead"]).ok();
+    standby.run(&["topic", "freeze", ".*"]).ok();
+    flowstone(&["mirror", "promote", &back]).ok();
+    write(&primary, b"back\n");
+    for topic in ["ahead", "level"] {
+        assert_eq!(primary.run(&["consume", topic, "-e", "-f", "%o:%v "]).text(), "0:copied 1:new 2:back ");
+    }
+}
+
+#[test]
 fn commands_say_what_a_mirror_lacks() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let setup = |name: &str| Setup::new(&folder.path().join(name));
