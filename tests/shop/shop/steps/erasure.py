@@ -59,6 +59,9 @@ def forget_with_kill(shop: Shop) -> None:
     if len(shop.primary.brokers) > 1:
         expect(customer.receipt()["records"] != "done", "the erasure is called done while a broker is down")
     broker.start()
+    if len(shop.primary.brokers) == 1:
+        # No other broker can answer the command meanwhile.
+        broker.wait_until_ready()
     customer.erase("--status", "--wait")
     shop.primary.wait_until_healthy()
     customer.expect_forgotten()
