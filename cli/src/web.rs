@@ -7,7 +7,7 @@ use flowstone_client::schemas::{GetSchema, Schema};
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{Client, Error};
 use flowstone_registry::Remote;
-use flowstone_web::{Limits, Sharing, Web};
+use flowstone_web::{Limits, Sharing, Slots, Web};
 use futures::future::BoxFuture;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,8 +20,11 @@ pub(crate) async fn start_broker(config: Config) -> Result<RunningBroker, StartE
     if let Some(remote) = other_registry(&config)? {
         web.use_registry(remote);
     }
+    let streams = LimitedSlots { limit: http::Limit::HttpStreams, own: streams, slots: web.streams() };
+    let searches = LimitedSlots { limit: http::Limit::HttpSearches, own: searches, slots: web.searches() };
     let site = http::Site::new(move |visitor, request| web.answer(Arc::new(Visitor(visitor)), request));
     let site = site.with_registry(flowstone_web::is_of_registry, flowstone_web::is_public_in_registry);
+    let site = site.with_limit(streams).with_limit(searches);
     let bucket = crate::bucket::open(&config)?;
     let mut listeners = Listeners::bind(&config).await?.with_site(site);
     if let Some(bucket) = bucket {
@@ -50,6 +53,24 @@ fn other_registry(config: &Config) -> Result<Option<Remote>, ConfigError> {
         Failure::Error { message, .. } => conflict(&message),
         Failure::OutputClosed => conflict("it cannot be used"),
     })
+}
+
+/// A limit of the API, as one of the broker's shared limits.
+struct LimitedSlots {
+    limit: http::Limit,
+    /// The value in the broker's configuration.
+    own: usize,
+    slots: Slots,
+}
+
+impl http::Limited for LimitedSlots {
+    fn apply(&self, overrides: &http::LimitOverrides) {
+        self.slots.allow(overrides.or(self.limit, self.own));
+    }
+
+    fn uses(&self, detail: http::Detail) -> Vec<http::LimitUse> {
+        vec![http::LimitUse::of_parts(self.limit, self.slots.max(), detail, self.slots.taken())]
+    }
 }
 
 /// The broker's visitor, with the types of the client crate.

@@ -8,6 +8,7 @@ pub(crate) mod fields;
 mod groups;
 mod health;
 mod history;
+mod limits;
 mod lost_ranges;
 mod operations;
 mod placement;
@@ -44,6 +45,7 @@ pub use groups::{
 };
 pub use health::{HealthNote, NotedTopic, StopCheck};
 pub use history::{BrokerStart, History, HistoryItem, HistoryOf, HistorySpan};
+pub use limits::{ForgottenIds, LimitUse, LimitUser};
 pub use lost_ranges::LostRange;
 pub use operations::{
     BrokerHealth, BrokerState, ClusterHealth, HealthCause, MoveDescription, MovePhase, PartitionHealth,

@@ -12,6 +12,7 @@
 //! - [`partition_machine`]: wraps all these state machines in one type, so that a broker can treat its replicas alike.
 //! - [`access`]: users, roles, ACLs and quotas, which are a part of the metadata.
 //! - [`config`]: settings of topics and of the cluster.
+//! - [`limits`]: the limits that clients share, and their use.
 //!
 //! This crate must not depend on clocks, threads, sockets or files: time and random seeds are arguments.
 
@@ -19,10 +20,12 @@
 #![allow(missing_docs, reason = "only this workspace uses the crate, and most field names need no comment")]
 
 pub mod access;
+pub mod clocks;
 pub mod config;
 pub mod coordinator;
 pub mod groups;
 pub mod internal_topics;
+pub mod limits;
 pub mod metadata;
 pub mod partition_machine;
 pub mod producers;

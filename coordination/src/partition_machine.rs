@@ -18,7 +18,7 @@ use crate::groups::state::{GroupRules, GroupTable};
 use crate::internal_topics::InternalTopic;
 use crate::metadata::commands::{MetadataCommand, MetadataReply};
 use crate::metadata::table::MetadataTable;
-use crate::producers::{ActiveProducer, Producers};
+use crate::producers::{ActiveProducer, Producers, TransactionCounts};
 pub use crate::producers::{QueueCommand, QueueReply};
 use crate::schemas::commands::{SchemaCommand, SchemaReply};
 use crate::schemas::table::SchemaTable;
@@ -43,8 +43,8 @@ pub enum PartitionMachine {
 /// Readers' view of the committed state of a replica's state machine.
 #[derive(Clone, Debug)]
 pub enum MachineView {
-    /// A partition of a user topic. Its state machine exposes no state to readers, so this variant holds no data.
-    Records,
+    /// A partition of a user topic. Readers see only how many transactions it tracks.
+    Records(Arc<TransactionCounts>),
     Groups(Published<GroupTable>),
     Transactions(Published<TransactionTable>),
     Schemas(Published<SchemaTable>),
@@ -113,7 +113,11 @@ impl PartitionMachine {
                 let (coordinator, view) = Coordinator::new(SchemaTable::default());
                 (Self::Schemas(Box::new(coordinator)), MachineView::Schemas(view))
             }
-            None => (Self::Records(Box::new(Producers::new(rules.producer_expiration))), MachineView::Records),
+            None => {
+                let producers = Producers::new(rules.producer_expiration);
+                let view = MachineView::Records(producers.counts());
+                (Self::Records(Box::new(producers)), view)
+            }
         }
     }
 

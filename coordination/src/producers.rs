@@ -35,6 +35,7 @@
 //! forgets the aborted transactions whose records it has removed.
 
 mod checkpoint;
+mod counts;
 mod forgotten;
 mod producer;
 mod queues;
@@ -44,6 +45,7 @@ mod writers;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,6 +61,7 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{AbortedTransaction, LogStart, QueueHold};
 use prost::Message;
 
+pub use counts::TransactionCounts;
 use forgotten::{Forgotten, RemovedProducer};
 pub use producer::ActiveProducer;
 use producer::{BATCHES_MAX, Batch, Producer, ProducerChange, ahead_of};
@@ -66,10 +69,10 @@ pub use queues::{QueueCommand, QueueReply};
 use transactions::Transactions;
 
 /// Maximum number of producers that one partition remembers, and of transactions that may be open in it.
-const PRODUCERS_MAX: usize = 10_000;
+pub(crate) const PRODUCERS_MAX: usize = 10_000;
 /// Maximum number of aborted transactions that one partition remembers. Every checkpoint contains all of them, some 25
 /// bytes each, and must stay small enough for a snapshot transfer.
-const ABORTED_MAX: usize = 1 << 20;
+pub(crate) const ABORTED_MAX: usize = 1 << 20;
 /// Maximum number of producers that one log entry removes.
 const EXPIRED_AT_ONCE_MAX: usize = 1_000;
 
@@ -93,6 +96,8 @@ pub struct Producers {
     /// Whether the topic was frozen when this replica was opened.
     began_frozen: bool,
     queues: QueueStates,
+    /// Published after each change of the committed transactions.
+    counts: Arc<TransactionCounts>,
 }
 
 /// The latest change of the log start offset, as recorded in a control entry. Holds the new log start offset, and the
@@ -221,7 +226,12 @@ impl Producers {
             began_as_mirror: false,
             began_frozen: false,
             queues: QueueStates::default(),
+            counts: Arc::default(),
         }
+    }
+
+    pub fn counts(&self) -> Arc<TransactionCounts> {
+        Arc::clone(&self.counts)
     }
 
     fn known(&self, id: ProducerId) -> Option<Cow<'_, Producer>> {
@@ -470,6 +480,7 @@ impl Producers {
                     if let Ok(start) = LogStart::decode(payload) {
                         self.committed.trim(start.offset);
                         self.committed.record_log_start(start);
+                        self.counts.publish(&self.committed.transactions);
                     }
                 }
                 ControlType::ProducerExpiry => self.forget(payload),
@@ -484,6 +495,7 @@ impl Producers {
         }
         let Some(said) = Self::said(entry) else { return };
         self.committed.take(&said);
+        self.counts.publish(&self.committed.transactions);
         self.decide_accepts(&said);
         // No entry of this producer is in flight any more, so the overlay equals the committed state.
         if self.overlay.get(&said.id()).is_some_and(|producer| producer.last_index <= entry.index) {
@@ -577,6 +589,7 @@ impl Producers {
     /// Forgets the aborted transactions that end below `clean_to`, up to which this replica's log is compacted.
     pub fn forget_aborts(&mut self, clean_to: Offset) {
         self.committed.transactions.forget_aborts(clean_to);
+        self.counts.publish(&self.committed.transactions);
     }
 
     /// Returns the offset after the last transaction that [`Self::forget_aborts`] has forgotten.
@@ -610,7 +623,8 @@ impl Producers {
     pub fn restore(&mut self, checkpoint: &[u8]) -> Result<(), Error> {
         let (committed, queues) = checkpoint::decode(checkpoint)?;
         let Self { began_as_mirror, began_frozen, .. } = *self;
-        *self = Self { committed, began_as_mirror, began_frozen, ..Self::new(self.expiration) };
+        *self = Self { committed, began_as_mirror, began_frozen, counts: self.counts(), ..Self::new(self.expiration) };
+        self.counts.publish(&self.committed.transactions);
         self.queues.restore(&queues);
         Ok(())
     }

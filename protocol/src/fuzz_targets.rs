@@ -152,7 +152,7 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         DeleteGroupRequest, ResetOffsetsRequest,
         // Transactions
         InitTransactionsRequest, EndTransactionRequest, ListTransactionsRequest, DescribeTransactionRequest,
-        AbortTransactionRequest,
+        AbortTransactionRequest, ForgetTransactionalIdsRequest,
         // Auth
         LoginRequest, WhoAmIRequest,
         // Security

@@ -36,6 +36,7 @@ use self::encoding::BodySpace;
 use self::failure::Failure;
 use self::query::Query;
 use self::records::once::Scope;
+pub use self::records::slots::Slots;
 pub use self::registry::paths::{is_of_registry, is_public_in_registry};
 pub use self::route::Route;
 pub use self::visitor::{Sharing, Visitor};
@@ -68,6 +69,16 @@ impl Web {
         let (bodies, records) = (BodySpace::new(limits.request_bytes), records::state::State::new(&limits));
         let shared = Shared { limits, clients: Clients::default(), bodies, records };
         Self { routes: Self::routes().into(), registry_routes: registry::routes().into(), shared: Arc::new(shared) }
+    }
+
+    /// Returns the open streams, with their limit.
+    pub fn streams(&self) -> Slots {
+        self.shared.records.streams.clone()
+    }
+
+    /// Returns the running searches, with their limit.
+    pub fn searches(&self) -> Slots {
+        self.shared.records.searches.clone()
     }
 
     /// Makes the routes of records take schemas from another registry instead of the cluster's. Only the first call counts.

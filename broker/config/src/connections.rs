@@ -10,6 +10,8 @@
 
 use std::fmt;
 
+use flowstone_coordination::limits::{Limit, LimitOverrides};
+
 use super::machine::Machine;
 use super::settings::{Config, LimitsConfig};
 
@@ -49,12 +51,15 @@ pub enum LimitSource {
     Minimum,
     /// The value of this other key.
     Key(&'static str),
+    /// A setting of the cluster, which overrides the broker's configuration.
+    Cluster,
 }
 
 impl fmt::Display for LimitSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Set => f.write_str("set"),
+            Self::Cluster => f.write_str("set for the cluster"),
             Self::Memory => f.write_str("from the memory"),
             Self::OpenFiles => f.write_str("from the limit on open files"),
             Self::Minimum => f.write_str("the minimum of `auto`"),
@@ -78,10 +83,17 @@ pub struct ConnectionLimit {
 }
 
 impl ConnectionLimit {
+    /// Returns this limit with the cluster's value; `None` if the cluster does not set it.
+    fn of_cluster(self, overrides: &LimitOverrides) -> Option<Self> {
+        let value = overrides.or(Limit::set_by(self.key)?, AUTO);
+        (value != AUTO).then_some(Self { value, source: LimitSource::Cluster, raised_by: self.key, ..self })
+    }
+
     /// Returns how an operator raises this limit.
     pub fn remedy(&self) -> String {
         let key = self.raised_by;
         let how = match self.source {
+            LimitSource::Cluster => return format!("raise `{key}` with `flowstone cluster config set`"),
             LimitSource::Set => format!("raise `{key}` or set it to `auto`"),
             LimitSource::Memory => format!("give the broker more memory or set `{key}` to a higher number"),
             LimitSource::OpenFiles => {
@@ -115,6 +127,28 @@ pub struct ListenerLimits {
 impl ListenerLimits {
     fn new(total: ConnectionLimit, per_address: ConnectionLimit) -> Self {
         Self { total, per_address, logins: total.value.div_ceil(4) }
+    }
+
+    /// Returns these limits as the cluster's settings change them.
+    #[must_use]
+    pub fn under(mut self, overrides: &LimitOverrides) -> Self {
+        if let Some(total) = self.total.of_cluster(overrides) {
+            if self.per_address.raised_by == total.key {
+                let value = (total.value - total.value / KEPT_FOR_OTHERS).max(self.per_address.value);
+                self.per_address = ConnectionLimit { value, key: self.per_address.key, ..total };
+            }
+            // Waiting logins take memory, so they grow only to what every machine allows.
+            self.logins = self.logins.max(total.value.min(GRPC.1).div_ceil(4));
+            self.total = total;
+        }
+        self.per_address = self.per_address.of_cluster(overrides).unwrap_or(self.per_address);
+        self
+    }
+
+    /// Returns the total limit, and the limit per address unless that follows from the total.
+    pub fn independent(self) -> impl Iterator<Item = ConnectionLimit> {
+        let is_own = self.per_address.raised_by != self.total.key;
+        std::iter::once(self.total).chain(is_own.then_some(self.per_address))
     }
 
     /// Returns the limits of the listener for other brokers: those of gRPC clients, with at least `total_min`

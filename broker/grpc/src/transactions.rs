@@ -8,6 +8,7 @@ use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::named_partitions::by_topic;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::transactions::calls::{self, Filter, Listed, OpenTransaction};
+use flowstone_broker_node::transactions::forget::forget;
 use flowstone_coordination::transactions::commands::check_id;
 use flowstone_coordination::transactions::state::{Stage, TransactionVersion};
 use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, pb};
@@ -22,6 +23,7 @@ pub(crate) const CALLS: &[Call] = unary_calls! {
     ListTransactionsRequest => list,
     DescribeTransactionRequest => describe,
     AbortTransactionRequest => abort,
+    ForgetTransactionalIdsRequest => forget,
 };
 
 async fn init(

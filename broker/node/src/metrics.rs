@@ -4,6 +4,7 @@
 pub mod collector;
 mod journal;
 pub mod latencies;
+pub mod notes;
 pub mod partitions;
 mod process;
 mod rows;

@@ -16,7 +16,7 @@ use crate::access::Access;
 use crate::admin::archive_health::ArchiveWatch;
 use crate::admin::balancer::Balancer;
 use crate::admin::copy_pace::LatestPaces;
-use crate::clock::ExpiryClock;
+use crate::clock::ClusterClock;
 use crate::cluster::controller_client::ControllerClient;
 use crate::cluster::feature_handlers::FeatureHandlers;
 use crate::disk_space::DiskSpace;
@@ -31,8 +31,10 @@ use crate::partitions::surveys::Surveys;
 use crate::records::archived::ArchivedReads;
 use crate::records::refusals::RefusalLog;
 use crate::records::schema_rules::SchemaCheck;
+use crate::shared_limits::SharedLimits;
 use crate::topic_creations::TopicCreations;
 use crate::transactions::progress::Transactions;
+use crate::vanished::VanishedFiles;
 
 /// State and components of one broker that its services use.
 pub struct Node {
@@ -63,10 +65,11 @@ pub struct Node {
     /// session with the controller.
     pub stops: watch::Receiver<bool>,
     pub metrics: Arc<Metrics>,
-    /// Clock by which the group and transaction coordinators decide that their data has expired and can be deleted.
-    pub expiry_clock: ExpiryClock,
+    /// Times for new timestamps and for deletion by age.
+    pub clock: ClusterClock,
     /// Free disk space of the data directory.
     pub disk_space: DiskSpace,
+    pub vanished: VanishedFiles,
     /// Limits how many extra threads check batches at the same time. They validate large produced batches, which may
     /// decompress and recompress them, and verify the checksums of large fetch responses.
     pub checks: Arc<Semaphore>,
@@ -77,6 +80,8 @@ pub struct Node {
     pub archive_watch: OnceLock<Weak<dyn ArchiveWatch>>,
     /// Supplies the notes of crates above this one for the cluster's health. Filled during the start.
     pub health_notes: NoteSources,
+    /// The cluster's values of the limits that clients share. They take precedence over `config`.
+    pub limits: Arc<SharedLimits>,
     /// Lags in earlier reports of the cluster's health, which show whether replicas catch up.
     pub lag_samples: LagSamples,
     /// Answers the calls that crates above this one make between brokers. Filled during the start.

@@ -13,7 +13,7 @@
 //! | `letters` | writes dead letters |
 //! | `sweeper` | removes the stored state of queues that no longer read a topic |
 //! | `broker_calls` | the calls between brokers |
-//! | `metrics` | counters and gauges |
+//! | `metrics`, `limits` | counters and gauges; the use of shared limits |
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "only the broker's other crates use this one")]
@@ -23,6 +23,7 @@ pub mod admin;
 mod broker_calls;
 mod inbox;
 mod letters;
+mod limits;
 mod memory;
 mod messages;
 mod metrics;
@@ -99,6 +100,7 @@ impl Queues {
             sweeper: Sweeper::default(),
         });
         node.feature_calls.add(&queues, broker_calls::table());
+        node.limits.add(Arc::new(limits::LimitedQueues(Arc::downgrade(&queues))));
         let (own, administration) = (Arc::clone(&queues), admin::start(&queues));
         let task = async move {
             tokio::join!(

@@ -77,6 +77,15 @@ impl Metrics {
         values.finished.iter_mut().zip(finished).for_each(|(total, count)| *total += count);
     }
 
+    /// Returns the last measurement of each queue in each of its topics, with the queue's name.
+    pub(crate) fn figures(&self, table: &MetadataTable) -> Vec<(String, pb::QueueFigures)> {
+        let named = |(pair, values): (&(QueueId, TopicId), &Values)| {
+            let (queue, _) = names(table, *pair)?;
+            Some((queue.to_owned(), values.measured.as_ref()?.figures))
+        };
+        self.0.lock().iter().filter_map(named).collect()
+    }
+
     /// Replaces the gauges by `figures`, which name their queue and topic. Forgets the pairs that no longer exist.
     pub(crate) fn show(&self, table: &MetadataTable, figures: Vec<(QueueId, String, Measured)>) {
         let mut all = self.0.lock();

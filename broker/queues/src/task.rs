@@ -26,6 +26,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use flowstone_broker_node::clock;
+use flowstone_coordination::limits::Limit;
 use flowstone_coordination::metadata::commands::unknown_queue;
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_deliveries::Fate;
@@ -204,7 +205,8 @@ impl Task {
     }
 
     fn join(&mut self, Joining { worker, join, host, sink, reply }: Joining) {
-        let workers_max = self.queues.node.config.group.members;
+        let node = &self.queues.node;
+        let workers_max = node.limits.overrides.or(Limit::GroupMembers, node.config.group.members);
         if join.kind != WorkerKind::Settler && self.roster.workers() >= workers_max {
             let name = &self.queue.name;
             let message = format!("queue `{name}` has {workers_max} workers; stop some, or raise `group.members`");

@@ -6,7 +6,7 @@ use std::time::Instant;
 use flowstone_broker_config::Config;
 use flowstone_broker_net::peer::{PeerBook, PeerConfig, PeerIdentity, PeerNetwork};
 use flowstone_broker_net::sockets::cpu_quota;
-use flowstone_broker_node::clock::ExpiryClock;
+use flowstone_broker_node::clock::ClusterClock;
 use flowstone_broker_node::cluster::bootstrap::ThisBroker;
 use flowstone_broker_node::cluster::controller_client::{ControllerClient, MetadataRecovery};
 use flowstone_broker_node::cluster::feature_handlers::FeatureHandlers;
@@ -16,7 +16,7 @@ use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;
 use flowstone_broker_node::cluster::peer_service::PeerService;
 use flowstone_broker_node::cluster::soft_state_file::SoftStateFile;
 use flowstone_broker_node::cluster::token_keys::PeerKeys;
-use flowstone_broker_node::cluster::{addresses, copy_limit, timings};
+use flowstone_broker_node::cluster::{addresses, clocks, copy_limit, timings};
 use flowstone_broker_node::disk_space::DiskSpace;
 use flowstone_broker_node::groups::led::GroupCoordinators;
 use flowstone_broker_node::metrics::collector::BrokerCollector;
@@ -27,11 +27,14 @@ use flowstone_broker_node::partitions::metadata_replica::MetadataReplacement;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::partitions::reconcile::Reconciler;
 use flowstone_broker_node::partitions::restored::RestoredStarts;
+use flowstone_broker_node::shared_limits::SharedLimits;
 use flowstone_broker_node::topic_creations::TopicCreations;
 use flowstone_broker_node::transactions::progress::Transactions;
+use flowstone_broker_node::vanished::VanishedFiles;
 use flowstone_coordination::config::topic::{TopicConfig, TopicOverrides};
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::groups::state::GroupRules;
+use flowstone_coordination::limits::LimitOverrides;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC, MetadataTable};
 use flowstone_coordination::partition_machine::{MachineRules, PartitionMachine};
 use flowstone_coordination::transactions::state::TransactionRules;
@@ -64,6 +67,7 @@ pub(super) struct Member {
     identity: ClusterIdentity,
     soft_state: SoftStateFile,
     pub(super) shards: Arc<Shards<PartitionMachine>>,
+    pub(super) clock: ClusterClock,
     busy_poll: bool,
     metadata: OpenMetadata,
     control: Arc<ControllerClient>,
@@ -116,8 +120,9 @@ impl Starting {
         let transport: Arc<dyn PeerTransport> = Arc::<PeerNetwork>::clone(&network);
         let is_outdated = Arc::clone(&network.book().generations().is_outdated);
         let busy_poll = config.storage.busy_poll && cpu_quota::allows_polling(shard_count(config));
+        let clock = ClusterClock::undecided();
         let shards =
-            start_shards(config, busy_poll, Arc::clone(&data_dir), transport, &soft_state, is_outdated).await?;
+            start_shards(config, busy_poll, Arc::clone(&data_dir), transport, &soft_state, is_outdated, &clock).await?;
         self.life.shards = Some(Arc::clone(&shards));
         network.attach(Arc::downgrade(&shards));
         let (recover, mut recoveries) = mpsc::channel(1);
@@ -125,6 +130,11 @@ impl Starting {
         let (metadata, control, controller) =
             joining.enter(&shards, &data_dir, &mut identity, recover, &mut recoveries).await?;
         self.life.background.push(controller);
+        let stops = self.life.drain.subscribe();
+        let comparing =
+            clocks::task::start(Arc::clone(&control), clock.clone(), Arc::clone(&data_dir), &self.metrics, stops);
+        // A shutdown waits for this task, so that its last write is completed.
+        self.life.serving.push(tokio::spawn(comparing));
         soft_state.begin_generation(&data_dir).await;
         self.spawn(self.access.follow(metadata.table.clone(), PeerKeys::new(&control)));
         for difference in metadata.table.with(|table| table.config().differences(&config.topic)) {
@@ -137,6 +147,7 @@ impl Starting {
             identity,
             soft_state,
             shards,
+            clock,
             busy_poll,
             metadata,
             control,
@@ -167,7 +178,17 @@ impl Starting {
         admin_address: String,
     ) -> Result<Arc<Node>, StartError> {
         let Member {
-            joining, data_dir, identity, soft_state, shards, busy_poll, metadata, control, recoveries, ..
+            joining,
+            data_dir,
+            identity,
+            soft_state,
+            shards,
+            clock,
+            busy_poll,
+            metadata,
+            control,
+            recoveries,
+            ..
         } = member;
         let (config, cluster, table) = (&joining.config, identity.bootstrap_record.cluster, metadata.table);
         self.readiness.hold("replicas", "local replicas are being recovered");
@@ -212,7 +233,9 @@ impl Starting {
         let key = (METADATA_PARTITION, metadata.replica_id);
         let own = OpenPartition::new(key, METADATA_TOPIC, true, metadata.replica, metadata.peers, own);
         let mut reconciler = Reconciler::new(&shards, Arc::clone(&data_dir), table.clone(), self.replicas.clone());
-        reconciler.machine_rules = machine_rules(config);
+        let (limits, following) = SharedLimits::following(table.clone());
+        self.spawn(following);
+        reconciler.machine_rules = machine_rules(config, &limits.overrides);
         reconciler.restored_starts = backups;
         reconciler.adopt(&Arc::new(own), replacement, recoveries);
         // Metrics are available from here on, so that they show the progress while many replicas are opened.
@@ -233,6 +256,8 @@ impl Starting {
             partitions_max: config.limits.metrics_partitions,
             started: self.began,
         });
+        let vanished = VanishedFiles::of(&data_dir);
+        self.metrics.watch(vanished.clone());
         reconciler.catch_up().await;
         // A shutdown waits for this task as it does for the servers, so that the last write is completed.
         let soft_state = soft_state.run(data_dir, Arc::downgrade(&shards), table.clone(), self.life.drain.subscribe());
@@ -254,11 +279,12 @@ impl Starting {
             groups,
             transactions: Transactions::default(),
             creations: TopicCreations::default(),
-            expiry_clock: ExpiryClock::default(),
+            clock,
             drain: streams_end,
             stops: self.life.drain.subscribe(),
             metrics: Arc::clone(&self.metrics),
             disk_space,
+            vanished,
             refusals: Default::default(),
             surveys: Default::default(),
             checks: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
@@ -268,6 +294,7 @@ impl Starting {
             backup_recovery: std::sync::OnceLock::new(),
             feature_calls: FeatureHandlers::default(),
             health_notes: Default::default(),
+            limits,
             lag_samples: Default::default(),
             paces: Default::default(),
             balancer: std::sync::OnceLock::new(),
@@ -305,18 +332,20 @@ impl Starting {
 }
 
 /// Builds the settings of the group coordinator and the transaction coordinator from the broker's configuration.
-fn machine_rules(config: &Config) -> MachineRules {
+fn machine_rules(config: &Config, overrides: &LimitOverrides) -> MachineRules {
     let groups = GroupRules {
         members_max: config.group.members,
         groups_max: config.group.groups_per_partition,
         offsets_max: config.group.offsets,
         offsets_retention: config.group.offsets_retention,
         assignor: config.group.assignor.clone(),
+        overrides: overrides.clone(),
     };
     let transactions = TransactionRules {
         timeout_max: config.transaction.max_timeout,
         id_expiration: config.transaction.id_expiration,
         ids_max: config.transaction.ids_per_partition,
+        overrides: overrides.clone(),
     };
     MachineRules {
         groups: Arc::new(groups),

@@ -15,6 +15,7 @@ mod catching_up;
 mod connection_limits;
 mod error;
 mod joining;
+mod limited_listeners;
 mod listeners;
 mod member;
 mod metadata;
@@ -34,7 +35,7 @@ use flowstone_broker_http::api::LocalSchemas;
 use flowstone_broker_keys::Keys;
 use flowstone_broker_mirror::Mirrors;
 use flowstone_broker_node::access::{Oidc, Provider, audit};
-use flowstone_broker_node::metrics::traffic;
+use flowstone_broker_node::metrics::{notes, traffic};
 use flowstone_broker_node::{groups, transactions};
 use flowstone_broker_queues::Queues;
 use flowstone_broker_schemas::Schemas;
@@ -146,13 +147,14 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     if let Some(contradiction) = config.contradicting_windows() {
         tracing::warn!("{contradiction}");
     }
-    connection_limits::show(&config, &starting.metrics);
+    connection_limits::show(&config, &starting.metrics, &starting.connection_gauges);
     let local_socket = starting.serve_clients(client)?;
 
     let member = starting.join(data_dir, peer, addresses, feature_level).await?;
     let (peer_service, data_dir) = (Arc::clone(&member.peer_service), Arc::clone(&member.data_dir));
     let admin_address = advertised(&config.advertise.admin, &config.listen.admin, admin_addr);
-    let connection = Connection::new(&config.archive, store, Arc::clone(&disk), &starting.metrics);
+    let runtime = Runtime::with_clock(member.clock.clone());
+    let connection = Connection::new(&config.archive, store, Arc::clone(&disk), runtime, &starting.metrics);
     let shards = Arc::downgrade(&member.shards);
     let node = starting.open_replicas(member, Arc::clone(&disk), connection.backups(), admin_address).await?;
     let (archive, tasks) = Archive::start(&node, connection, shards);
@@ -174,6 +176,7 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     starting.spawn(transactions::driver::run(Arc::clone(&node)));
     starting.spawn(audit::writer::run(Arc::clone(&node)));
     traffic::watch(&node);
+    notes::watch(&node);
     let history = Recorder::new(&node, &queues);
     // A shutdown waits for this task as it does for the servers, so that the last write is completed.
     starting.life.serving.push(tokio::spawn(Arc::clone(&history).run(data_dir)));
@@ -192,6 +195,7 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     let local = LocalSchemas(Arc::new(move |caller, request| get_here(Arc::clone(&schemas), caller, request)));
     http_port.open(&node, starting.serve_relayed(&node, &peer_service), local);
     starting.serve_kafka(&node, queues, kafka);
+    starting.limited.drain(..).for_each(|listener| node.limits.add(Arc::new(listener)));
     starting.spawn(catching_up::hold(Arc::clone(&node), starting.readiness.clone()));
     starting.readiness.release("replicas");
     let cluster = node.cluster;

@@ -19,6 +19,7 @@ use flowstone_broker_queues::Queues;
 use tokio::net::TcpListener;
 
 use super::error::StartError;
+use super::limited_listeners::LimitedListener;
 use super::listeners::bind_local;
 use super::starting::Starting;
 
@@ -46,6 +47,9 @@ impl Starting {
         let Self { life, config, metrics, admission, space, .. } = self;
         let port = Port::new(config, admission, space.clone(), site, life.drain.subscribe())?;
         let connections = Connections::for_http(config, &metrics.connections, admission);
+        if !listeners.is_empty() {
+            self.limited.push(LimitedListener::new("listen.http", &connections, &self.connection_gauges));
+        }
         for listener in listeners {
             let serving = api::serve(Arc::clone(&port), listener, Arc::clone(&connections), life.cut.subscribe());
             life.serving.push(life.serve("http", serving));
@@ -59,7 +63,9 @@ impl Starting {
         let local = bind_local(config)?;
         let local_socket = local.as_ref().map(|local| local.path().to_owned());
         let counters = &metrics.connections;
-        let clients = ("client", Listener::from(listener), Connections::for_clients(config, counters, admission));
+        let connections = Connections::for_clients(config, counters, admission);
+        self.limited.push(LimitedListener::new("listen.client", &connections, &self.connection_gauges));
+        let clients = ("client", Listener::from(listener), connections);
         let local = local.map(|local| ("local", Listener::from(local), Connections::for_local(config, counters)));
         for (name, listener, connections) in std::iter::once(clients).chain(local) {
             let (gate, drains, cuts) = (Arc::clone(gate), life.drain.subscribe(), life.cut.subscribe());
@@ -85,6 +91,7 @@ impl Starting {
         let serving =
             flowstone_broker_grpc::server::serve_incoming(gate, config.clone(), incoming, space.clone(), drains);
         life.serving.push(life.serve("relay", serving));
+        self.limited.push(LimitedListener::new("relayed calls", pipes.connections(), &self.connection_gauges));
         peers.serve_relays(pipes.clone());
         Relay::new(node, pipes)
     }
@@ -102,8 +109,9 @@ impl Starting {
         }
         let metrics = Arc::new(KafkaMetrics::new(&node.metrics));
         let fetch_sessions = Arc::new(FetchSessions::new(node));
-        let shares = Arc::new(Shares::new(queues));
+        let shares = Shares::start(queues);
         let connections = Connections::for_kafka(&node.config, &node.metrics.connections, &self.admission);
+        self.limited.push(LimitedListener::new("listen.kafka", &connections, &self.connection_gauges));
         for (name, listener) in listeners {
             let (node, space, metrics) = (Arc::clone(node), self.space.clone(), Arc::clone(&metrics));
             let (fetch_sessions, shares) = (Arc::clone(&fetch_sessions), Arc::clone(&shares));

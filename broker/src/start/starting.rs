@@ -14,7 +14,9 @@ use flowstone_broker_node::partitions::open::LocalReplicas;
 use flowstone_broker_node::readiness::Readiness;
 use futures::future::BoxFuture;
 
+use super::connection_limits::Gauges;
 use super::error::StartError;
+use super::limited_listeners::LimitedListener;
 use super::listeners::{Listeners, warn_of_open_listeners};
 use crate::running::BrokerTasks;
 
@@ -34,6 +36,9 @@ pub(super) struct Starting {
     pub(super) gate: Arc<Gate>,
     /// All clients share one budget, whichever protocol they speak.
     pub(super) space: BufferSpace,
+    /// The listeners whose limits the cluster can set. The local socket is none of them, so it stays a way in.
+    pub(super) limited: Vec<LimitedListener>,
+    pub(super) connection_gauges: Gauges,
 }
 
 impl Starting {
@@ -55,7 +60,21 @@ impl Starting {
         let session = ClusterSession::new(readiness.clone());
         let gate = Gate::new(readiness.clone(), Arc::clone(&session), Arc::clone(&access));
         let space = BufferSpace::new(config.limits.receiving_bytes);
-        Ok(Self { life, config, began, readiness, replicas, metrics, access, admission, session, gate, space })
+        Ok(Self {
+            life,
+            config,
+            began,
+            readiness,
+            replicas,
+            metrics,
+            access,
+            admission,
+            session,
+            gate,
+            space,
+            limited: Vec::new(),
+            connection_gauges: Gauges::default(),
+        })
     }
 
     /// Runs a task in the background until the broker stops.

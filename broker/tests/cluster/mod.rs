@@ -17,6 +17,7 @@ mod refused_connections;
 mod schema_validation;
 mod schemas;
 mod security;
+pub(crate) mod shared_limits;
 mod tls;
 mod topic_defaults;
 mod transactions;

@@ -22,7 +22,8 @@ async fn refusals_of_every_broker_are_notes_and_no_causes() {
     }
     let health = until("a note of each broker", async || {
         let health = client.health().await.map_err(|error| error.to_string())?;
-        if health.notes.len() == 3 && health.causes.is_empty() { Ok(health) } else { Err(format!("{health:?}")) }
+        let is_noted = health.notes.len() == 3 && health.notes.iter().all(|note| note.kind != "limits");
+        if is_noted && health.causes.is_empty() { Ok(health) } else { Err(format!("{health:?}")) }
     })
     .await;
     for (id, note) in (1..).zip(health.notes) {

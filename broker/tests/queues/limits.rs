@@ -8,6 +8,7 @@ use flowstone_protocol::pb::JobOutcome;
 use flowstone_protocol::{Compression, ErrorCode, RecordBatchBuilder, pb};
 use flowstone_test_worlds::single::{build, now};
 
+use crate::cluster::shared_limits::raise_as_advised;
 use crate::queues::support::*;
 use crate::queues::world::{World, batch, until};
 
@@ -20,7 +21,10 @@ async fn worker_above_the_limit_is_refused_until_another_leaves() {
     assert_refused(Worker::join_on(channel(&world, 1), "mail").await, ErrorCode::GroupFull, "group.members");
     first.close();
     assert_eq!(first.ended().await, Ok(()));
-    Worker::join(&world, 1, "mail").await;
+    let _second = Worker::join(&world, 1, "mail").await;
+    raise_as_advised(&world, "group.members", "mail (1)").await.expect("raised");
+    let join = async || Worker::join_on(channel(&world, 1), "mail").await.map_err(|error| error.to_string());
+    until("a further worker", join).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -198,4 +202,7 @@ async fn delayed_jobs_stop_at_the_memory_limit_and_another_queue_goes_on() {
     assert!(full.lag == 2_000 && full.open.is_some_and(|open| open.waiting < 1_000), "{:?}", full.open);
     put(&world, &jobs, &["now"]).await;
     assert_eq!(values(&Worker::join(&world, 1, "mail").await.take(1).await), ["now"]);
+    raise_as_advised(&world, "limits.queue_open_bytes", "users: reminders").await.expect("raised");
+    let before = full.open.unwrap_or_default().waiting;
+    first_partition(&world, "reminders", |now| now.open.is_some_and(|open| open.waiting > before)).await;
 }

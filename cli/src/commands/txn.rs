@@ -1,4 +1,4 @@
-//! `flowstone txn`: shows transactions, and aborts transactions that stay open too long.
+//! `flowstone txn`: shows transactions, aborts those that stay open too long, and removes unused ids.
 
 use crate::command_line::args::Common;
 use crate::connect::connect;
@@ -7,6 +7,7 @@ use crate::output::stdio::{confirm, say};
 use crate::output::{self, Format, List, Row, Shown};
 use crate::values::moment;
 use clap::{Args, Subcommand};
+use flowstone_client::admin::ForgottenIds;
 use flowstone_client::{Admin, TransactionDescription, TransactionState, TransactionSummary};
 use std::time::Duration;
 
@@ -32,6 +33,13 @@ Examples:
   flowstone txn abort import --dry-run
   flowstone txn abort import --yes";
 
+const FORGET_EXAMPLES: &str = "\
+No record changes, and an id with an unfinished transaction stays. A producer that still uses a removed id must start again.
+
+Examples:
+  flowstone txn forget import- --dry-run
+  flowstone txn forget import- --unused-for 10m";
+
 /// List transactions, and abort those that hang
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
@@ -42,6 +50,25 @@ pub(crate) enum TxnCommand {
     Describe(IdArgs),
     /// Abort the open transaction of an id; its producer can no longer write to it
     Abort(AbortArgs),
+    /// Let unused transactional ids expire now, so that they no longer count towards the limit
+    Forget(ForgetArgs),
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = FORGET_EXAMPLES)]
+pub(crate) struct ForgetArgs {
+    /// Only ids that begin with this, as in import- or 'import-*'; '*' for all
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    prefix: String,
+    /// Only ids that were not used for this long
+    #[arg(long, value_name = "SPAN", default_value = "1h", value_parser = moment::parse_span)]
+    unused_for: Duration,
+    /// Only count the ids
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation; it is only asked on a terminal
+    #[arg(short, long)]
+    yes: bool,
 }
 
 #[derive(Args, Debug)]
@@ -146,6 +173,7 @@ pub(crate) async fn run(command: TxnCommand, common: &Common) -> Outcome {
             output::print(common.output, &List(admin.list_transactions(hanging).await?))
         }
         TxnCommand::Describe(IdArgs { id }) => output::print(common.output, &admin.describe_transaction(&id).await?),
+        TxnCommand::Forget(args) => forget(&admin, &args, common.output).await,
         TxnCommand::Abort(args) => abort(&admin, &args, common.output).await,
     }
 }
@@ -174,4 +202,31 @@ async fn abort(admin: &Admin, args: &AbortArgs, format: Format) -> Outcome {
     }
     // Print the current state, or the earlier state if the cluster no longer answers.
     output::print(format, &admin.describe_transaction(id).await.unwrap_or(described))
+}
+
+impl Shown for ForgottenIds {
+    fn table(&self, _wide: bool) -> String {
+        output::pairs([("forgotten", self.forgotten.to_string()), ("kept", self.kept.to_string())])
+    }
+
+    fn name(&self) -> String {
+        String::new()
+    }
+}
+
+async fn forget(admin: &Admin, args: &ForgetArgs, format: Format) -> Outcome {
+    let prefix = args.prefix.strip_suffix('*').unwrap_or(&args.prefix);
+    let counted = |number| output::counted(number, "transactional id");
+    let mut ids = admin.forget_transactional_ids(prefix, args.unused_for, true).await?;
+    if !args.dry_run && ids.forgotten > 0 {
+        confirm(&format!("Remove {}?", counted(ids.forgotten)), args.yes)?;
+        ids = admin.forget_transactional_ids(prefix, args.unused_for, false).await?;
+    }
+    let verb = if args.dry_run { "dry run: would remove" } else { "removed" };
+    say(format_args!("{verb} {}", counted(ids.forgotten)));
+    if ids.kept > 0 {
+        let kept = counted(ids.kept);
+        say(format_args!("kept {kept} with an unfinished transaction or a recent use; `--unused-for` sets that time"));
+    }
+    output::print_done(format, &ids)
 }

@@ -57,7 +57,10 @@ const TABLE_PROPERTIES: [&str; 3] = ["flowstone.columns", "flowstone.generation"
 const FILE_ENDINGS: [&str; 12] =
     [".js", ".json", ".rs", ".toml", ".md", ".sock", "ca.crt", "ca.key", ".password", ".mjs", ".properties", ".proto"];
 /// Configuration keys that exist only in the cluster-wide configuration, not in a broker's own configuration.
-const CLUSTER_KEYS: [&str; 11] = [
+const CLUSTER_KEYS: [&str; 14] = [
+    "limits.share_sessions",
+    "limits.share_session_partitions",
+    "limits.share_member_bytes",
     "autopilot.mode",
     "autopilot.dead_after",
     "autopilot.disk_max",

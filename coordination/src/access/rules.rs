@@ -219,6 +219,11 @@ impl AccessRules {
         self.acls.iter()
     }
 
+    /// Returns the users, addresses and client ids that have quotas.
+    pub(crate) fn quota_entities(&self) -> impl Iterator<Item = String> {
+        self.quotas.iter().map(|(entity, _)| entity.to_string())
+    }
+
     /// Returns all quotas: those of users, then those of IP addresses, then those of client ids.
     pub fn quotas(&self) -> Vec<pb::Quota> {
         let quotas = self.quotas.iter().flat_map(|(entity, limits)| {

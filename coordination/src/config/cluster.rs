@@ -1,7 +1,7 @@
 //! The cluster's configuration: it applies to all brokers, can be changed while they run, and is stored in the
 //! metadata.
 //!
-//! Settings that differ between brokers (addresses, limits) are in each broker's own file, which the broker reads when
+//! Settings that differ between brokers (addresses, memory) are in each broker's own file, which the broker reads when
 //! it starts.
 
 use std::collections::BTreeMap;
@@ -12,12 +12,14 @@ use flowstone_protocol::{Error, ErrorCode};
 
 use super::archive::{BACKUP_INTERVAL, BACKUP_RETENTION, INTERVALS, Interval, SWEEP_INTERVAL};
 use super::autopilot;
+use super::clock;
 use super::log_level;
 use super::queue::{self, QueueConfigs};
 use super::queue_defaults;
 use super::topic::{self, TopicOverrides, inheritable_keys, topic_key};
 use super::units::did_you_mean;
 use crate::access::Mode;
+use crate::limits::Limit;
 
 /// Config key for the log level of all brokers. If it is unset, each broker uses the level in its configuration file.
 const LOG_LEVEL: &str = "log.level";
@@ -106,6 +108,11 @@ impl ClusterConfig {
         self.settings.get(COPY_LIMIT)?.parse().ok()
     }
 
+    /// Returns the cluster's value of a shared limit; `None` if each broker uses its own.
+    pub fn limit(&self, limit: Limit) -> Option<usize> {
+        self.settings.get(limit.name())?.parse().ok()
+    }
+
     /// Returns the time between two backups.
     pub fn backup_interval(&self) -> Duration {
         self.interval(&BACKUP_INTERVAL)
@@ -132,12 +139,15 @@ impl ClusterConfig {
         let is_optional = |key: &str| {
             key == SECURITY_ACCESS
                 || key == NAME
+                || key == clock::IGNORED
                 || key == COPY_LIMIT
+                || Limit::set_by(key).is_some()
                 || SIZES.contains(&key)
                 || queue_defaults::key_of(key).is_some()
         };
         let mut listed: Vec<_> =
             keys().filter(|(key, _)| !is_optional(key) || self.settings.contains_key(key)).collect();
+        listed.retain(|(key, _)| key != clock::CONFIRMATION);
         listed.sort_unstable();
         listed.into_iter().map(move |(key, default)| {
             let set = self.settings.get(&key).map(String::as_str);
@@ -173,7 +183,9 @@ fn keys() -> impl Iterator<Item = (String, &'static str)> {
         .chain(SIZES.map(|key| (key.to_owned(), "")))
         .chain(INTERVALS.iter().map(|key| (key.name.to_owned(), key.default)))
         .chain([(COPY_LIMIT.to_owned(), "")])
+        .chain(Limit::ALL.iter().filter(|limit| limit.is_setting()).map(|limit| (limit.name().to_owned(), "")))
         .chain([(NAME.to_owned(), "")])
+        .chain(clock::KEYS.map(|key| (key.to_owned(), "")))
         .chain(queue_defaults::keys().map(|key| (format!("{}{}", queue_defaults::PREFIX, key.name), key.default)))
 }
 
@@ -234,8 +246,15 @@ pub fn canonical_value(key: &str, value: &str, broker_keys: &[&str]) -> Result<S
     if key == SECURITY_ACCESS {
         return canonical_mode(value.trim());
     }
+    if let Some(limit) = Limit::set_by(key) {
+        return canonical_limit(limit, value.trim());
+    }
     if key == COPY_LIMIT {
         return canonical_rate(value.trim());
+    }
+    if clock::is_key(key) {
+        topic::check_length(key, value)?;
+        return clock::canonical(key, value.trim());
     }
     if key == NAME {
         return canonical_name(value.trim());
@@ -263,6 +282,23 @@ pub fn canonical_value(key: &str, value: &str, broker_keys: &[&str]) -> Result<S
     let invalid =
         |why: String| Error::new(ErrorCode::InvalidConfig, format!("cluster config {key} = `{level}`: {why}"));
     checked.map(|()| level.to_owned()).map_err(invalid)
+}
+
+fn canonical_limit(limit: Limit, value: &str) -> Result<String, Error> {
+    let key = limit.name();
+    topic::check_length(key, value)?;
+    let number =
+        if limit.counts_bytes() { super::units::parse_bytes(value).ok() } else { value.replace('_', "").parse().ok() };
+    if let Some(number) = number.filter(|number| (1..=Limit::VALUE_MAX).contains(number)) {
+        return Ok(number.to_string());
+    }
+    let text = format!(
+        "cluster config {key} = `{}`: must be from 1 to {}; to let each broker use its own value: flowstone cluster \
+         config unset {key}",
+        value.escape_debug(),
+        Limit::VALUE_MAX
+    );
+    Err(Error::new(ErrorCode::InvalidConfig, text))
 }
 
 fn canonical_rate(value: &str) -> Result<String, Error> {
@@ -371,7 +407,7 @@ mod tests {
             Ok("info,flowstone_broker=debug")
         );
         let check = |key: &str, value: &str, part: &str| {
-            let error = canonical_value(key, value, &["limits.topics"]).expect_err(key);
+            let error = canonical_value(key, value, &["limits.open_files"]).expect_err(key);
             assert_eq!(error.code, ErrorCode::InvalidConfig);
             assert!(error.message.contains(part), "{key}={value}: {}", error.message);
         };
@@ -397,7 +433,7 @@ mod tests {
         check("backup.interval", "999ms", "at least 1s");
         check("backup.retention", "5", "not a duration");
         check("archive.sweep_interval", "9999999w", "at most 36500d");
-        check("limits.topics", "5", "is a broker setting");
+        check("limits.open_files", "5", "is a broker setting");
         check("topic.retention.ms", "soon", "not a duration");
         check("log.level", "", "unset log.level");
         check("log.level", "inof", "`inof` is not a log level");

@@ -303,7 +303,7 @@ pub fn stale(asked: i32, current: i32) -> Error {
 
 /// Fails if this partition of `__consumer_offsets` already has the maximum number of groups.
 fn check_group_limit(table: &GroupTable) -> Result<(), Error> {
-    let groups_max = table.rules().groups_max;
+    let groups_max = table.rules().groups_allowed();
     if table.group_count() < groups_max {
         return Ok(());
     }
@@ -368,7 +368,7 @@ fn join(table: &GroupTable, wanted: Join, polls: bool, now: Timestamp) -> Result
         }
         return take_over(Draft::of(table, &wanted.group, now), &Arc::clone(place), wanted, polls);
     }
-    let members_max = table.rules().members_max;
+    let members_max = table.rules().members_allowed();
     if group.members.len() >= members_max {
         let what = format!(
             "group `{}` has {members_max} members, its limit; run fewer consumers, or raise group.members",

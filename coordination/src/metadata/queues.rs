@@ -16,6 +16,13 @@ use crate::config::queue::{QueueConfigs, QueueSettings};
 
 pub use self::table::QueueTable;
 
+/// Maximum number of names that have a queue or settings.
+pub(crate) const QUEUES_MAX: usize = 10_000;
+/// Maximum number of queues that read one topic. Each of them adds to the checkpoint of every partition.
+pub(crate) const QUEUES_PER_TOPIC_MAX: usize = 64;
+/// Maximum number of start offsets of all queues together. Even in one queue, they fit into one command's records.
+pub(crate) const STARTS_MAX: usize = 400_000;
+
 /// A named reader of topics, whose workers share every partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Queue {
@@ -66,7 +73,7 @@ impl Queue {
     }
 
     /// Returns the number of entries that count towards the cluster's limit of starts.
-    pub(super) fn start_count(&self) -> usize {
+    pub(crate) fn start_count(&self) -> usize {
         self.topics.values().map(|topic| 1 + topic.starts.len()).sum()
     }
 

@@ -27,6 +27,7 @@ use crate::config::autopilot::{Mode, Settings};
 use crate::config::cluster::ClusterConfig;
 use crate::config::topic::{self, TopicOverrides};
 use crate::internal_topics::InternalTopic;
+use crate::limits::Limit;
 
 pub use super::change::ReplicaLocation;
 pub use crate::internal_topics::METADATA_TOPIC;
@@ -585,6 +586,16 @@ impl MetadataTable {
     /// Returns the highest generation that any queue has had.
     pub fn queue_generation(&self) -> Generation {
         self.queues.generation()
+    }
+
+    /// Returns the limit on [`Self::topic_count`]: the cluster's, or else this broker's.
+    pub fn topics_allowed(&self) -> usize {
+        self.config().limit(Limit::Topics).unwrap_or(self.rules().topics_max)
+    }
+
+    /// Returns the limit on [`Self::partition_count`]: the cluster's, or else this broker's.
+    pub fn partitions_allowed(&self) -> usize {
+        self.config().limit(Limit::Partitions).unwrap_or(self.rules().partitions_max)
     }
 
     /// Returns the number of topics, without the cluster's internal ones.

@@ -11,7 +11,7 @@ mod tests;
 
 use std::time::{Duration, Instant};
 
-use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset};
+use flowstone_protocol::{Advice, BrokerId, Error, ErrorCode, Offset, advice};
 use flowstone_storage::feature_level;
 
 use super::table::{BrokerEntry, MetadataTable, ReplicaLocation};
@@ -34,6 +34,7 @@ const FEATURES: &[(i32, &str)] = &[
     (5, "remembering who has ordered a move"),
     (5, "a history of the autopilot that survives a change of controller"),
     (5, "quotas for client ids"),
+    (6, "raising shared limits without a restart"),
 ];
 
 /// Checks that the cluster has the feature level `needed`. `what` names the feature, in the singular.
@@ -153,19 +154,19 @@ pub fn waiting_features(table: &MetadataTable) -> impl Iterator<Item = &'static 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     pub what: String,
-    pub remedy: &'static str,
+    pub remedy: Advice,
 }
 
 /// Describes an unfinished upgrade, or a hold that waits for the next one. Returns `None` if there is neither.
 pub fn summary(table: &MetadataTable, hung: &[BrokerId]) -> Option<Summary> {
-    const END_HOLD: &str =
-        "`flowstone cluster upgrade finish` ends the upgrade, and `flowstone cluster upgrade resume` the hold";
+    let end_hold =
+        advice!(upgrade_is_finished_by_following_the_notes, "`flowstone cluster upgrade finish` ends the upgrade, and `flowstone cluster upgrade resume` the hold");
     let (level, newest, is_held) = (table.feature_level(), newest_level(table), stored::held_since(table).is_some());
     let (what, remedy) = match phase_with(table, hung) {
         Phase::Finished if !is_held => return None,
         Phase::Finished => (
             format!("the next upgrade is held: the feature level will stay {level}"),
-            "`flowstone cluster upgrade resume` ends the hold",
+            advice!(pause_maintenance_and_hold_are_ended, "`flowstone cluster upgrade resume` ends the hold"),
         ),
         Phase::Mixed => (
             format!(
@@ -173,16 +174,16 @@ pub fn summary(table: &MetadataTable, hung: &[BrokerId]) -> Option<Summary> {
                 if is_held { ", and held" } else { "" },
                 named(&older(table))
             ),
-            "upgrade the other brokers, one at a time",
+            advice!(upgrade_is_finished_by_following_the_notes, "upgrade the other brokers, one at a time"),
         ),
-        Phase::Held => (format!("the upgrade is held at feature level {level}: each broker can go back"), END_HOLD),
+        Phase::Held => (format!("the upgrade is held at feature level {level}: each broker can go back"), end_hold),
         Phase::Paused { left } if down(table).is_empty() => (
             format!(
                 "the wait for feature level {newest} is paused, with {} left, while a disk hangs on {}",
                 roughly(left),
                 named(&Vec::from_iter(hung.iter().map(|broker| broker.get())))
             ),
-            "check the disk; if the new release is the cause, go back",
+            advice!(not_tested, "check the disk; if the new release is the cause, go back"),
         ),
         Phase::Paused { left } => (
             format!(
@@ -190,11 +191,11 @@ pub fn summary(table: &MetadataTable, hung: &[BrokerId]) -> Option<Summary> {
                 roughly(left),
                 named(&down(table))
             ),
-            "start each broker, or remove it from the cluster",
+            advice!(upgrade_is_finished_by_following_the_notes, "start each broker, or remove it from the cluster"),
         ),
         Phase::Waiting { left } => (
             format!("the feature level rises to {newest} in {}; until then each broker can go back", roughly(left)),
-            "`flowstone cluster upgrade finish` raises it now, and `flowstone cluster upgrade hold` stops the clock",
+            advice!(upgrade_is_finished_by_following_the_notes, "`flowstone cluster upgrade finish` raises it now, and `flowstone cluster upgrade hold` stops the clock"),
         ),
     };
     Some(Summary { what, remedy })

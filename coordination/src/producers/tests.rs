@@ -537,6 +537,16 @@ fn compaction_makes_space_for_more_aborted_transactions() {
 }
 
 #[test]
+fn counts_follow_checkpoints_and_compaction() {
+    let mut producers = Producers::default();
+    let counts = producers.counts();
+    producers.restore(&with_aborts(3).producers.checkpoint()).expect("restored");
+    assert_eq!(counts.aborted(), 3);
+    producers.forget_aborts(Offset::new(2));
+    assert_eq!(counts.aborted(), 2);
+}
+
+#[test]
 fn aborted_transactions_are_limited() {
     let count = ABORTED_MAX as i64;
     let mut partition = with_aborts(count);

@@ -78,6 +78,9 @@ pub enum TransactionCommand {
     /// time at which the caller selected the ids. Using that time ensures that a later forward jump of the clock cannot
     /// remove an id too early.
     Forget { ids: Vec<Arc<str>>, by: Timestamp },
+    /// Removes those of `ids` that have no unfinished transaction and were `unused_for` that long, at an operator's
+    /// request.
+    Release { ids: Vec<Arc<str>>, unused_for: Duration },
 }
 
 /// One partition, or one consumer group, to add to a transaction.
@@ -135,6 +138,8 @@ pub enum TransactionReply {
     Busy,
     /// Result for each partition or group that the `Add` command named, in the command's order.
     Added(Vec<Added>),
+    /// Number of ids that `Release` has removed.
+    Released(usize),
     Done,
 }
 
@@ -171,6 +176,12 @@ pub(super) fn decide(table: &TransactionTable, command: TransactionCommand, now:
         TransactionCommand::Written { id, decision, next } => {
             let states = written(table, &id, decision, next, now);
             Ok((states.into_iter().map(|state| (Arc::clone(&id), Some(state))).collect(), TransactionReply::Done))
+        }
+        TransactionCommand::Release { mut ids, unused_for } => {
+            let is_free = |known: &Arc<Transaction>| known.has_rested(unused_for, now) || is_injected(Bug::FreeIdsInUse);
+            ids.retain(|id| table.get(id).is_some_and(is_free));
+            let reply = TransactionReply::Released(ids.len());
+            Ok((ids.into_iter().map(|id| (id, None)).collect(), reply))
         }
         TransactionCommand::Forget { ids, by } => {
             let unused = |id: &Arc<str>| table.get(id).is_some_and(|it| table.is_unused(it, now.min(by)));
@@ -212,12 +223,12 @@ fn init(table: &TransactionTable, id: &str, timeout: Duration, fresh: ProducerId
     check_id(id)?;
     check_timeout(table, timeout)?;
     let Some((key, known)) = table.key(id).zip(table.get(id)) else {
-        if table.len() >= table.rules().ids_max {
+        if table.len() >= table.rules().ids_allowed() {
             return Err(Error::new(
                 ErrorCode::Overloaded,
                 format!(
                     "this coordinator has {} transactional ids, its limit (transaction.ids_per_partition); reuse ids, \
-                     or wait until unused ones expire (transaction.id_expiration)",
+                     wait until unused ones expire (transaction.id_expiration), or see `flowstone cluster limits`",
                     table.len()
                 ),
             ));

@@ -98,6 +98,7 @@ fn outcome(table: &TransactionTable, command: TransactionCommand, now: Timestamp
                 format!("{}", error.code)
             }
         },
+        Ok(TransactionReply::Released(count)) => format!("{state} > released {count}"),
         Ok(TransactionReply::Done) => format!("{state} > done"),
         Err(error) => error.code.to_string(),
     }
@@ -671,4 +672,18 @@ fn unanswered_commit_is_known_after_the_next_transaction_timed_out() {
     obey(&mut table, addition(7, 7, 0));
     time_out(&mut table, 7);
     assert_eq!(outcome(&table, ended(7, 6, true), now()), "PRODUCER_FENCED");
+}
+
+#[test]
+fn release_removes_only_ids_that_have_rested_long_enough() {
+    let release = |stage, now| {
+        outcome(&at(stage, ForcedEnd::None), TransactionCommand::Release { ids: vec![id()], unused_for: TICK }, now)
+    };
+    for stage in [Stage::Empty, Stage::CompleteCommit, Stage::CompleteAbort] {
+        assert_eq!(release(stage, now()), "= > released 0");
+        assert_eq!(release(stage, now().after(TICK)), "gone > released 1");
+    }
+    for stage in [Stage::Ongoing, Stage::PrepareCommit, Stage::PrepareAbort] {
+        assert_eq!(release(stage, now().after(TICK)), "= > released 0");
+    }
 }

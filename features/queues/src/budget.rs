@@ -10,7 +10,7 @@ const RECORD_BYTES: usize = 224;
 /// Limits the open records of several dispatchers. Clones share the limit.
 #[derive(Clone, Debug)]
 pub struct OpenBudget {
-    records_max: usize,
+    records_max: Arc<AtomicUsize>,
     records: Arc<AtomicUsize>,
 }
 
@@ -24,7 +24,22 @@ pub(crate) struct BudgetShare {
 impl OpenBudget {
     /// Creates a budget of `bytes_max`.
     pub fn new(bytes_max: usize) -> Self {
-        Self { records_max: bytes_max / RECORD_BYTES, records: Arc::default() }
+        Self { records_max: Arc::new(AtomicUsize::new(bytes_max / RECORD_BYTES)), records: Arc::default() }
+    }
+
+    /// Changes the limit. Records above a lower limit stay open.
+    pub fn allow(&self, bytes_max: usize) {
+        self.records_max.store(bytes_max / RECORD_BYTES, Relaxed);
+    }
+
+    /// Returns the limit, rounded down to whole records.
+    pub fn bytes_max(&self) -> usize {
+        Self::bytes_of(self.records_max.load(Relaxed))
+    }
+
+    /// Returns the estimated memory of this many open records.
+    pub const fn bytes_of(records: usize) -> usize {
+        records * RECORD_BYTES
     }
 
     /// Returns the estimated memory of all open records. It can exceed the limit, since stored ones are always loaded.
@@ -40,7 +55,7 @@ impl OpenBudget {
 impl BudgetShare {
     /// Returns whether the budget would hold if this part had `records`.
     pub(crate) fn allows(&self, records: usize) -> bool {
-        self.budget.records.load(Relaxed) - self.records + records <= self.budget.records_max
+        self.budget.records.load(Relaxed) - self.records + records <= self.budget.records_max.load(Relaxed)
     }
 
     pub(crate) fn set(&mut self, records: usize) {

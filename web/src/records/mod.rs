@@ -39,7 +39,7 @@ mod request;
 mod resend;
 mod scan;
 mod schemas;
-mod slots;
+pub(crate) mod slots;
 pub(crate) mod state;
 mod tasks;
 mod topic;

@@ -2,18 +2,19 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use flowstone_client::ErrorCode;
 use parking_lot::Mutex;
 
 use crate::failure::Failure;
 
-/// A limited number of units.
-#[derive(Clone)]
-pub(super) struct Slots {
+/// A limited number of units. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Slots {
     /// The units in a refusal, such as `searches (limits.http_searches)`.
     what: &'static str,
-    max: usize,
+    max: Arc<AtomicUsize>,
     /// Taken units by principal. A principal without any has no entry. Nothing awaits under the lock.
     taken: Arc<Mutex<HashMap<Arc<str>, usize>>>,
 }
@@ -27,7 +28,22 @@ pub(super) struct Slot {
 
 impl Slots {
     pub(super) fn new(what: &'static str, max: usize) -> Self {
-        Self { what, max, taken: Arc::default() }
+        Self { what, max: Arc::new(max.into()), taken: Arc::default() }
+    }
+
+    /// Returns the limit.
+    pub fn max(&self) -> usize {
+        self.max.load(Ordering::Relaxed)
+    }
+
+    /// Changes the limit. Units above a lower limit stay taken.
+    pub fn allow(&self, max: usize) {
+        self.max.store(max, Ordering::Relaxed);
+    }
+
+    /// Returns the taken units by principal.
+    pub fn taken(&self) -> HashMap<Arc<str>, usize> {
+        self.taken.lock().clone()
     }
 
     pub(super) fn take(&self, principal: &str, units: usize) -> Result<Slot, Failure> {
@@ -48,14 +64,15 @@ impl Slot {
             return Ok(());
         }
         let (Slots { what, max, taken }, principal) = (&self.slots, &self.principal);
+        let max = max.load(Ordering::Relaxed);
         let mut taken = taken.lock();
         let own = taken.get(principal).copied().unwrap_or(0) - self.units + units;
         let refuse = |message| Err(Failure::new(ErrorCode::Overloaded, message));
-        if units > self.units && taken.values().sum::<usize>() - self.units + units > *max {
+        if units > self.units && taken.values().sum::<usize>() - self.units + units > max {
             return refuse(format!("this broker is at its limit of {max} {what}; try again later, or use another"));
         }
         let half = max.div_ceil(2);
-        if own > half {
+        if units > self.units && own > half {
             return refuse(format!(
                 "{principal} may have {half} of this broker's {max} {what}; end a read, or try later"
             ));
@@ -88,6 +105,17 @@ impl<T: AsRef<[u8]>> AsRef<[u8]> for Counted<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn units_above_a_lowered_limit_can_be_freed() {
+        let slots = Slots::new("reads", 2);
+        slots.allow(8);
+        let held: Vec<Slot> = (0..4).map(|_| slots.take("ann", 1).expect("within the raised limit")).collect();
+        slots.allow(2);
+        assert!(slots.take("bob", 1).is_err());
+        drop(held);
+        assert!(slots.taken().is_empty());
+    }
 
     #[test]
     fn one_user_gets_half_and_dropped_slots_are_free() {

@@ -12,8 +12,8 @@ use crate::Limits;
 
 /// What all reads and writes on one broker share.
 pub(crate) struct State {
-    pub(super) streams: Slots,
-    pub(super) searches: Slots,
+    pub(crate) streams: Slots,
+    pub(crate) searches: Slots,
     pub(super) memory: Slots,
     pub(super) search_threads: SearchThreads,
     pub(super) remembered: Remembered,

@@ -12,6 +12,7 @@ use flowstone_broker_net::tls::Service;
 use flowstone_broker_node::access::Provider;
 use flowstone_broker_node::cluster::relay::Relay;
 use flowstone_broker_node::node::Node;
+use flowstone_broker_node::shared_limits::Limited;
 use flowstone_protocol::ErrorCode;
 use futures::future::BoxFuture;
 use http::request::Parts;
@@ -32,6 +33,7 @@ pub struct Site {
     pub(super) answer: Arc<Answer>,
     pub(super) is_of_registry: fn(&Parts) -> bool,
     pub(super) is_public_in_registry: fn(&Parts) -> bool,
+    limited: Vec<Arc<dyn Limited>>,
 }
 
 impl Site {
@@ -40,7 +42,14 @@ impl Site {
     pub fn new(
         answer: impl Fn(Visitor, Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync + 'static,
     ) -> Self {
-        Self { answer: Arc::new(answer), is_of_registry: |_| false, is_public_in_registry: |_| false }
+        Self { answer: Arc::new(answer), is_of_registry: |_| false, is_public_in_registry: |_| false, limited: vec![] }
+    }
+
+    /// Adds a limit of the site to those that the cluster shows and sets.
+    #[must_use]
+    pub fn with_limit(mut self, limited: impl Limited + 'static) -> Self {
+        self.limited.push(Arc::new(limited));
+        self
     }
 
     /// Marks the requests for which `is_of_registry` holds as those of a schema registry. The port treats them like
@@ -101,7 +110,10 @@ impl Port {
 
     /// Starts serving requests. Calling it again has no effect.
     pub fn open(&self, node: &Arc<Node>, relay: Relay, schemas: LocalSchemas) {
-        self.started.get_or_init(|| Started { node: Arc::clone(node), relay, schemas });
+        self.started.get_or_init(|| {
+            self.site.iter().flat_map(|site| &site.limited).for_each(|limited| node.limits.add(Arc::clone(limited)));
+            Started { node: Arc::clone(node), relay, schemas }
+        });
     }
 
     /// Returns the started broker, or 503 if it cannot serve HTTP yet.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_coordination::limits::{Detail, Limit, LimitUse};
 use flowstone_protocol::{Term, TopicId};
 
 /// Member epoch with which a heartbeat joins the group.
@@ -100,6 +101,22 @@ impl Members {
         Self { limits, groups: HashMap::new(), bytes: 0, expiry_at: None }
     }
 
+    /// Changes the limits. Members above a lower limit stay.
+    pub(crate) fn allow(&mut self, members_max: usize, bytes_max: usize) {
+        self.limits = Limits { members_max, bytes_max, ..self.limits };
+    }
+
+    pub(crate) fn uses(&mut self, detail: Detail, now: Instant) -> [LimitUse; 2] {
+        self.expire(now);
+        let groups = || self.groups.iter().map(|(name, group)| (name.as_str(), &group.members));
+        let counts = groups().map(|(name, members)| (name, members.len()));
+        let bytes = groups().map(|(name, members)| (name, members.values().map(Member::bytes).sum()));
+        [
+            LimitUse::of_parts(Limit::GroupMembers, self.limits.members_max, detail, counts),
+            LimitUse::new(Limit::ShareMemberBytes, self.bytes, self.limits.bytes_max).by(detail, bytes),
+        ]
+    }
+
     /// Returns a group; `None` if it has no members.
     pub(crate) fn group(&mut self, at: Coordinated<'_>, now: Instant) -> Option<&Group> {
         self.expire(now);
@@ -142,7 +159,7 @@ impl Members {
         let is_changed = known.is_none_or(|known| known.topics != member.topics);
         let freed = known.map_or(0, Member::bytes);
         let bytes = self.bytes - freed + member.bytes();
-        if bytes > bytes_max {
+        if bytes > bytes_max.max(self.bytes) {
             return Err(Refusal::MemoryFull);
         }
         self.bytes = bytes;

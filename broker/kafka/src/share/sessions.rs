@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use flowstone_coordination::limits::{Detail, Limit, LimitOverrides, LimitUse};
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_protocol::TopicPartition;
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
@@ -16,7 +18,7 @@ use super::worker::Worker;
 pub(crate) const OPENS: i32 = 0;
 /// Session epoch of a session's last request.
 pub(crate) const CLOSES: i32 = -1;
-/// Maximum number of share sessions of a broker.
+/// Maximum number of share sessions of a broker, unless the cluster sets it.
 const SESSIONS_MAX: usize = 4_096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,8 @@ struct Slot {
     session: Arc<Mutex<Session>>,
     /// Ends the wait of the request that has the session.
     interrupt: Notify,
+    /// Number of the session's partitions after its last update. It can be read during a request.
+    partitions: AtomicUsize,
 }
 
 pub(crate) struct Sessions {
@@ -65,7 +69,10 @@ pub(crate) struct Sessions {
     slots: parking_lot::Mutex<HashMap<SessionKey, Arc<Slot>>>,
     /// Maximum number of partitions in one session.
     partitions_max: usize,
-    /// One permit for each further partition that the sessions may have.
+    /// Maximum number of partitions in all sessions, unless the cluster sets it.
+    all_partitions_max: usize,
+    overrides: LimitOverrides,
+    /// Counts the partitions of all sessions: each holds one permit.
     space: Arc<Semaphore>,
 }
 
@@ -80,9 +87,28 @@ pub(crate) struct Resumed<'a> {
 }
 
 impl Sessions {
-    pub(super) fn new(partitions_max: usize, all_partitions_max: usize) -> Self {
-        let space = Arc::new(Semaphore::new(all_partitions_max.min(Semaphore::MAX_PERMITS)));
-        Self { slots: parking_lot::Mutex::default(), partitions_max, space }
+    pub(super) fn new(partitions_max: usize, all_partitions_max: usize, overrides: LimitOverrides) -> Self {
+        let space = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
+        Self { slots: parking_lot::Mutex::default(), partitions_max, all_partitions_max, overrides, space }
+    }
+
+    pub(super) fn uses(&self, detail: Detail) -> [LimitUse; 2] {
+        let slots = self.slots.lock();
+        let sessions = slots.keys().map(|key| (key.group.as_str(), 1));
+        let partitions = slots.iter().map(|(key, slot)| (key.group.as_str(), slot.partitions.load(Ordering::Relaxed)));
+        [
+            LimitUse::of_parts(Limit::ShareSessions, self.sessions_allowed(), detail, sessions),
+            self.all_partitions().by(detail, partitions),
+        ]
+    }
+
+    fn sessions_allowed(&self) -> usize {
+        self.overrides.or(Limit::ShareSessions, SESSIONS_MAX)
+    }
+
+    fn all_partitions(&self) -> LimitUse {
+        let used = Semaphore::MAX_PERMITS - self.space.available_permits();
+        LimitUse::new(Limit::SharePartitions, used, self.overrides.or(Limit::SharePartitions, self.all_partitions_max))
     }
 
     /// Opens a session without partitions. It takes over the locks of the session that it replaces, if that has the
@@ -93,14 +119,16 @@ impl Sessions {
             let mut slots = self.slots.lock();
             match slots.get(key) {
                 Some(slot) if slot.owner == owner => Arc::clone(slot),
-                None if slots.len() >= SESSIONS_MAX => {
-                    return Err(Refusal::Limit("the broker has 4096 share sessions; run fewer share consumers"));
+                None if slots.len() >= self.sessions_allowed() => {
+                    return Err(Refusal::Limit(
+                        "the broker has too many share sessions; raise `limits.share_sessions`",
+                    ));
                 }
                 _ => {
                     let session =
                         Session { epoch: OPENS, partitions: BTreeMap::new(), space: no_space(), worker: None };
-                    let slot =
-                        Arc::new(Slot { owner, session: Arc::new(Mutex::new(session)), interrupt: Notify::new() });
+                    let session = Arc::new(Mutex::new(session));
+                    let slot = Arc::new(Slot { owner, session, interrupt: Notify::new(), partitions: 0.into() });
                     if let Some(replaced) = slots.insert(key.clone(), Arc::clone(&slot)) {
                         replaced.interrupt.notify_one();
                     }
@@ -168,8 +196,14 @@ impl Resumed<'_> {
         }
         drop(space.split(space.num_permits().saturating_sub(partitions.len())));
         let missing = u32::try_from(partitions.len() - space.num_permits()).unwrap_or(u32::MAX);
-        let why = "the share sessions have too many partitions; raise `limits.kafka_fetch_session_partitions`";
+        let why = "the share sessions have too many partitions; raise `limits.kafka_fetch_session_partitions`, or the \
+                   cluster's `limits.share_session_partitions`";
         space.merge(Arc::clone(&self.sessions.space).try_acquire_many_owned(missing).or(Err(Refusal::Limit(why)))?);
+        let all = self.sessions.all_partitions();
+        if missing > 0 && all.used > all.max {
+            return Err(Refusal::Limit(why));
+        }
+        self.slot.partitions.store(partitions.len(), Ordering::Relaxed);
         Ok(())
     }
 

@@ -154,7 +154,7 @@ fn refused(call: &Call, refusal: Refusal) -> Refused {
         Refusal::GroupFull => (ErrorCode::GroupFull, "the share group is full; stop members, or raise `group.members`"),
         Refusal::MemoryFull => (
             ErrorCode::GroupFull,
-            "the share groups' members take 64 MiB at this coordinator; run fewer, or with fewer topics",
+            "the share groups' members fill `limits.share_member_bytes` at this coordinator; run fewer, or raise it",
         ),
     };
     Refused::of(call, Error::new(code, why))

@@ -58,9 +58,15 @@ impl SharedFiles {
     /// Returns whether `protocol` may open another connection. Listeners that ask at the same time can each exceed the
     /// limit by one.
     pub(super) fn allows(&self, protocol: Protocol) -> bool {
+        self.open[protocol as usize].load(Ordering::Relaxed) < self.allowed(protocol)
+    }
+
+    /// Returns how many connections `protocol` can have beside the present ones of the other protocols.
+    pub(super) fn allowed(&self, protocol: Protocol) -> usize {
         let open = |at: usize| self.open[at].load(Ordering::Relaxed);
-        let spare_used: usize = self.kept.iter().enumerate().map(|(at, kept)| open(at).saturating_sub(*kept)).sum();
-        open(protocol as usize) < self.kept[protocol as usize] || spare_used < self.spare
+        let others = self.kept.iter().enumerate().filter(|(at, _)| *at != protocol as usize);
+        let spare_used: usize = others.map(|(at, kept)| open(at).saturating_sub(*kept)).sum();
+        self.kept[protocol as usize] + self.spare.saturating_sub(spare_used)
     }
 
     pub(super) fn opened(&self, protocol: Protocol) {

@@ -67,7 +67,8 @@ pub struct ConnectionMetrics {
 #[derive(Debug)]
 pub struct Connections {
     limits: LimitsConfig,
-    allowed: ListenerLimits,
+    /// Locked only for a copy.
+    allowed: Mutex<ListenerLimits>,
     metrics: ConnectionMetrics,
     /// Runs the TLS handshakes of new connections; `None` if the listener has no TLS.
     tls: Option<Acceptor>,
@@ -122,7 +123,7 @@ impl Connections {
         let slots = Mutex::new(Slots::new(allowed.total.value, allowed.per_address.value, allowed.logins));
         Self {
             limits: limits.clone(),
-            allowed,
+            allowed: Mutex::new(allowed),
             metrics: metrics.clone(),
             tls: None,
             admission: None,
@@ -141,15 +142,35 @@ impl Connections {
         Arc::new(Self { tls, admission: Some(admission.clone()), files, ..self })
     }
 
+    pub fn allowed(&self) -> ListenerLimits {
+        *self.allowed.lock()
+    }
+
+    /// Changes the limits. Connections above a lower limit stay open.
+    pub fn allow(&self, allowed: ListenerLimits) {
+        *self.allowed.lock() = allowed;
+        self.slots.lock().allow(allowed.total.value, allowed.per_address.value, allowed.logins);
+    }
+
+    /// Returns how many connections the open files allow now; `None` if this listener has no share in them.
+    pub fn allowed_by_files(&self) -> Option<usize> {
+        self.files.as_ref().map(|(files, protocol)| files.allowed(*protocol))
+    }
+
+    /// Returns the number of open connections of each address.
+    pub fn by_address(&self) -> Vec<(IpAddr, usize)> {
+        self.slots.lock().by_address()
+    }
+
     fn requires_tls(&self) -> bool {
         self.tls.as_ref().is_some_and(Acceptor::requires_tls)
     }
 
     fn limit(&self, limit: Limit) -> ConnectionLimit {
         match (limit, &self.files) {
-            (Limit::PerAddress, _) => self.allowed.per_address,
+            (Limit::PerAddress, _) => self.allowed().per_address,
             (Limit::Shared, Some((files, _))) => files.limit,
-            (Limit::Total | Limit::Shared, _) => self.allowed.total,
+            (Limit::Total | Limit::Shared, _) => self.allowed().total,
         }
     }
 
@@ -174,7 +195,7 @@ impl Connections {
         let Admitted { slot, evicted, displaced } =
             admitted.map_err(|limit| refuse(reason(limit), origin.ip())).ok()?;
         if let Some((from, limit)) = displaced {
-            refuse(Reason::Displaced { limit: self.limit(limit), logins_max: self.allowed.logins }, Some(from));
+            refuse(Reason::Displaced { limit: self.limit(limit), logins_max: self.allowed().logins }, Some(from));
         }
         self.metrics.open.inc();
         if let Some((files, protocol)) = &self.files {

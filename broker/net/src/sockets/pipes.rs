@@ -45,6 +45,10 @@ impl Pipes {
         (Self { connections: Connections::for_relayed(config, metrics), opened, drain, cut }, incoming)
     }
 
+    pub fn connections(&self) -> &Arc<Connections> {
+        &self.connections
+    }
+
     /// Opens a connection on which every call is made as `client`.
     ///
     /// # Errors

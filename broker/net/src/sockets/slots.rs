@@ -87,6 +87,17 @@ impl Slots {
         }
     }
 
+    /// Changes the limits. Connections above a lower limit stay open.
+    pub(super) fn allow(&mut self, total_max: usize, per_address_max: usize, unauthenticated_max: usize) {
+        self.total_max = total_max;
+        self.per_address_max = per_address_max;
+        self.unauthenticated_max = unauthenticated_max;
+    }
+
+    pub(super) fn by_address(&self) -> Vec<(IpAddr, usize)> {
+        self.by_address.iter().map(|(address, from)| (*address, from.count())).collect()
+    }
+
     /// Admits a new, still unauthenticated connection from `address`, or returns the connection limit that prevents
     /// this. If the listener requires a login (`needs_login`), an older unauthenticated connection is closed to stay
     /// within the limits. Unless the listener `may_grow`, the connection needs the place of such an older one.
@@ -101,7 +112,7 @@ impl Slots {
         } else {
             (!may_grow).then_some(Limit::Shared)
         };
-        // Closing one connection makes a place under every limit, because no count is above its limit.
+        // Closing one connection is enough, because no count grows then.
         let waits_too_many = needs_login && self.unauthenticated >= self.unauthenticated_max;
         let displaced = match reached.or(waits_too_many.then_some(Limit::Total)) {
             None => None,

@@ -1,6 +1,9 @@
 //! Reports the health of the cluster, as seen by the controller: brokers, unhealthy partitions, causes and notes.
 
 mod brokers;
+mod held_disks;
+mod limits;
+mod losses;
 mod majority;
 mod partitions;
 mod racks;
@@ -14,7 +17,7 @@ use std::time::{Duration, Instant};
 use flowstone_coordination::metadata::table::{BrokerEntry, MetadataTable};
 use flowstone_coordination::metadata::upgrade;
 use flowstone_protocol::peer::DiskProbe;
-use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, pb};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, advice, pb};
 use flowstone_storage::feature_level::JOINT_CHANGES;
 use futures::future::BoxFuture;
 
@@ -28,6 +31,7 @@ use crate::access::{Caller, Operation, Resource};
 use crate::clock::now;
 use crate::cluster::broker_calls::{self as calls, Runs};
 use crate::cluster::report::Reports;
+use crate::cluster::slow_disks;
 use crate::node::Node;
 
 /// Maximum age of the brokers' disk probes in a report. The question whether a broker can be stopped gets new ones.
@@ -49,16 +53,16 @@ impl Runs<calls::ClusterHealth> for Node {
     /// and asks the live brokers for the status of their replicas.
     fn run<'a>(
         &'a self,
-        _caller: &'a Caller,
+        caller: &'a Caller,
         calls::ClusterHealth(request): calls::ClusterHealth,
     ) -> BoxFuture<'a, Result<pb::ClusterHealthResponse, Error>> {
         Box::pin(async move {
-            let (response, passing) = look(self, &request, None).await?;
+            let (response, passing) = look(self, caller, &request, None).await?;
             if passing.is_empty() || request.without_broker_id.is_some() {
                 return Ok(response);
             }
             tokio::time::sleep(SECOND_LOOK_AFTER).await;
-            Ok(look(self, &request, Some(&passing)).await?.0)
+            Ok(look(self, caller, &request, Some(&passing)).await?.0)
         })
     }
 }
@@ -68,6 +72,7 @@ impl Runs<calls::ClusterHealth> for Node {
 /// partition counts in a second look only if it is among `troubled_before`, and otherwise gets a note.
 async fn look(
     node: &Node,
+    caller: &Caller,
     request: &pb::ClusterHealthRequest,
     troubled_before: Option<&HashSet<TopicPartition>>,
 ) -> Result<(pb::ClusterHealthResponse, HashSet<TopicPartition>), Error> {
@@ -104,8 +109,10 @@ async fn look(
     let now = Instant::now();
     add_reported_causes(&mut tally.causes, node, &reports);
     add_broker_causes(&mut tally.causes, node, &table, &reports, now);
+    tally.causes.advise_on_full_disks(|broker| held_disks::remedy(&table, broker));
     let mut notes = notes(node, &table, &reports);
     notes.extend(tally.take_notes());
+    notes.extend(losses::notes(&table, caller));
     notes.extend(brokers::link_notes(cut.iter().copied().filter(|link| !tally.causes.names_link(*link))));
     let brokers = table
         .brokers()
@@ -124,7 +131,10 @@ async fn look(
         notes,
         without: None,
         moving: Some(tally.moving),
+        limits: Vec::new(),
+        limits_missing: Vec::new(),
     };
+    limits::add(&mut response, &table, &reports, caller);
     if let Some(stopped) = stopped {
         let full = table.brokers().filter(|broker| is_disk_full(node, broker, now));
         let full: Vec<BrokerId> = full.map(|broker| broker.id).collect();
@@ -183,12 +193,17 @@ fn notes(node: &Node, table: &MetadataTable, reports: &Reports) -> Vec<pb::Healt
     let upgrade = upgrade::summary(table, &node.control.hung_brokers());
     notes.extend(upgrade.map(|it| crate::health_notes::note("upgrade", it.what, it.remedy)));
     notes.extend(crate::cluster::unfit::notes(&node.control, table));
+    notes.extend(slow_disks::health_note(&slow_disks::gather(&node.control, table)));
+    notes.extend(crate::cluster::clocks::notes::of_cluster(&node.control.clocks));
     notes.extend(node.health_notes.gather(table));
     for broker in table.brokers() {
         let reported = reports.by_broker.get(&broker.id).into_iter().flat_map(|report| &report.notes);
         notes.extend(reported.map(|it| pb::HealthNote {
             broker_id: broker.id.get(),
-            ..crate::health_notes::note(&it.kind, &it.what, &it.remedy)
+            kind: it.kind.clone(),
+            what: it.what.clone(),
+            remedy: it.remedy.clone(),
+            ..pb::HealthNote::default()
         }));
     }
     notes
@@ -219,32 +234,52 @@ fn broker_health(
     } else if is_silent {
         // The broker's heartbeats still arrive. Its partitions may be healthy, although they are counted as partitions
         // without a leader.
-        detail.push(format!("does not answer broker {}, the controller: check the network between the two", node.id));
+        detail.push(
+            advice!(
+                stuck_broker_is_restarted,
+                "does not answer broker {}, the controller: check the network between the two",
+                node.id
+            )
+            .into(),
+        );
     }
-    if let Some(by) = node.control.state.detour(broker.id, now) {
-        detail.push(format!(
-            "its heartbeats arrive only through broker {by}: check the network between it and broker {}",
-            node.id
-        ));
+    if let Some(by) = node.control.state.detour(broker.id, now).filter(|_| !broker.fenced) {
+        detail.push(
+            advice!(
+                cut_links_are_mended,
+                "its heartbeats arrive only through broker {by}: check the network between it and broker {}",
+                node.id
+            )
+            .into(),
+        );
     }
     if is_disk_full(node, broker, now) {
-        detail.push("its disk is full: leadership moves to other brokers where possible; free some space".to_owned());
+        detail.push(
+            advice!(
+                full_disk_is_freed_by_lower_retention,
+                "its disk is full: leadership moves to other brokers where possible; free some space"
+            )
+            .into(),
+        );
     }
     if probed == DiskProbe::Hangs && !broker.fenced {
         detail.push("its disk hangs: leadership moves to other brokers where possible".to_owned());
-    } else if disk.is_slow && !broker.fenced {
+    } else if disk.is_slow && slow_disks::gather(&node.control, table).stragglers().contains(&broker.id) {
         detail.push("its disk is slow: leadership moves to other brokers where possible".to_owned());
     }
     let replicas = replicas_on(table, broker.id);
     if broker.fenced && replicas == 0 {
         // A broker that was healed may return, as with its whole zone, and would be refused once it is decommissioned.
         detail.push(if broker.draining {
-            format!(
+            advice!(
+                dead_broker_and_its_dead_successor_are_replaced,
                 "holds no replicas: `flowstone broker-admin decommission {}` removes it from the cluster",
                 broker.id
             )
+            .into()
         } else {
-            "is down and holds no replicas: it can return at any time".to_owned()
+            advice!(move_to_a_dead_broker_is_cancelled, "is down and holds no replicas: it can return at any time")
+                .into()
         });
     }
     pb::BrokerHealth {

@@ -17,6 +17,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 
 use crate::disk_watch::is_stuck;
+use crate::limit_uses;
 use crate::node::Node;
 use crate::partitions::calls::group;
 use crate::partitions::open::{LocalReplica, OpenPartition};
@@ -102,7 +103,10 @@ pub(crate) fn of_this_broker<'a>(
         };
         let wants_newest = probe_age_max == Some(Duration::ZERO) && !is_stuck(disk);
         let is_disk_full = node.disk_space.is_full() || (wants_newest && has_just_filled(node).await);
+        let is_for_health = topics.is_empty() && probe_age_max.is_some();
+        let limits = if is_for_health { limit_uses::report(node).await } else { Vec::new() };
         ReportResponse {
+            limits,
             replicas,
             is_disk_full,
             disk_free_bytes: node.disk_space.free_bytes(),
@@ -110,9 +114,17 @@ pub(crate) fn of_this_broker<'a>(
             is_outdated: node.control.book.generations().is_outdated(),
             diverged_replicas,
             disk: disk.into(),
-            notes: if topics.is_empty() { refused_connections(node) } else { Vec::new() },
+            notes: if topics.is_empty() { notes(node) } else { Vec::new() },
         }
     })
+}
+
+/// Returns what this broker has to say about itself in the health.
+fn notes(node: &Node) -> Vec<BrokerNote> {
+    let mut notes = refused_connections(node);
+    notes.extend(super::clocks::notes::reported(&node.control.clocks, node.id));
+    notes.extend(node.vanished.note(node.id));
+    notes
 }
 
 /// Returns a note for each reason for which this broker has refused connections of clients lately.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use flowstone_coordination::metadata::degraded::{Evidence, Verdict};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::unfit::{Unfit, UnfitBrokers};
-use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, pb};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, advice, pb};
 
 use super::controller_client::ControllerClient;
 use crate::health_notes::note;
@@ -18,12 +18,13 @@ pub fn brokers(control: &ControllerClient) -> UnfitBrokers {
     control.table.with(|table| unfit.with_metadata(table))
 }
 
-/// Returns the brokers that are on trial or unreachable, or whose disk has failed or hangs.
+/// Returns the brokers that are on trial or unreachable, whose clock is wrong, or whose disk has failed or hangs.
 pub(super) fn by_faults(control: &ControllerClient) -> UnfitBrokers {
     let mut unfit: UnfitBrokers = with_failed_disks(control).map(|broker| (broker, Unfit::FailedDisk)).collect();
     unfit.extend(control.hung_brokers().into_iter().map(|broker| (broker, Unfit::HungDisk)));
     unfit.extend(control.verdicts.unreachable().into_iter().map(|broker| (broker, Unfit::Unreachable)));
     unfit.extend(trials(control).into_iter().map(|(broker, _)| (broker, Unfit::OnTrial)));
+    unfit.extend(control.clocks.outvoted().into_iter().map(|broker| (broker, Unfit::WrongClock)));
     unfit
 }
 
@@ -39,7 +40,7 @@ fn with_failed_disks(control: &ControllerClient) -> impl Iterator<Item = BrokerI
 }
 
 /// Returns the brokers that are on trial, each with the time that is left.
-fn trials(control: &ControllerClient) -> Vec<(BrokerId, Duration)> {
+pub(crate) fn trials(control: &ControllerClient) -> Vec<(BrokerId, Duration)> {
     control.verdicts.with_trials(|trials| trials.running(Instant::now()).collect())
 }
 
@@ -72,7 +73,8 @@ pub(crate) fn notes(control: &ControllerClient, table: &MetadataTable) -> Vec<pb
     verdicts.retain(|(broker, _)| is_live(*broker));
     let noted = verdicts.into_iter().map(|(broker, verdict)| {
         let what = format!("broker {broker} is degraded and gives up its leaderships: {}", verdict.evidence);
-        let remedy = format!(
+        let remedy = advice!(
+            slow_disk_gets_its_speed_back,
             "check its disk and its network, or drain it; it leads again in {} s unless it is slow meanwhile",
             verdict.left_ms(now) / 1_000 + 1
         );
@@ -84,7 +86,10 @@ pub(crate) fn notes(control: &ControllerClient, table: &MetadataTable) -> Vec<pb
              leaderships and no new replicas",
             left.as_secs() + 1
         );
-        let remedy = "check its log, its memory and its network, or drain it; each further failure prolongs the trial";
+        let remedy = advice!(
+            trial_ends_once_the_broker_stays_up,
+            "check its log, its memory and its network, or drain it; each further failure prolongs the trial"
+        );
         pb::HealthNote { broker_id: broker.get(), ..note("trial", what, remedy) }
     });
     noted.chain(on_trial).collect()

@@ -51,7 +51,7 @@ impl LedGroups {
                     Some(group) => ClassicGroup::restored(name, group, rules, Instant::now()),
                     None => ClassicGroup::new(name, rules),
                 };
-                (machine, table.rules().groups_max)
+                (machine, table.rules().groups_allowed())
             });
             if machines.len() >= groups_max {
                 return Err(Refusal::GroupFull);
@@ -60,6 +60,7 @@ impl LedGroups {
             self.classic.has_groups.notify_one();
         }
         let machine = machines.get_mut(name).unwrap_or_else(|| unreachable!("group `{name}` was inserted above"));
+        machine.allow_members(self.view.with(|table| table.rules().members_allowed()));
         let (result, effects) = handle(machine);
         self.carry_out(node, effects);
         Ok(result)

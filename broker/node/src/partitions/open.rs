@@ -59,7 +59,7 @@ impl OpenPartition {
             internal,
             replica_id,
             replica,
-            view: MachineView::Records,
+            view: MachineView::Records(Arc::default()),
             extras: OnceLock::new(),
             counters: OnceLock::new(),
             peers: RwLock::new(peers),

@@ -16,6 +16,7 @@ pub mod announce;
 pub mod calls;
 pub mod driver;
 mod early_additions;
+pub mod forget;
 mod led;
 pub(crate) mod markers;
 pub mod producers;

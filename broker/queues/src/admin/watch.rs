@@ -50,10 +50,11 @@ async fn look(queues: &Queues) -> StallReport {
     for ids in ids.chunks(AT_ONCE) {
         let (wanted, until) = (Wanted { jobs_max: 0, with_lag: true }, Instant::now() + MEASURE_MAX);
         let states: Vec<_> = ids.iter().map(|id| measure::state(queues, *id, wanted, until)).collect();
-        for LedState { queue, partitions, .. } in join_all(states).await.into_iter().flatten() {
+        for LedState { queue, partitions, workers, .. } in join_all(states).await.into_iter().flatten() {
             for rows in partitions.chunk_by(|a, b| a.topic == b.topic) {
                 let fullest = fullest(queue, rows);
-                let measured = Measured { figures: summed(rows), held_bytes: fullest.as_ref().map(|it| it.bytes) };
+                let sums = pb::QueueFigures { workers: workers.len() as u32, ..summed(rows) };
+                let measured = Measured { figures: sums, held_bytes: fullest.as_ref().map(|it| it.bytes) };
                 figures.push((QueueId(queue), rows[0].topic.clone(), measured));
                 holds.extend(fullest);
                 stalls.extend(stalled(queue, rows));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::limit_uses::schema_limits;
 use flowstone_broker_node::schemas_routing::{SchemasCoordinator, coordinator};
 use flowstone_coordination::schemas::commands::Limits;
 use flowstone_coordination::schemas::table::SchemaTable;
@@ -45,8 +46,7 @@ pub(super) async fn current(schemas: &Schemas) -> Result<SchemasCoordinator<'_>,
 }
 
 pub(super) fn limits(schemas: &Schemas) -> Limits {
-    let limits = &schemas.node.config.limits;
-    Limits { versions: limits.schemas, bytes: limits.schema_bytes }
+    schema_limits(&schemas.node)
 }
 
 /// Returns whether the caller may describe a subject that has one of the schemas `ids`, or that reaches one of them by

@@ -44,6 +44,8 @@ async fn smaller_cluster_gets_records_offsets_users_and_settings() {
     before.security().create_user("ann", &Secret::new("the password of ann")).await.expect("created");
     before.security().add_acls([Acl::allow("ann", Operation::Read, Resource::topic("orders"))]).await.expect("added");
     before.security().set_quotas("ann", [(QuotaKind::BytesOut, 1 << 30)]).await.expect("set");
+    // Limits below their use must not refuse the restore.
+    configure(&old, &[("limits.topics", "1"), ("limits.partitions", "1")]).await;
     configure(&old, &[("security.access", "enforce")]).await;
     let root = logged_in(&old, "root", "the old password").await.expect("logged in");
     until("a complete backup", async || {

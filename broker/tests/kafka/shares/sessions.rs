@@ -238,3 +238,33 @@ async fn deleted_queue_ends_the_wait_and_its_successor_serves_the_session() {
     write(&mut client, 0, 0..1).await;
     assert_eq!(a.take(1).await, jobs(0..=0, 1));
 }
+
+#[tokio::test]
+async fn limits_of_sessions_are_noted_and_follow_the_cluster() {
+    let (world, topic, _) = started(&[], 0).await;
+    let set = async |key: &str, max: u64| {
+        let set = vec![pb::ConfigEntry { key: key.to_owned(), value: max.to_string() }];
+        let mut admin = world.admin.clone();
+        admin.alter_cluster_config(pb::AlterClusterConfigRequest { set, ..Default::default() }).await.expect("set");
+        until("the new limit", async || {
+            let health = admin.cluster_health(pb::ClusterHealthRequest::default()).await.ok()?.into_inner();
+            health.limits.into_iter().find(|limit| limit.name == key && limit.max == max)
+        })
+        .await
+    };
+    let open = async |session: &mut Session| {
+        session.epoch = 0;
+        let topics = session.topics(&[0], &[]);
+        session.fetch(&[], |request| request.topics = topics).await.error_code
+    };
+    let mut first = Session::of(&world, "a", topic).await;
+    let mut second = Session::of(&world, "b", topic).await;
+    assert_eq!(open(&mut first).await, Code::NONE);
+    for key in ["limits.share_sessions", "limits.share_session_partitions"] {
+        let full = set(key, 1).await;
+        assert_eq!((full.used, full.users[0].used), (1, 1), "{key}");
+        assert_eq!(open(&mut second).await, Code::SHARE_SESSION_LIMIT_REACHED, "{key}");
+        set(key, 2).await;
+    }
+    assert_eq!(open(&mut second).await, Code::NONE);
+}

@@ -165,6 +165,11 @@ fn data_cases(id: &Bytes) -> Vec<Case> {
             &[(Describe, TransactionalId)],
         ),
         case(
+            "Transactions/ForgetTransactionalIds",
+            message!(ForgetTransactionalIdsRequest, unused_ms: Some(u64::MAX)),
+            &[(Alter, Cluster)],
+        ),
+        case(
             "Transactions/AbortTransaction",
             message!(AbortTransactionRequest, transactional_id: NAME),
             &[(Alter, Cluster)],

@@ -1,7 +1,9 @@
 //! `flowstone cluster`: shows the state of the cluster, and shows and changes its configuration, and restores it.
 
+mod clock;
 pub(crate) mod compare;
 mod health;
+mod limits;
 mod upgrade;
 
 use crate::command_line::args::{Common, key_value};
@@ -34,11 +36,17 @@ Examples:
     Info,
     /// Show whether the cluster is healthy, and if not, why; exits with 0 only if it is
     Health(health::HealthArgs),
+    /// Show the limits that clients share: how full each is, and who uses most
+    #[command(after_help = limits::EXAMPLES)]
+    Limits,
     /// Show or change the configuration of all topics and brokers
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Show where an upgrade stands, hold it, or finish it
     Upgrade(upgrade::UpgradeArgs),
+    /// Confirm the brokers' time after a long pause, or ignore a clock that is wrong
+    #[command(subcommand)]
+    Clock(clock::ClockCommand),
     /// Fill a new cluster from a backup of an old one
     Restore(restore::ClusterArgs),
     /// Compare a standby or a restore with its original, which may be Kafka; exits with 0 only if they are equal
@@ -157,8 +165,10 @@ pub(crate) async fn run(command: ClusterCommand, common: &Common) -> Outcome {
             output::print(common.output, &client.admin().describe_cluster().await?)
         }
         ClusterCommand::Health(args) => health::run(&args, common).await,
+        ClusterCommand::Limits => limits::run(common).await,
         ClusterCommand::Config(command) => configure(command, common).await,
         ClusterCommand::Upgrade(args) => upgrade::run(args, common).await,
+        ClusterCommand::Clock(command) => clock::run(command, common).await,
         ClusterCommand::Compare(args) => compare::run(&args, common).await,
         ClusterCommand::Restore(args) => restore::cluster(&args, common).await,
     }

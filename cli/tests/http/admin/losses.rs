@@ -6,6 +6,7 @@ use std::path::Path;
 use serde_json::json;
 
 use super::once;
+use crate::support::Api;
 use crate::support::Cluster;
 
 /// Removes the files below `folder` that contain `value`.
@@ -52,10 +53,17 @@ async fn lost_key_is_not_absent_in_a_restored_topic_and_its_mirror_until_acknowl
     api.header("idempotency-key", "once").send("PUT", "topics/t/keys/eve", "without a condition").await.ok();
     assert!(cluster.run(&["topic", "describe", "t"]).text().contains("not acknowledged"));
 
+    let health = || cluster.run(&["cluster", "health", "--wait", "1m"]).text();
+    let admin = Api::at(cluster.broker(1)["admin"].as_str().expect("an address"));
+    let advice = "run `flowstone topic acknowledge-loss";
+    assert!(health().contains(&format!("{advice} t`")), "{}", health());
+    assert!(admin.get("/metrics").await.text().contains("\nflowstone_lost_ranges_unacknowledged 2\n"));
     cluster.run(&["topic", "acknowledge-loss", "t"]).ok();
     create().await.ok();
     let history = api.get("topics/t/keys/bob/history").await.ok();
     assert_eq!(json!([history["complete"], history["usable"], history["lost_to"]]), json!([false, true, 2]));
     api.post("topics/m.t/acknowledge-loss?partition=0", json!({})).await.ok();
     api.get("topics/m.t/keys/bob").await.fails(404, "UNKNOWN_KEY");
+    assert!(!health().contains("records were lost in"), "{}", health());
+    assert!(admin.get("/metrics").await.text().contains("\nflowstone_lost_ranges_unacknowledged 0\n"));
 }

@@ -34,7 +34,7 @@ fn cluster_defaults_apply_to_topics_and_override_files() {
         (&["set", "topic.retention.mss=1"][..], "did you mean `topic.retention.ms`?"),
         (&["set", "topic.retention.ms=soon"], "not a duration"),
         (&["set", "topic.min.insync.replicas=2"], "topic `t`"),
-        (&["set", "limits.topics=5"], "is a broker setting"),
+        (&["set", "limits.open_files=5"], "is a broker setting"),
         (&["set", "log.level=inof"], "`inof` is not a log level"),
         (&["set", "novalue"], "key=value"),
         (&["set"], "KEY=VALUE"),

@@ -8,6 +8,7 @@ mod comparing;
 mod configuring;
 mod doctor;
 mod groups;
+mod limits;
 mod mirrors;
 mod operations;
 mod repairs;

@@ -156,6 +156,11 @@ impl<J, S> ClassicGroup<J, S> {
         !self.members.is_empty()
     }
 
+    /// Changes the limit on members. Those above a lower limit stay.
+    pub fn allow_members(&mut self, members_max: usize) {
+        self.rules.members_max = members_max;
+    }
+
     /// Returns whether the group is empty and stable, with no pending member ids or unsaved changes.
     pub fn is_idle(&self) -> bool {
         self.members.is_empty()

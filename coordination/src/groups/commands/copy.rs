@@ -28,7 +28,7 @@ pub(super) fn copy(
     }
     let (read_at, rules) = (read_at.min(now), table.rules());
     let fresh_since = read_at.before(RENEWED_AFTER.min(rules.offsets_retention / 4));
-    let mut remaining = rules.offsets_max.saturating_sub(group.map_or(0, Group::offset_count));
+    let mut remaining = rules.offsets_allowed().saturating_sub(group.map_or(0, Group::offset_count));
     let (mut records, mut refused, mut kept) = (Vec::new(), Vec::new(), 0);
     for (tp, wanted) in offsets {
         let stored = group.and_then(|group| group.offsets.get(&tp));

@@ -93,7 +93,7 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
     if let Some(owner) = commit.transaction {
         check_transaction(table, owner)?;
     }
-    let mut remaining = table.rules().offsets_max.saturating_sub(group.map_or(0, Group::offset_count));
+    let mut remaining = table.rules().offsets_allowed().saturating_sub(group.map_or(0, Group::offset_count));
     let (mut records, mut errors) = (Vec::new(), Vec::new());
     if group.is_none() {
         check_group_limit(table)?;
@@ -193,7 +193,7 @@ pub(super) fn check(wanted: &NewOffset, rules: CommitRules) -> Option<Error> {
 pub(super) fn too_many(table: &GroupTable) -> Error {
     let what = format!(
         "the group has {} committed offsets, its limit; delete unused offsets, or raise group.offsets",
-        table.rules().offsets_max
+        table.rules().offsets_allowed()
     );
     Error::new(ErrorCode::GroupFull, what)
 }
@@ -289,7 +289,7 @@ pub(super) fn reset(
         }
     }
     let empty = records.len();
-    let mut remaining = table.rules().offsets_max.saturating_sub(group.map_or(0, Group::offset_count));
+    let mut remaining = table.rules().offsets_allowed().saturating_sub(group.map_or(0, Group::offset_count));
     for (tp, wanted) in offsets {
         let is_known = group.is_some_and(|group| group.offsets.contains_key(&tp));
         let pending = group.is_some_and(|group| group.is_pending(tp)).then(|| {

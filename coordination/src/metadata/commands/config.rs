@@ -18,6 +18,7 @@ use crate::config::cluster::{
 };
 use crate::config::topic::{KEY_INDEX, TopicConfig, TopicOverrides, is_archived};
 use crate::config::{archive, autopilot, given, validation};
+use crate::limits::Limit;
 
 pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result<Decided, Error> {
     let before = table.config();
@@ -143,7 +144,9 @@ fn check_key_level(table: &MetadataTable, key: &str) -> Result<(), Error> {
         crate::config::cluster::COPY_LIMIT => feature_level::COPY_LIMIT,
         KEY_PARTITIONER => feature_level::KEY_PARTITIONER,
         validation::FORMATS => feature_level::SCHEMA_OPTIONS,
+        _ if Limit::set_by(key).is_some() => feature_level::SHARED_LIMITS,
         _ if validation::is_key(key) => feature_level::SCHEMAS,
+        _ if crate::config::clock::is_key(key) => feature_level::CLOCKS,
         _ if crate::config::queue_defaults::key_of(key).is_some() => feature_level::QUEUE_CONTROL,
         _ if autopilot::Key::named(key).is_some() => feature_level::AUTOPILOT,
         _ if is_of_topics || archive::Interval::named(key).is_some() => feature_level::ARCHIVE,

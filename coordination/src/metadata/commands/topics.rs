@@ -77,10 +77,11 @@ pub(super) fn planned(
     let partitions = check_partitions(table, partitions, 0).map_err(in_topic)?;
     let replicas = check_replicas(table, usage, create.replication_factor).map_err(in_topic)?;
     check_assigned(table, usage, assigned.unwrap_or_default()).map_err(in_topic)?;
-    if table.topic_count() >= rules.topics_max {
+    let topics_max = table.topics_allowed();
+    if table.topic_count() >= topics_max {
         return Err(in_topic(Error::new(
             ErrorCode::InvalidRequest,
-            format!("the cluster has {} topics, its limit; delete some, or raise limits.topics", rules.topics_max),
+            format!("the cluster has {topics_max} topics, its limit; delete some, or raise limits.topics"),
         )));
     }
     let overrides = canonical(table, &create.configs, canonical_value).map_err(in_topic)?;
@@ -349,11 +350,11 @@ fn check_partitions(table: &MetadataTable, total: i32, before: u32) -> Result<u3
         ));
     }
     let in_all = table.partition_count() + (total - before) as usize;
-    if in_all > rules.partitions_max {
+    if in_all > table.partitions_allowed() {
         return refuse(format!(
             "the cluster would have {in_all} partitions, and its limit is {}; delete topics, or raise \
              limits.partitions",
-            rules.partitions_max
+            table.partitions_allowed()
         ));
     }
     Ok(total)

@@ -153,7 +153,7 @@ impl Answer {
                 TransactionReply::Added(results) => {
                     Answered::Added(results.into_iter().try_fold(None, |_, added| added))
                 }
-                TransactionReply::Done => Answered::Done,
+                TransactionReply::Done | TransactionReply::Released(_) => Answered::Done,
             },
             PartitionReply::Groups(reply) => match reply {
                 GroupReply::Done | GroupReply::Expired { more: false } => Answered::Done,
@@ -245,6 +245,11 @@ impl Command {
     /// uses the new producer id `fresh` if the current id's epoch cannot be bumped any further.
     pub(crate) fn abort_transaction(id: &str, fresh: ProducerId) -> Self {
         Self::transactions(TransactionCommand::Abort { id: id.to_owned(), fresh })
+    }
+
+    /// Returns the command with which an operator frees transactional ids, however recently they were used.
+    pub(crate) fn release_ids(ids: Vec<Arc<str>>) -> Self {
+        Self::transactions(TransactionCommand::Release { ids, unused_for: Duration::ZERO })
     }
 
     /// Returns the command with which a member joins a consumer group, either as a new member or to resume its earlier

@@ -5,6 +5,7 @@ use std::time::Duration;
 use flowstone_broker_config::{KEYS, Origin};
 use flowstone_broker_node::names::repeated;
 use flowstone_broker_node::node::Node;
+use flowstone_coordination::limits::Limit;
 use flowstone_coordination::metadata::commands::automatic_replicas;
 
 use super::entry::{Entry, Source, entry, synonym};
@@ -49,7 +50,9 @@ const BROKER_KEYS: &[BrokerKey] = &[
     own("group.max.session.timeout.ms", Int, "group.session_timeout_max", |node| {
         ms(node.config.group.session_timeout_max)
     }),
-    own("group.max.size", Int, "group.members", |node| node.config.group.members.to_string()),
+    own("group.max.size", Int, "group.members", |node| {
+        node.limits.overrides.or(Limit::GroupMembers, node.config.group.members).to_string()
+    }),
     own("group.min.session.timeout.ms", Int, "group.session_timeout_min", |node| {
         ms(node.config.group.session_timeout_min)
     }),
@@ -58,10 +61,10 @@ const BROKER_KEYS: &[BrokerKey] = &[
     own("listeners", List, "listen.kafka", listeners::listening),
     own("log.dirs", List, "node.data_dir", log_dir),
     own("max.connections", Int, "limits.kafka_connections", |node| {
-        node.config.connection_limits().kafka.total.value.to_string()
+        node.config.connection_limits().kafka.under(&node.limits.overrides).total.value.to_string()
     }),
     own("max.connections.per.ip", Int, "limits.kafka_connections_per_address", |node| {
-        node.config.connection_limits().kafka.per_address.value.to_string()
+        node.config.connection_limits().kafka.under(&node.limits.overrides).per_address.value.to_string()
     }),
     own("node.id", Int, "node.id", |node| node.id.to_string()),
     own("offsets.retention.minutes", Int, "group.offsets_retention", |node| {

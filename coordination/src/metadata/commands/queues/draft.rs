@@ -11,15 +11,8 @@ use super::dead_letters;
 use crate::config::queue::{self, QueueConfigs, QueueSettings};
 use crate::metadata::commands::topics::user_topic;
 use crate::metadata::commands::{copy_target, unknown_partition, unknown_topic_id};
-use crate::metadata::queues::{Queue, QueueStart, QueueTopic};
+use crate::metadata::queues::{QUEUES_MAX, QUEUES_PER_TOPIC_MAX, Queue, QueueStart, QueueTopic, STARTS_MAX};
 use crate::metadata::table::{MetadataTable, Topic};
-
-/// Maximum number of names that have a queue or settings.
-const QUEUES_MAX: usize = 10_000;
-/// Maximum number of queues that read one topic. Each of them adds to the checkpoint of every partition.
-const QUEUES_PER_TOPIC_MAX: usize = 64;
-/// Maximum number of start offsets of all queues together. Even in one queue, they fit into one command's records.
-const STARTS_MAX: usize = 400_000;
 
 /// A queue that is being changed.
 pub(super) struct Draft<'a> {

@@ -1,0 +1,78 @@
+//! Lets unused transactional ids expire early, at an operator's request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply};
+use flowstone_coordination::transactions::commands::{TransactionCommand, TransactionReply};
+use flowstone_protocol::{Error, ErrorCode, pb};
+use futures::future::BoxFuture;
+
+use super::calls::odd_answer;
+use super::led::led_tables;
+use crate::access::{Caller, Operation, Resource};
+use crate::clock::now;
+use crate::coordinator_routing::{confirmed, submit};
+use crate::node::Node;
+use crate::partitions::open::OpenPartition;
+
+/// Maximum number of ids in one command. Their records take less than 3 MB.
+const IDS_AT_ONCE: usize = 10_000;
+
+/// Removes the chosen ids among those that this broker coordinates.
+#[inline(never)]
+pub fn forget<'a>(
+    node: &'a Node,
+    caller: &'a Caller,
+    request: pb::ForgetTransactionalIdsRequest,
+) -> BoxFuture<'a, Result<pb::ForgetTransactionalIdsResponse, Error>> {
+    Box::pin(async move {
+        caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
+        let Some(unused_for) = request.unused_ms.map(Duration::from_millis) else {
+            let text = "`unused_ms` is missing; say for how long the ids must have been unused";
+            return Err(Error::new(ErrorCode::InvalidRequest, text));
+        };
+        let mut response = pb::ForgetTransactionalIdsResponse::default();
+        for (partition, view) in led_tables(node) {
+            confirmed(node, InternalTopic::Transactions, &partition).await?;
+            let now = now();
+            let mut matching = 0;
+            let mut unused = Vec::new();
+            view.with(|table| {
+                for (id, transaction) in table.iter().filter(|(id, _)| id.starts_with(&request.prefix)) {
+                    matching += 1;
+                    if transaction.has_rested(unused_for, now) {
+                        unused.push(Arc::clone(id));
+                    }
+                }
+            });
+            let forgotten = if request.validate_only {
+                unused.len()
+            } else {
+                release(node, &partition, &unused, unused_for).await?
+            };
+            response.forgotten += forgotten as u64;
+            response.kept += (matching - forgotten) as u64;
+        }
+        Ok(response)
+    })
+}
+
+/// Returns how many of `ids` were removed. The coordinator keeps those that were used since they were chosen.
+async fn release(
+    node: &Node,
+    partition: &OpenPartition,
+    ids: &[Arc<str>],
+    unused_for: Duration,
+) -> Result<usize, Error> {
+    let mut released = 0;
+    for ids in ids.chunks(IDS_AT_ONCE) {
+        let command = PartitionCommand::Transactions(TransactionCommand::Release { ids: ids.to_vec(), unused_for });
+        match submit(node, InternalTopic::Transactions, partition, command).await? {
+            PartitionReply::Transactions(TransactionReply::Released(count)) => released += count,
+            _ => return Err(odd_answer()),
+        }
+    }
+    Ok(released)
+}
