@@ -286,3 +286,95 @@ tests:
               summary: The table of group tables.orders is behind orders
               description: Its writers are stopped, too few, or cannot commit. Retention does not wait for them.
               command: flowstone table describe NAME --in LAKE
+
+  - name: vanished files raise an alert for an hour
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_files_vanished_total{instance="a"}', values: 0x5 1x80 }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: FlowstoneFilesVanished }
+      - eval_time: 30m
+        alertname: FlowstoneFilesVanished
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: a }
+            exp_annotations:
+              summary: Another program has deleted, moved or replaced files of a
+              description: The broker writes again what it has open. Stop that program, and do not kill the broker.
+              command: flowstone cluster health
+      - { eval_time: 75m, alertname: FlowstoneFilesVanished }
+
+  - name: a shared limit warns at 80 %, and is critical when it is used up
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_limit_used{instance="a", limit="acls"}', values: 79x9 80x9 100x9 }
+      - { series: 'flowstone_limit_max{instance="a", limit="acls"}', values: 100x29 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: FlowstoneLimitNearlyUsedUp }
+      - eval_time: 19m
+        alertname: FlowstoneLimitNearlyUsedUp
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, limit: acls }
+            exp_annotations:
+              summary: acls is nearly used up on a
+              description: All clients share this limit. The command names who uses most, and how to raise or free it.
+              command: flowstone cluster limits -o wide
+      - { eval_time: 19m, alertname: FlowstoneLimitUsedUp }
+      - eval_time: 29m
+        alertname: FlowstoneLimitUsedUp
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: a, limit: acls }
+            exp_annotations:
+              summary: acls is used up on a
+              description: Clients that need more of it are refused. The command names who uses most, and how to raise or free it.
+              command: flowstone cluster limits -o wide
+
+  - name: a loss raises one alert until it is acknowledged, and a short trial one for ten minutes
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_lost_ranges_unacknowledged{instance="a"}', values: 1x9 0x9 }
+      - { series: 'flowstone_lost_ranges_unacknowledged{instance="b"}', values: 1x9 0x9 }
+      - { series: 'flowstone_brokers_on_trial{instance="a"}', values: 0 1 0x17 }
+    alert_rule_test:
+      - { eval_time: 15m, alertname: FlowstoneLossNotAcknowledged }
+      - eval_time: 5m
+        alertname: FlowstoneLossNotAcknowledged
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: Partitions have lost records, and nobody has acknowledged that
+              description: Reads and appends by key may fail until then. The health names the topics.
+              command: flowstone cluster health
+      - { eval_time: 15m, alertname: FlowstoneBrokerOnTrial }
+      - eval_time: 5m
+        alertname: FlowstoneBrokerOnTrial
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: A broker keeps failing, and was on trial in the last ten minutes
+              description: It gets no leaderships and no new replicas during a trial. Check its log, its memory and its network.
+              command: flowstone cluster health
+
+  - name: a clock that stays behind raises alerts, a leap that is confirmed at once and a wait of an hour do not
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_clock_wrong{instance="a"}', values: 1x80 }
+      - { series: 'flowstone_clock_wrong{instance="b"}', values: 0x3 1 0x75 }
+      - { series: 'flowstone_expiry_delay_seconds{instance="b"}', values: 86400x80 }
+      - { series: 'flowstone_expiry_paused{instance="c"}', values: 0x15 1x60 0x4 }
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: FlowstoneClockWrong
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: The clock of a is far from the other brokers' or from its last run
+              description: If all clocks are ahead, data is deleted early after an hour. A clock that is behind fills disks.
+              command: flowstone cluster health
+      - eval_time: 75m
+        alertname: FlowstoneExpiryHeldUp
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: b }
+            exp_annotations:
+              summary: b deletes old data late or not at all
+              description: A broker's clock is earlier or cannot be read, so disks may fill up.
+              command: flowstone cluster health

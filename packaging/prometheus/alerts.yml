@@ -52,6 +52,22 @@ groups:
           summary: "{{ $value }} brokers are fenced"
           description: The controller has received no heartbeat from them for limits.broker_session_timeout.
           command: flowstone broker-admin list
+      - alert: FlowstoneClockWrong
+        expr: flowstone_clock_wrong == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: The clock of {{ $labels.instance }} is far from the other brokers' or from its last run
+          description: If all clocks are ahead, data is deleted early after an hour. A clock that is behind fills disks.
+          command: flowstone cluster health
+      - alert: FlowstoneExpiryHeldUp
+        expr: flowstone_expiry_paused == 1 or flowstone_expiry_delay_seconds > 3600
+        for: 70m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} deletes old data late or not at all"
+          description: A broker's clock is earlier or cannot be read, so disks may fill up.
+          command: flowstone cluster health
       - alert: FlowstoneBrokerDegraded
         expr: flowstone_degraded == 1
         for: 2m
@@ -59,6 +75,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is much slower than the other brokers"
           description: Its flushes or its network are slow. Others lead in its place, so losing one of them slows writes.
+          command: flowstone cluster health
+      - alert: FlowstoneBrokerOnTrial
+        expr: max without (instance, pod) (max_over_time(flowstone_brokers_on_trial[10m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A broker keeps failing, and was on trial in the last ten minutes"
+          description: It gets no leaderships and no new replicas during a trial. Check its log, its memory and its network.
           command: flowstone cluster health
       - alert: FlowstoneCannotHeal
         expr: max(flowstone_autopilot_cannot_heal) > 0
@@ -99,7 +122,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} refuse writes because the disk is full"
-          description: Free disk space, lower retention.ms or retention.bytes, or delete topics. Writes then resume.
+          description: Free disk space, lower retention.ms or retention.bytes, or delete topics. Retention keeps the jobs that a queue holds, so run its workers. Writes then resume.
           command: df DATA_DIR
       - alert: FlowstoneDiskAlmostFull
         expr: flowstone_disk_free_bytes < 0.1 * flowstone_disk_bytes
@@ -151,15 +174,30 @@ groups:
         expr: flowstone_replicas_set_aside > 0
         labels: { severity: info }
         annotations:
-          summary: "{{ $labels.instance }} keeps {{ $value }} directories that are not in the recovered metadata"
+          summary: "{{ $labels.instance }} keeps {{ $value }} directories that a recovery has given up"
           description: Check whether their records are still needed, then delete the directories.
           command: ls DATA_DIR/set-aside
+      - alert: FlowstoneFilesVanished
+        expr: increase(flowstone_files_vanished_total[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Another program has deleted, moved or replaced files of {{ $labels.instance }}
+          description: The broker writes again what it has open. Stop that program, and do not kill the broker.
+          command: flowstone cluster health
       - alert: FlowstoneRecordsLost
         expr: flowstone_replicas_diverged > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} replicas of {{ $labels.instance }} had committed records that their leaders lack"
           description: A data directory was restored from a copy. The broker's log names partitions, offsets and folders.
+          command: flowstone cluster health
+      - alert: FlowstoneLossNotAcknowledged
+        expr: max without (instance, pod) (flowstone_lost_ranges_unacknowledged) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Partitions have lost records, and nobody has acknowledged that"
+          description: Reads and appends by key may fail until then. The health names the topics.
           command: flowstone cluster health
       - alert: FlowstoneDirectoryOutdated
         expr: flowstone_directory_outdated > 0
@@ -370,6 +408,22 @@ groups:
           summary: "{{ $labels.instance }} drops messages to other brokers"
           description: A broker or the network between them is too slow; the messages are sent again later.
           command: flowstone cluster health
+      - alert: FlowstoneLimitNearlyUsedUp
+        expr: flowstone_limit_used / flowstone_limit_max >= 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.limit }} is nearly used up on {{ $labels.instance }}"
+          description: All clients share this limit. The command names who uses most, and how to raise or free it.
+          command: flowstone cluster limits -o wide
+      - alert: FlowstoneLimitUsedUp
+        expr: flowstone_limit_used / flowstone_limit_max >= 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.limit }} is used up on {{ $labels.instance }}"
+          description: Clients that need more of it are refused. The command names who uses most, and how to raise or free it.
+          command: flowstone cluster limits -o wide
       - alert: FlowstoneConnectionsRefused
         expr: rate(flowstone_connections_refused_total[5m]) > 0
         for: 5m

@@ -285,6 +285,8 @@ pub enum Ended {
     TermExhausted(Term),
     /// The hard-state file could not be written or flushed.
     HardState(String),
+    /// Another program has deleted, moved or replaced the replica's files.
+    Vanished(String),
     /// The leader counts entries that the replica no longer has: its files are an older copy.
     Outdated {
         /// Offset at which the replica's log ends.
@@ -305,7 +307,7 @@ impl std::fmt::Display for Ended {
             Self::Storage(error) => error.fmt(f),
             Self::Panicked(message) => write!(f, "the Raft implementation failed: {message}"),
             Self::TermExhausted(term) => write!(f, "term {term} is the highest that a log can store"),
-            Self::HardState(message) => f.write_str(message),
+            Self::HardState(message) | Self::Vanished(message) => f.write_str(message),
             Self::Outdated { end } => write!(
                 f,
                 "the replica's files are older than what it has acknowledged, as after a restore from a copy: its \

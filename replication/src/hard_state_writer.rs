@@ -1,13 +1,13 @@
 //! [`HardStateWriter`]: writes the hard states of many replicas to one file, so that they share one append and one
 //! flush. A replica's hard state is its term, its vote, and the index up to which its log is flushed.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
 use flowstone_protocol::ReplicaId;
 use flowstone_storage::hard_state::{HardStateFlushDone, HardStateFlushJob};
-use flowstone_storage::{DataDir, Disk, HardState, HardStateDamage, HardStateFile, OpenError, StorageError};
+use flowstone_storage::{DataDir, Disk, DiskFile, HardState, HardStateDamage, HardStateFile, OpenError, StorageError};
 
 use crate::effects::HardStateNumber;
 use crate::port::SlotKey;
@@ -88,6 +88,15 @@ impl HardStateWriter {
     pub(crate) fn state(&self, replica: ReplicaId) -> Option<HardState> {
         let new = self.to_append.iter().rev().find(|(other, _)| *other == replica).map(|(_, state)| *state);
         new.or_else(|| self.file.state(replica))
+    }
+
+    pub(crate) fn open_file(&self) -> Option<Arc<dyn DiskFile>> {
+        self.file.open_file()
+    }
+
+    /// See [`HardStateFile::replace_if_nameless`].
+    pub(crate) fn replace_if_nameless(&mut self) -> Option<PathBuf> {
+        self.file.replace_if_nameless()
     }
 
     pub(crate) fn failed(&self) -> Option<&str> {

@@ -47,6 +47,7 @@ mod shards;
 mod state_machine;
 mod status_cell;
 mod transport;
+mod vanished;
 mod workers;
 mod writers;
 
@@ -67,7 +68,7 @@ pub use request::{
 };
 pub use shard::config::{Clock, ShardsConfig, StartError, system_clock};
 pub use shard::poll_backoff::{POLLED_WRITE_BYTES_MAX, PollBackoff};
-pub use shard::wall_clock::{ClockJump, WallClock};
+pub use shard::wall_clock::{AgreedClock, Agreement, Expiry, Times};
 pub use shards::{ManualShards, Shards};
 pub use state_machine::{Admission, Commanded, Machine, MachineBody, MachineEntry};
 pub use status_cell::LeaderOffsets;

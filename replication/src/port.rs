@@ -25,6 +25,7 @@ use crate::request::{ReplicaSpec, SoftStates};
 use crate::state_machine::Machine;
 use crate::status_cell::StatusCell;
 use crate::transport::{GroupMessage, PullAnswer, PullRequest};
+use crate::vanished::Looked;
 
 /// State that a shard (a thread that runs replicas) shares with the threads that send it messages.
 #[derive(Debug)]
@@ -137,6 +138,8 @@ pub(crate) enum Message<M: Machine> {
     AllowOffloading(Duration),
     /// Replicas must keep these records, although catalogs cover them.
     KeepLocal(Arc<KeptLocal>),
+    /// A look for vanished files has ended. The error has advice about a data directory that is away.
+    Looked(Result<Looked, String>),
     /// A read found damaged data at this offset.
     Corrupt {
         slot: SlotKey,
@@ -224,6 +227,7 @@ impl<M: Machine> Message<M> {
             | Self::SoftStates { .. }
             | Self::AllowOffloading(_)
             | Self::KeepLocal(_)
+            | Self::Looked(_)
             | Self::Corrupt { .. }
             | Self::Fetched { .. }
             | Self::Counted { .. }

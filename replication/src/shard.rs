@@ -27,6 +27,7 @@ mod compaction;
 pub(crate) mod config;
 mod confirmations;
 mod disk_reads;
+mod file_watch;
 mod flushes;
 mod hard_states;
 pub(crate) mod journal_queue;
@@ -50,11 +51,11 @@ pub(crate) mod wall_clock;
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
-use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, TopicPartition};
 use flowstone_storage::error::names_full_disk;
 use flowstone_storage::{DataDir, Disk};
 use tokio::sync::watch;
@@ -62,6 +63,7 @@ use tokio::sync::watch;
 use self::config::{Clock, ShardsConfig};
 use self::journal_queue::JournalQueue;
 use self::state::compaction::Compacting;
+use self::state::file_watch::FileWatch;
 use self::state::flushes::LogFlushes;
 use self::state::outbox::Outbox;
 use self::state::polling::{POLL_MAX, Polling};
@@ -70,6 +72,7 @@ use self::state::repair::Repairs;
 use self::state::scrub::Scrubbing;
 use self::state::slot::{ReplicaSlot, State};
 use self::state::timers::Timers;
+use self::wall_clock::Times;
 use crate::effects::{Answer, Event};
 use crate::hard_state_writer::HardStateWriter;
 use crate::new_replicas::NewReplicas;
@@ -105,9 +108,6 @@ pub(crate) struct ShardContext {
     pub(crate) feature_level: Arc<AtomicU32>,
     /// Counter that is incremented to wake watchers when the role, term, leader or health of any replica changes.
     pub(crate) changes: Arc<watch::Sender<u64>>,
-    /// Whether the latest jump of the wall clock has been reported. All shards share this flag, so that only one of
-    /// them reports a jump.
-    pub(crate) has_reported_jump: Arc<AtomicBool>,
 }
 
 /// One shard: its replicas, its hard-state files and its queues. Runs on one thread.
@@ -145,6 +145,7 @@ pub(crate) struct Shard<M: Machine> {
     /// Replicas that are receiving a snapshot, as indexes into `slots`, the shard's table of replicas.
     pulls: Vec<u32>,
     scrubbing: Scrubbing,
+    file_watch: FileWatch,
     repairs: Repairs,
     compacting: Compacting,
     timers: Timers,
@@ -171,6 +172,7 @@ impl<M: Machine> Shard<M> {
         let now = shared.workers.now();
         Self {
             scrubbing: Scrubbing::new(&shared.config, now),
+            file_watch: FileWatch::new(&shared.config, now),
             compacting: Compacting::new(&shared.config, now),
             timers: Timers::new(&shared.config),
             disk: Arc::clone(shared.data_dir.disk()),
@@ -279,6 +281,7 @@ impl<M: Machine> Shard<M> {
             Message::AllowOffloading(time) => self.timers.offload_until = self.now.checked_add(time),
             Message::KeepLocal(kept) => self.timers.kept_local = kept,
             Message::SetPeers { slot, peers } => self.on_set_peers(slot, peers),
+            Message::Looked(looked) => self.on_looked(looked),
             Message::Corrupt { slot, offset } => self.on_corrupt(slot, offset),
             Message::Pulled { slot, number, answer } => self.on_transfer_answer(slot, number, answer),
             Message::Installed { slot, installed } => self.on_installed(slot, installed),
@@ -401,13 +404,17 @@ impl<M: Machine> Shard<M> {
         if self.touched.is_empty() {
             return;
         }
-        let now = (self.shared.clock)();
+        let times = self.times();
         for index in std::mem::take(&mut self.touched) {
-            self.step(index, now);
+            self.step(index, times);
         }
     }
 
-    fn step(&mut self, index: u32, now: Timestamp) {
+    fn times(&self) -> Times {
+        self.shared.config.agreed_clock.read(self.now, (self.shared.clock)())
+    }
+
+    fn step(&mut self, index: u32, times: Times) {
         let slot = &mut self.slots[index as usize];
         slot.touched = false;
         if !matches!(slot.state, State::Running(_)) {
@@ -424,9 +431,9 @@ impl<M: Machine> Shard<M> {
         replica.checkpoint_after(share.max(REPLAY_ENTRIES_MIN).min(self.shared.config.checkpoint_entries));
         replica.set_feature_level(self.shared.feature_level.load(Ordering::Relaxed));
         replica.set_directory_outdated(self.shared.config.is_directory_outdated.load(Ordering::SeqCst));
-        replica.set_clock_doubted(self.timers.wall_clock.is_doubted());
+        replica.set_expiry(times.expiry);
         replica.set_offloading(offloading);
-        let fx = replica.step(events.drain(..), now);
+        let fx = replica.step(events.drain(..), times.stamp);
         self.port.counters.steps.fetch_add(1, Ordering::Relaxed);
         slot.events = events;
         self.perform(index, fx);

@@ -9,6 +9,7 @@
 //! founding                                 cluster identity, encoded by the broker: the cluster's bootstrap record,
 //!                                          and the id of this broker's replica of the metadata log
 //! history                                  figures of the last day for charts, encoded by the broker
+//! last-run                                 the time at which the broker last ran, encoded by the broker
 //! soft-state                               generations of all data directories and commit indexes, encoded by the
 //!                                          broker
 //! set-aside/                               folders of replicas that are no longer used, but were not deleted
@@ -21,6 +22,7 @@
 
 pub(crate) mod layout;
 pub(crate) mod manifest;
+mod restoring;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,6 +35,8 @@ pub use self::layout::{JOURNAL_LOST_NOTE, LOCK_NAME, RELAXED_NAME};
 use self::layout::{MANIFEST_NAME, TOPICS_NAME};
 pub use self::manifest::DATA_DIR_FORMAT_VERSION;
 use self::manifest::{Entries, HARD_STATE_FILES_MAX, Manifest};
+use self::restoring::Remembered;
+pub use self::restoring::{Occasion, Vanished};
 use crate::checkpoint::ReplicaIdentity;
 use crate::disk::{DirLock, Disk, is_disk_full};
 use crate::error::{OpenError, StorageError};
@@ -51,6 +55,9 @@ const BOOTSTRAP_FORMAT_VERSION: u32 = 1;
 const SOFT_STATE_NAME: &str = "soft-state";
 const SOFT_STATE_MAGIC: [u8; 8] = *b"FLOWSOFT";
 const SOFT_STATE_FORMAT_VERSION: u32 = 1;
+const LAST_RUN_NAME: &str = "last-run";
+const LAST_RUN_MAGIC: [u8; 8] = *b"FLOWLAST";
+const LAST_RUN_FORMAT_VERSION: u32 = 1;
 const HISTORY_NAME: &str = "history";
 const HISTORY_MAGIC: [u8; 8] = *b"FLOWHIST";
 const HISTORY_FORMAT_VERSION: u32 = 1;
@@ -61,7 +68,7 @@ pub const DIVERGED_SUFFIX: &str = ".diverged";
 /// End of the name of a folder in [`SET_ASIDE_NAME`] with the damaged files of a replica that was rebuilt.
 pub const DAMAGED_SUFFIX: &str = ".damaged";
 /// Name of the file in the data directory that shows whether the broker is running or has stopped cleanly.
-const RUNNING_NAME: &str = "running";
+pub const RUNNING_NAME: &str = "running";
 /// Name of the Unix socket on which the broker serves administrators.
 pub const LOCAL_SOCKET_NAME: &str = "admin.sock";
 /// Name of a directory in which `flowstone dev --secure` keeps certificates.
@@ -77,6 +84,7 @@ pub struct DataDir {
     /// Its field `entries` is outdated, because the journal changes that in the file.
     manifest: Manifest,
     journal: Arc<Journal>,
+    remembered: Remembered,
     _lock: DirLock,
 }
 
@@ -157,7 +165,8 @@ impl DataDir {
             }
             opened => opened?,
         };
-        Ok(Self { disk, path: path.to_owned(), manifest, journal: Arc::new(journal), _lock: lock })
+        let remembered = Remembered::default();
+        Ok(Self { disk, path: path.to_owned(), manifest, journal: Arc::new(journal), remembered, _lock: lock })
     }
 
     /// Creates the files of a data directory. The manifest is written last, so an interrupted creation starts over the
@@ -254,6 +263,11 @@ impl DataDir {
         self.read_body(HISTORY_NAME, HISTORY_MAGIC, HISTORY_FORMAT_VERSION)
     }
 
+    /// Returns the encoded time of the broker's last run, or `None` if none is stored yet.
+    pub fn last_run(&self) -> Result<Option<Bytes>, DataDirError> {
+        self.read_body(LAST_RUN_NAME, LAST_RUN_MAGIC, LAST_RUN_FORMAT_VERSION)
+    }
+
     fn read_body(&self, name: &str, magic: [u8; 8], known: u32) -> Result<Option<Bytes>, DataDirError> {
         let path = self.path.join(name);
         let file = match small_file::read_file(&self.disk, &path) {
@@ -261,6 +275,7 @@ impl DataDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(DataDirError::io(&path)(error)),
         };
+        self.remembered.keep(name, &file);
         match small_file::unframe(magic, known, &file) {
             Ok(body) => Ok(Some(Bytes::copy_from_slice(body))),
             Err(FrameError::Newer { found }) => Err(DataDirError::Newer { path: self.path.clone(), found, known }),
@@ -284,10 +299,15 @@ impl DataDir {
         self.write_body(HISTORY_NAME, HISTORY_MAGIC, HISTORY_FORMAT_VERSION, body)
     }
 
+    /// Durably stores `body`, the encoded time of the broker's last run.
+    pub fn set_last_run(&self, body: &[u8]) -> Result<(), DataDirError> {
+        self.write_body(LAST_RUN_NAME, LAST_RUN_MAGIC, LAST_RUN_FORMAT_VERSION, body)
+    }
+
     fn write_body(&self, name: &str, magic: [u8; 8], version: u32, body: &[u8]) -> Result<(), DataDirError> {
         let path = self.path.join(name);
         let file = small_file::frame(magic, version, body);
-        small_file::replace_file(&self.disk, &path, &file).map(|_| ()).map_err(DataDirError::io(&path))
+        self.write_and_remember(name, &file).map_err(DataDirError::io(&path))
     }
 
     /// Durably moves the folder of a diverged replica into [`SET_ASIDE_NAME`], and returns its new path. May be

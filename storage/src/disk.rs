@@ -8,6 +8,7 @@ pub(crate) mod disk_space;
 pub(crate) mod file_system;
 pub mod flush;
 mod large_flush;
+mod locked_dirs;
 pub(crate) mod mapped_files;
 pub(crate) mod mmap;
 mod open_files;
@@ -19,6 +20,7 @@ mod unflushed;
 use std::any::Any;
 use std::fmt::Debug;
 use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{self, IoSlice};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -31,6 +33,8 @@ use flowstone_platform::files;
 use flowstone_protocol::Timestamp;
 use rustix::io::Errno;
 
+use self::locked_dirs::LockedDirs;
+pub use self::locked_dirs::Whereabouts;
 use self::open_files::{OpenFiles, RealFile};
 use self::priority::SMALL_BYTES;
 pub use self::priority::small_writes_come_first;
@@ -124,6 +128,16 @@ pub trait Disk: Send + Sync + Debug {
     /// Locks the file at `path` for this process, creating it if needed. Returns `None` if another process holds the
     /// lock.
     fn lock(&self, path: &Path) -> io::Result<Option<DirLock>>;
+    /// Returns what has become of the file that this process has locked at `path`.
+    fn whereabouts(&self, path: &Path) -> io::Result<Whereabouts> {
+        Ok(if self.exists(path)? { Whereabouts::InPlace } else { Whereabouts::Deleted })
+    }
+    /// Returns a number that changes when the directory `path` is replaced, or gains or loses a name; `None` if that is
+    /// unknown. Changes within one tick of the file system's clock may give the same number.
+    fn dir_stamp(&self, path: &Path) -> Option<u64> {
+        let _ = path;
+        None
+    }
 }
 
 /// A file system that can be flushed as a whole.
@@ -212,6 +226,12 @@ pub trait DiskFile: Send + Sync + Debug {
 
     /// Returns whether later writes to the file are visible through its existing memory maps.
     fn map_is_live(&self) -> bool;
+
+    /// Returns whether it is certain that the path by which the file was opened no longer leads to it. Writes and
+    /// flushes of such a file still succeed.
+    fn has_lost_name(&self) -> bool {
+        false
+    }
 }
 
 /// Returns whether an error means that the disk, or the user's quota, is full.
@@ -227,12 +247,14 @@ pub fn is_disk_full(error: &io::Error) -> bool {
 pub struct RealDisk {
     open_files: Arc<OpenFiles>,
     open_logs: Arc<AtomicUsize>,
+    locked_dirs: Arc<LockedDirs>,
 }
 
 impl RealDisk {
     /// Returns a disk that keeps at most about `open_files_max` files open.
     pub fn new(open_files_max: usize) -> Self {
-        Self { open_files: Arc::new(OpenFiles::new(open_files_max.max(8))), open_logs: Arc::default() }
+        let open_files = Arc::new(OpenFiles::new(open_files_max.max(8)));
+        Self { open_files, open_logs: Arc::default(), locked_dirs: Arc::default() }
     }
 
     /// Creates a `RealDisk` that keeps at most half as many files open as the process's limit allows. The other half of
@@ -340,6 +362,10 @@ impl DiskFile for RealFile {
         mmap::map_file(&self.file()?, len)
     }
 
+    fn has_lost_name(&self) -> bool {
+        matches!(self.is_at_its_path(), Ok(false))
+    }
+
     fn map_is_live(&self) -> bool {
         true
     }
@@ -347,6 +373,9 @@ impl DiskFile for RealFile {
 
 impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        if mode == OpenMode::CreateNew {
+            self.locked_dirs.check_may_create(path)?;
+        }
         let writable = mode != OpenMode::Read;
         let mut options = OpenOptions::new();
         options.read(true).write(writable).create_new(mode == OpenMode::CreateNew).mode(FILE_MODE);
@@ -355,6 +384,7 @@ impl Disk for RealDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.locked_dirs.check_may_create(path)?;
         // Another thread may remove an empty parent before its child is created, or between the attempt to create it and
         // the check that it exists: then try again.
         let mut left = 8;
@@ -456,11 +486,26 @@ impl Disk for RealDisk {
         self.open_files.yielded()
     }
 
+    fn whereabouts(&self, path: &Path) -> io::Result<Whereabouts> {
+        self.locked_dirs.whereabouts(path)
+    }
+
+    fn dir_stamp(&self, path: &Path) -> Option<u64> {
+        let dir = fs::metadata(path).ok()?;
+        // Unlike the time of modification, no program can set this time back.
+        let state = (dir.dev(), dir.ino(), dir.ctime(), dir.ctime_nsec());
+        Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(state))
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Option<DirLock>> {
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
         match file.try_lock() {
-            Ok(()) => Ok(Some(Box::new(file))),
+            Ok(()) => {
+                let file = Arc::new(file);
+                self.locked_dirs.add(path, &file);
+                Ok(Some(Box::new(file)))
+            }
             Err(fs::TryLockError::WouldBlock) => Ok(None),
             Err(fs::TryLockError::Error(error)) => Err(error),
         }

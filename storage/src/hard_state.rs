@@ -128,6 +128,8 @@ pub struct HardStateFile {
     states: HashMap<ReplicaId, HardState>,
     /// Deleted replicas whose removal is not recorded in the hard-state file yet. The next append records it.
     forgotten: Vec<ReplicaId>,
+    /// Whether another program has deleted or replaced the file. It then counts as almost full, and so is replaced.
+    has_lost_name: bool,
     /// Message of the first failed write or flush, or description of the damage that was found. Once it is set, the
     /// file accepts no writes.
     poison: Option<String>,
@@ -248,6 +250,7 @@ impl HardStateFile {
             late: None,
             states: found.states.clone(),
             forgotten: Vec::new(),
+            has_lost_name: false,
             poison: found.rot.as_ref().map(|rot| format!("unreadable at byte {}: {}", rot.position, rot.detail)),
         };
         if found.rot.is_none() {
@@ -373,7 +376,22 @@ impl HardStateFile {
     /// Returns whether the file is almost full. If so, the caller should flush soon, which replaces the file with a new
     /// one.
     pub fn is_almost_full(&self) -> bool {
-        self.closed + self.open.len() as u64 > self.sectors_max - self.sectors_max / SPARE_PART
+        self.has_lost_name || self.closed + self.open.len() as u64 > self.sectors_max - self.sectors_max / SPARE_PART
+    }
+
+    /// Returns the open file, so that another thread can ask for [`DiskFile::has_lost_name`].
+    pub fn open_file(&self) -> Option<Arc<dyn DiskFile>> {
+        self.writable().ok()
+    }
+
+    /// Makes the next flush write a new file if this one has lost its name. Returns its path if that is news.
+    pub fn replace_if_nameless(&mut self) -> Option<PathBuf> {
+        // A replacement that is under way takes the name away too.
+        if self.has_lost_name || self.late.is_some() {
+            return None;
+        }
+        self.has_lost_name = self.open_file()?.has_lost_name();
+        self.has_lost_name.then(|| self.path.clone())
     }
 
     /// Returns a job that flushes all hard states appended so far. Returns `None` if they are already durable or a
@@ -419,6 +437,7 @@ impl HardStateFile {
         };
         self.writable()?;
         self.file = Some(file);
+        self.has_lost_name = false;
         self.sectors_max = sectors_max;
         self.closed = used;
         self.durable = used;

@@ -30,6 +30,7 @@
 //! | `recovery/` | opening a log |
 //! | `rebuild/` | making a new log from what is left of a damaged one |
 //! | `repair/` | finding damage, and filling a log from other replicas |
+//! | `vanished/` | finding the files that another program has taken from an open log, and saving them |
 //! | `compaction/` | keeping only the last record of each key, and removing those of erased keys |
 //! | `testing/` | the simulated disk, the fuzz targets and the injected bugs |
 
@@ -52,6 +53,7 @@ pub mod recovery;
 pub mod repair;
 mod segment;
 mod testing;
+pub mod vanished;
 
 pub use disk::{flush, small_file};
 pub use log::retention;

@@ -5,6 +5,8 @@
 //! not answer. The byte goes into the directory's lock file, whose content no release reads. A probe
 //! also fails if that file is gone, because writes to the files of a deleted directory still succeed.
 
+mod speed;
+
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
@@ -18,9 +20,11 @@ use flowstone_storage::Journal;
 use flowstone_storage::data_dir::LOCK_NAME;
 use flowstone_storage::disk::is_disk_full;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
+use self::speed::Speed;
 use crate::readiness::Readiness;
 
 /// Pause between two probes, unless a caller asks for one.
@@ -51,6 +55,8 @@ struct Probes {
     /// Number of good probes that must still follow the last failed one.
     good_probes_due: AtomicU32,
     wanted: Notify,
+    /// Locked only for a copy or an update.
+    speed: Mutex<Speed>,
     /// Whether the latest probe has come to the journal's own disk.
     is_at_journal: AtomicBool,
 }
@@ -70,6 +76,16 @@ impl DiskWatch {
     /// Returns whether one of the last few probes has failed. A disk that works only now and then stays failed.
     pub fn fails(&self) -> bool {
         self.0.good_probes_due.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns the duration of the last probe if it was slow. A disk that hangs is not slow: no timeout waits for it.
+    pub(crate) fn latest_slow_flush(&self) -> Option<Duration> {
+        self.0.speed.lock().latest().filter(|_| !self.hangs())
+    }
+
+    /// Like [`Self::latest_slow_flush`], but only once the probes have been slow for some seconds.
+    pub(crate) fn lasting_slow_flush(&self) -> Option<Duration> {
+        self.0.speed.lock().lasting().filter(|_| !self.hangs())
     }
 
     /// Returns a receiver that changes when a hang begins or ends.
@@ -121,6 +137,7 @@ impl DiskWatch {
                 // An error means that the runtime shuts down.
                 let Ok((opened, written)) = ended else { return };
                 files = opened;
+                self.0.speed.lock().probed(began, began.elapsed());
                 // Probes that callers ask for in between do not end a failure sooner.
                 if written.is_err() || began >= counted + PAUSE {
                     let due = self.0.good_probes_due.load(Ordering::Relaxed).saturating_sub(1);
@@ -209,7 +226,8 @@ fn judged(before: DiskProbe, steps: u32, has_succeeded: Option<bool>) -> DiskPro
 fn probe(opened: Option<File>, path: &Path) -> (Option<File>, io::Result<()>) {
     if matches!(path.try_exists(), Ok(false)) {
         let text = format!(
-            "{} is gone: if the directory was deleted, moved or unmounted, new records are not kept; stop this broker",
+            "{} is gone: if its directory was moved or unmounted, put it back; otherwise restart this broker once no \
+             replica says that its files are not saved",
             path.display()
         );
         return (opened, Err(io::Error::new(ErrorKind::NotFound, text)));

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use flowstone_broker_config::{Config, ConfigError};
+use flowstone_broker_node::clock::ClusterClock;
 use flowstone_broker_node::cluster::soft_state_file::SoftStateFile;
 use flowstone_broker_node::partitions::calls;
 use flowstone_broker_node::records::write::REQUEST_BYTES_MIN;
@@ -17,6 +19,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::error::StartError;
 
+/// Pause between two looks for vanished files. A kill within that time loses the files that were just deleted.
+const WATCH_FILES_EVERY: Duration = Duration::from_millis(500);
 /// Number of files in which a new data directory stores the Raft hard state (term, vote and flushed index) of its
 /// replicas. There are several files so that they can be flushed in parallel. An existing directory keeps its number of
 /// files.
@@ -100,6 +104,7 @@ pub(super) async fn start_shards(
     transport: Arc<dyn PeerTransport>,
     soft_state: &SoftStateFile,
     is_directory_outdated: Arc<AtomicBool>,
+    clock: &ClusterClock,
 ) -> Result<Arc<Shards<PartitionMachine>>, StartError> {
     let shards = shard_count(config);
     let in_flight_bytes_max = (config.storage.in_flight_bytes_max / shards).max(1);
@@ -115,11 +120,13 @@ pub(super) async fn start_shards(
         // buffer space, and are not refused.
         inbox_requests_max: in_flight_bytes_max / REQUEST_BYTES_MIN + OTHER_REQUESTS_MAX,
         seed: rand::random(),
+        watch_files_every: Some(WATCH_FILES_EVERY),
         scrub_bytes_per_second: config.limits.scrub_bytes_per_second,
         compaction_bytes_per_second: config.limits.compaction_bytes_per_second.div_ceil(shards as u64),
         compaction_memory_bytes: config.limits.compaction_memory / shards as u64,
         soft_states: Arc::new(soft_state.soft_states()),
         is_directory_outdated,
+        agreed_clock: Arc::clone(&clock.0),
         ..ShardsConfig::default()
     };
     let path = config.node.data_dir.clone();

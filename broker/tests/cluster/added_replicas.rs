@@ -123,7 +123,7 @@ async fn dead_broker_is_one_cause_however_many_partitions_it_holds() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_whose_folder_is_gone_is_not_in_sync() {
-    let mut world = World::of(3).await;
+    let world = World::of(3).await;
     let topic = world.any().create("orders", 1, 3).await.expect("created");
     world.produce(&topic, 0, "record").await;
     world.healthy().await;
@@ -131,11 +131,16 @@ async fn leader_whose_folder_is_gone_is_not_in_sync() {
     let id = uuid::Uuid::from_slice(&topic.id).expect("16 bytes").to_string();
     let dir = world.places[&leader].dir.clone();
     // Unlike a deletion, this takes one step, in which the replica cannot add a file.
-    std::fs::rename(dir.join("topics").join(id).join("0"), dir.join("taken")).expect("renamed");
+    // The link leads nowhere, and keeps the broker from saving the replica.
+    let folder = dir.join("topics").join(id).join("0");
+    std::os::unix::fs::symlink("nowhere", dir.join("taken")).expect("a link");
+    let here = rustix::fs::CWD;
+    rustix::fs::renameat_with(here, &folder, here, dir.join("taken"), rustix::fs::RenameFlags::EXCHANGE)
+        .expect("renamed");
     until("the failed replica", async || {
         let health = world.any().health().await.map_err(|error| error.to_string())?;
         let is_listed = health.partitions.iter().any(|it| {
-            it.topic == "orders" && it.detail.contains("restart this broker") && !it.in_sync.contains(&leader)
+            it.topic == "orders" && it.detail.contains("do not stop the broker") && !it.in_sync.contains(&leader)
         });
         if is_listed { Ok(()) } else { Err(format!("{health:?}")) }
     })
@@ -147,5 +152,7 @@ async fn leader_whose_folder_is_gone_is_not_in_sync() {
         if partition.under_replicated == Some(true) { Ok(()) } else { Err(format!("{partition:?}")) }
     })
     .await;
-    world.kill(leader).await;
+    std::fs::remove_file(folder).expect("removed");
+    world.healthy().await;
+    assert_eq!(world.copy(leader, &topic, 0).await, ["record"]);
 }

@@ -9,9 +9,10 @@ use std::time::{Duration, SystemTime};
 use flowstone_protocol::{ReplicaId, Timestamp};
 use flowstone_storage::{DataDirError, JournalConfig, OpenError};
 
+use super::wall_clock::AgreedClock;
 use crate::request::SoftState;
 
-/// Function that returns the wall-clock time, which a leader uses for timestamps and retention.
+/// Function that returns the time on the broker's own wall clock. [`ShardsConfig::agreed_clock`] corrects it.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 /// Returns the machine's clock. It counts milliseconds since 1970.
@@ -77,6 +78,9 @@ pub struct ShardsConfig {
     pub scrub_bytes_per_second: u64,
     /// Interval at which all sealed segments are checked for damage, if `scrub_bytes_per_second` permits.
     pub scrub_every: Duration,
+    /// Pause between two looks for files that another program has taken away. With `None`, the default, such files are
+    /// neither found nor saved.
+    pub watch_files_every: Option<Duration>,
     /// Bytes per second that compaction reads and writes, per shard; 0 disables compaction.
     pub compaction_bytes_per_second: u64,
     /// Maximum memory in which one log compaction pass holds record keys, in bytes, per shard.
@@ -96,6 +100,8 @@ pub struct ShardsConfig {
     /// Whether the data directory is known to be an older copy. The broker sets and clears the flag. A shard sets it
     /// when it finds an outdated replica.
     pub is_directory_outdated: Arc<AtomicBool>,
+    /// Source of the times for new timestamps and for deletion by age.
+    pub agreed_clock: Arc<AgreedClock>,
 }
 
 impl Default for ShardsConfig {
@@ -124,6 +130,7 @@ impl Default for ShardsConfig {
             pull_bytes: 1 << 20,
             scrub_bytes_per_second: 4 << 20,
             scrub_every: Duration::from_secs(7 * 24 * 60 * 60),
+            watch_files_every: None,
             compaction_bytes_per_second: 32 << 20,
             compaction_memory_bytes: 64 << 20,
             compaction_every: Duration::from_secs(15),
@@ -132,6 +139,7 @@ impl Default for ShardsConfig {
             boot_id: flowstone_platform::machine::boot_id().unwrap_or_default(),
             soft_states: Arc::default(),
             is_directory_outdated: Arc::default(),
+            agreed_clock: Arc::default(),
         }
     }
 }

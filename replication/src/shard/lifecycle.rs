@@ -101,6 +101,10 @@ impl<M: Machine> Shard<M> {
     /// Opens a replica and recovers its log, on a thread pool. `index` is the replica's position in the shard's replica
     /// table.
     pub(super) fn open_slot(&mut self, index: u32, machine: M) {
+        // An opening would take the replica for lost.
+        if let Some(message) = self.file_watch.away.clone() {
+            return self.on_opened_outcome(self.key(index), Opened::Failed { machine, message });
+        }
         if let Some(why) = self.slots[index as usize].diverged.as_deref().map(str::to_owned) {
             return self.set_aside(index, machine, why);
         }
@@ -149,7 +153,16 @@ impl<M: Machine> Shard<M> {
             lost_memory: self.shared.lost_memory,
             now: (self.shared.clock)(),
         };
-        let opening = Opening { port: Arc::clone(&self.port), slot: key, job, machine };
+        let port = Arc::clone(&self.port);
+        if let Some(rescue) = self.file_watch.rescues.get(&index).cloned() {
+            let now = self.now;
+            let reopen = move || {
+                let outcome = rescue.reopen(job, machine, now);
+                drop(port.inbox.report(Message::Opened { slot: key, outcome }));
+            };
+            return self.shared.workers.submit(JobKind::Work, Box::new(reopen));
+        }
+        let opening = Opening { port, slot: key, job, machine };
         self.new_replicas.submit(opening, &*self.shared.workers);
     }
 
@@ -160,6 +173,13 @@ impl<M: Machine> Shard<M> {
         let works = matches!(slot.state, State::Running(_)) && slot.status.unreadable().is_none();
         if works || matches!(slot.state, State::Free | State::Opening | State::Ending) {
             return Err(Error::new(ErrorCode::LeaderNotReady, "the replica is being opened; try again in a moment"));
+        }
+        // A recovery would keep only what the folder has, and close the files that have the rest.
+        if let State::Failed { message, .. } = &slot.state
+            && (self.file_watch.away.is_some()
+                || self.file_watch.rescues.get(&key.index).is_some_and(|rescue| rescue.is_pending()))
+        {
+            return Err(Error::new(ErrorCode::LeaderNotReady, message.clone()));
         }
         let (spec, data_dir) = (&slot.spec, &self.shared.data_dir);
         let hard_state = self.hard_states[&data_dir.hard_state_file_of(spec.tp)].state(spec.replica);
@@ -256,6 +276,9 @@ impl<M: Machine> Shard<M> {
             }
         }
         let slot = &mut self.slots[key.index as usize];
+        if !matches!(slot.state, State::Failed { .. }) {
+            self.file_watch.rescues.remove(&key.index);
+        }
         if let Some(opened) = slot.opened.take() {
             opened.send(Ok(OpenedSlot { slot: key, status: Arc::clone(&slot.status) }));
         }
@@ -354,6 +377,7 @@ impl<M: Machine> Shard<M> {
             return;
         }
         tracing::error!(tp = %slot.spec.tp, reason = %message, "a replica failed; reopening it");
+        self.hold_files(index, &replica.log());
         let machine = replica.into_machine();
         self.set_failed(index, machine, message);
     }
@@ -380,6 +404,7 @@ impl<M: Machine> Shard<M> {
         let slot = &mut self.slots[index as usize];
         match std::mem::replace(&mut slot.state, State::Ending) {
             State::Mending { replica, message } => {
+                self.hold_files(index, &replica.log());
                 let machine = replica.into_machine();
                 self.set_failed(index, machine, message);
             }
@@ -423,6 +448,11 @@ impl<M: Machine> Shard<M> {
         slot.jobs += 1;
         self.unquiesce(index);
         self.show(index);
+        if !delete_files && let State::Running(replica) = &state {
+            self.hold_files(index, &replica.log());
+        }
+        let rescue = self.file_watch.rescues.remove(&index);
+        let now = self.now;
         let slot = &self.slots[index as usize];
         let port = Arc::clone(&self.port);
         if delete_files {
@@ -451,10 +481,20 @@ impl<M: Machine> Shard<M> {
                 Box::new(move || {
                     let says = replica.hard_state();
                     let says = close_log(replica.into_log()).map(|flushed| HardState { flushed, ..says });
+                    // The log is closed first, so that each saved segment frees the space of its deleted file.
+                    if let Some(rescue) = rescue {
+                        rescue.save_before_closing(now);
+                    }
                     let is_clean = says.is_some();
                     drop(port.inbox.report(Message::LogClosed { slot: key, says, is_clean }));
                 }),
             );
+        } else if let Some(rescue) = rescue {
+            let close = move || {
+                rescue.save_before_closing(now);
+                drop(port.inbox.report(Message::LogClosed { slot: key, says: None, is_clean: false }));
+            };
+            self.shared.workers.submit(JobKind::Work, Box::new(close));
         } else {
             // If a replica has failed or may have lost data, the broker must not write that it stopped cleanly.
             let is_clean = !is_in_doubt(&state);

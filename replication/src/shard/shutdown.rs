@@ -17,6 +17,7 @@ impl<M: Machine> Shard<M> {
             return;
         }
         self.stopping = Some(done);
+        self.look_at_files_before_stop();
         // Accepted requests are completed, flushed and included in a checkpoint.
         for index in 0..self.slots.len() as u32 {
             self.event(index, Event::FlushNow);
@@ -29,6 +30,7 @@ impl<M: Machine> Shard<M> {
     pub(super) fn try_finish(&mut self) -> bool {
         let in_flight = self.slots.iter().any(|slot| slot.jobs > 0 || slot.touched)
             || self.hard_states.values().any(HardStateWriter::has_flush_in_flight)
+            || self.file_watch.is_looking
             || !self.touched.is_empty();
         if in_flight {
             return false;
@@ -36,7 +38,7 @@ impl<M: Machine> Shard<M> {
         let mut closing = false;
         for index in 0..self.slots.len() as u32 {
             let slot = &mut self.slots[index as usize];
-            if matches!(slot.state, State::Running(_)) {
+            if matches!(slot.state, State::Running(_)) || self.file_watch.rescues.contains_key(&index) {
                 slot.closing.get_or_insert_default();
                 self.close_if_idle(index);
                 closing = true;

@@ -4,6 +4,7 @@
 pub(crate) mod compaction;
 pub(crate) mod confirmations;
 pub(crate) mod copy_flushes;
+pub(crate) mod file_watch;
 pub(crate) mod flushes;
 pub(crate) mod outbox;
 pub(crate) mod places;

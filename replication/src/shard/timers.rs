@@ -1,6 +1,5 @@
 //! Runs a shard's timers.
 
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::Shard;
@@ -43,6 +42,7 @@ impl<M: Machine> Shard<M> {
             .chain(repairs)
             .chain(self.outbox.due())
             .chain(self.scrubbing.due())
+            .chain(self.file_watch.at)
             .chain(self.compacting.due())
             .min()
     }
@@ -84,16 +84,7 @@ impl<M: Machine> Shard<M> {
             }
         }
         if take_due(&mut self.timers.retention_at, now) {
-            let jump = self.timers.wall_clock.note(now, (self.shared.clock)());
-            // All shards notice the jump. One of them reports it.
-            if let Some(jump) = jump
-                && !self.shared.has_reported_jump.swap(true, Ordering::Relaxed)
-            {
-                tracing::warn!("{jump}");
-            }
-            if !self.timers.wall_clock.is_doubted() {
-                self.shared.has_reported_jump.store(false, Ordering::Relaxed);
-            }
+            let wall = self.times().stamp;
             self.measure_disk_space();
             let slice = self.timers.retention_slice;
             self.timers.retention_slice = (slice + 1) % RETENTION_SLICES;
@@ -102,7 +93,7 @@ impl<M: Machine> Shard<M> {
                 let slot = &self.slots[index as usize];
                 any |= !matches!(slot.state, State::Free);
                 let is_due = index % RETENTION_SLICES == slice
-                    && matches!(&slot.state, State::Running(replica) if replica.may_retain((self.shared.clock)()));
+                    && matches!(&slot.state, State::Running(replica) if replica.may_retain(wall));
                 if is_due {
                     self.event(index, Event::Retain);
                 }
@@ -119,6 +110,7 @@ impl<M: Machine> Shard<M> {
         }
         self.repair_if_due();
         self.scrub_if_due();
+        self.look_at_files_if_due();
         self.compact_if_due();
     }
 }

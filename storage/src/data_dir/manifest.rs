@@ -58,7 +58,7 @@ impl Manifest {
         small_file::replace_file(disk, &path, &manifest.encode()).map(drop)
     }
 
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut body = BytesMut::with_capacity(41);
         body.put_u128_le(self.id.get());
         body.put_u8(u8::from(self.cluster.is_some()));

@@ -16,6 +16,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::large_flush::flush_in_pieces;
+use super::locked_dirs::is_at;
 use super::priority::Priority;
 use super::unflushed::{FlushKind, Unflushed};
 
@@ -210,6 +211,12 @@ impl RealFile {
         Ok(file)
     }
 
+    /// Returns whether the file's path still leads to it. Does not count as a use, and opens no descriptor.
+    pub(super) fn is_at_its_path(&self) -> io::Result<bool> {
+        let open = lock(&self.descriptor).file.clone();
+        open.map_or_else(|| self.path.try_exists(), |file| is_at(&file, &self.path))
+    }
+
     /// Returns whether a read at `position` follows one that missed the page cache. It may then find its bytes cached
     /// only because the system reads ahead, and cause more of that.
     pub(super) fn is_cold_at(&self, position: u64) -> bool {
@@ -270,6 +277,10 @@ impl RealFile {
     /// Closes the file unless it is in use, and returns whether it did.
     fn close_if_idle(&self) -> bool {
         let Ok(mut descriptor) = self.descriptor.try_lock() else { return false };
+        // The descriptor is all that is left of a deleted file.
+        if descriptor.file.as_ref().is_some_and(|file| file.metadata().is_ok_and(|file| file.nlink() == 0)) {
+            return false;
+        }
         // A use in progress holds a second reference. If it is a write, it may not have set `dirty` yet.
         let Some(file) = descriptor.file.take_if(|file| Arc::strong_count(file) == 1) else { return false };
         // The count is read without ordering, and the last write has set `dirty` before it dropped its reference.

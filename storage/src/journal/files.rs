@@ -292,6 +292,17 @@ impl Files {
         (self.used.iter().map(|file| file.number).collect(), segments.into_values().collect())
     }
 
+    /// Returns the files that may be written, with their numbers.
+    pub(super) fn writable(&self) -> Vec<(u64, Arc<dyn DiskFile>)> {
+        let used = self.used.iter().filter_map(|used| Some((used.number, used.file.clone()?)));
+        used.chain(self.free.iter().map(|free| (free.number, Arc::clone(&free.file)))).collect()
+    }
+
+    /// Ends the use of the files that wait for entries.
+    pub(super) fn spoil_free(&mut self) {
+        self.spoiled.extend(self.free.drain(..).map(|file| file.number));
+    }
+
     /// Returns the numbers of the files that have entries to keep, or may get some.
     pub(super) fn numbers_in_use(&self) -> Vec<u64> {
         self.used.iter().map(|file| file.number).chain(self.free.iter().map(|file| file.number)).collect()

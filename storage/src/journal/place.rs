@@ -23,9 +23,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{FILES_MAX, Journal, bytes_on, lock};
-use crate::data_dir::layout::{JOURNAL_NAME, LOCK_NAME};
+use crate::data_dir::layout::{JOURNAL_NAME, LOCK_NAME, MANIFEST_NAME};
 use crate::data_dir::manifest::{Entries, Manifest};
 use crate::disk::DirLock;
+use crate::disk::small_file::replace_file;
 use crate::feature_level::JOURNAL_DIR;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
@@ -156,6 +157,20 @@ impl Journal {
             self.disk.create_dir_all(&self.dir())?;
         }
         Ok(())
+    }
+
+    /// Writes a manifest that has vanished. `opened` is its content from the start, whose `entries` may be outdated.
+    pub(crate) fn write_manifest_again(&self, opened: &Manifest) -> io::Result<()> {
+        let _upkeep = lock(&self.upkeep);
+        let place = lock(&self.place);
+        let entries = match place.outside() {
+            Some(folder) => Entries::Outside(folder),
+            None if opened.entries == Entries::Nowhere && !place.is_in_manifest => Entries::Nowhere,
+            None => Entries::Inside,
+        };
+        drop(place);
+        let manifest = Manifest { entries, ..opened.clone() };
+        replace_file(&self.disk, &self.root.join(MANIFEST_NAME), &manifest.encode()).map(drop)
     }
 
     /// Gives up the folder on another disk, unless a file in it is needed. Call this while no file can be created.

@@ -1,11 +1,28 @@
-//! Replaces all files of the journal, so that no copy of an erased record stays in one.
+//! Replaces all files of the journal: so that no copy of an erased record stays in one, or because one has vanished.
 
 use std::io;
+use std::path::PathBuf;
 
 use super::{Journal, lock};
 use crate::error::StorageError;
 
 impl Journal {
+    /// Does what [`Self::renew`] does if a file has lost its name, since no start would find its entries. Returns the
+    /// path of that file.
+    pub(crate) fn renew_if_nameless(&self) -> Option<PathBuf> {
+        let files = self.state().files.writable();
+        let (number, _) = files.into_iter().find(|(_, file)| file.has_lost_name())?;
+        // The journal itself may have removed the file meanwhile.
+        if self.state().files.writable().iter().all(|(other, _)| *other != number) {
+            return None;
+        }
+        self.state().files.spoil_free();
+        if let Err(error) = self.renew() {
+            tracing::error!(%error, "cannot remove the rest of a journal that has lost a file");
+        }
+        Some(self.file_path(number))
+    }
+
     /// Durably removes every file that has or had entries, after flushing the segments that need them. Logs are flushed
     /// by themselves until [`Self::keep_up`] has created the next file. Blocks on disk I/O.
     ///

@@ -31,6 +31,10 @@ impl Journaled {
         Self { key, ..Self::default() }
     }
 
+    pub(crate) fn key(&self) -> Option<Key> {
+        self.key
+    }
+
     /// Keeps a copy of `parts`, which were just appended. `unflushed_bytes` includes them.
     pub(super) fn copy<'a>(&mut self, parts: impl Iterator<Item = &'a [u8]>, unflushed_bytes: u64) {
         if self.key.is_none() || unflushed_bytes > ENTRY_BYTES_MAX {

@@ -508,6 +508,11 @@ impl SealedFiles {
         self.state_now()?.log.clone()
     }
 
+    /// Returns the segment's log file if it is open.
+    pub(crate) fn log_if_open(&self) -> Option<Arc<dyn DiskFile>> {
+        self.state().log.clone()
+    }
+
     /// Returns the segment's log file, and opens it if necessary.
     pub(crate) fn log(&self) -> Result<Arc<dyn DiskFile>, StorageError> {
         let mut state = self.state();

@@ -688,7 +688,8 @@ impl Disk for SimDisk {
             })?;
         }
         let number = state.file(path)?;
-        Ok(Arc::new(SimFile { disk: self.clone(), number, life: state.life, writable: mode != OpenMode::Read }))
+        let writable = mode != OpenMode::Read;
+        Ok(Arc::new(SimFile { disk: self.clone(), path: path.into(), number, life: state.life, writable }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -832,7 +833,7 @@ impl Disk for SimDisk {
         if state.read_only {
             return Err(system_error(rustix::io::Errno::ROFS));
         }
-        if !state.locks.insert(path.into()) {
+        if !state.locks.insert(path.into()) && state.names.contains_key(path.as_os_str()) {
             return Ok(None);
         }
         if !state.names.contains_key(path.as_os_str()) {
@@ -862,6 +863,7 @@ impl Drop for SimLock {
 #[derive(Debug)]
 struct SimFile {
     disk: SimDisk,
+    path: OsString,
     number: u64,
     life: u64,
     writable: bool,
@@ -1003,6 +1005,10 @@ impl DiskFile for SimFile {
             Some(bytes) => Ok(Bytes::copy_from_slice(bytes)),
             None => Err(io::Error::from(io::ErrorKind::InvalidInput)),
         }
+    }
+
+    fn has_lost_name(&self) -> bool {
+        self.state().is_ok_and(|state| state.names.get(&self.path) != Some(&self.number))
     }
 
     fn map_is_live(&self) -> bool {

@@ -33,6 +33,16 @@ pub(crate) fn best(surveys: &[&ReplicaSurvey]) -> Option<usize> {
     current.min_by_key(|(_, it)| rank(it)).map(|(position, _)| position)
 }
 
+/// Returns an offset that a recovery from `chosen` would skip, although the replica `other` can read it.
+pub(crate) fn readable_elsewhere(chosen: &ReplicaSurvey, other: &ReplicaSurvey) -> Option<i64> {
+    gaps(chosen).find_map(|gap| {
+        let skip =
+            |offset: i64, own: pb::OffsetGap| if (own.first..own.end).contains(&offset) { own.end } else { offset };
+        let first = gaps(other).fold(gap.first.max(other.log_start), skip);
+        (first < gap.end.min(other.end_offset)).then_some(first)
+    })
+}
+
 /// Describes a recovery from the replica on broker `from`. The replicas of the brokers `given_up` start empty.
 /// `has_groups` is false for a partition that no group reads.
 pub(crate) fn described(
@@ -146,6 +156,19 @@ mod tests {
 
     fn log(last_term: u64, end_offset: i64, lost_offsets: u64) -> ReplicaSurvey {
         ReplicaSurvey { last_term, end_offset, lost_offsets, ..ReplicaSurvey::default() }
+    }
+
+    #[test]
+    fn gap_is_readable_elsewhere_unless_the_other_replica_lacks_all_of_it() {
+        let with_gaps = |bounds: &[i64], end| ReplicaSurvey { gap_bounds: bounds.to_vec(), ..log(3, end, 0) };
+        for (other, expected) in [
+            (with_gaps(&[0, 10], 100), Some(10)),
+            (with_gaps(&[5, 15], 100), Some(15)),
+            (with_gaps(&[10, 20], 100), None),
+            (with_gaps(&[], 10), None),
+        ] {
+            assert_eq!(readable_elsewhere(&with_gaps(&[10, 20], 100), &other), expected, "{other:?}");
+        }
     }
 
     #[test]

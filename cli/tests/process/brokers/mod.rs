@@ -8,3 +8,4 @@ mod hung_disk;
 mod recovery;
 mod resources;
 mod unknown_figures;
+mod vanished;

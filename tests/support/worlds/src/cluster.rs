@@ -53,13 +53,14 @@ pub struct BrokerSetup {
 }
 
 pub struct World {
-    pub home: TempDir,
     pub places: BTreeMap<i32, BrokerSetup>,
     pub running: BTreeMap<i32, RunningBroker>,
     pub seeds: Vec<String>,
     /// Stores that brokers get as their archive.
     pub stores: BTreeMap<i32, Arc<dyn Store>>,
     next_folder: u32,
+    /// It is dropped after the brokers, which would write their deleted files again.
+    pub home: TempDir,
 }
 
 impl World {

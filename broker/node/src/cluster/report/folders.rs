@@ -1,4 +1,4 @@
-//! Finds running replicas whose folders are gone. They do not notice it, because writes to open files still succeed.
+//! Finds running replicas whose folders are gone. Their shards need up to a few seconds to notice it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(super) async fn mark_gone(node: &Node, rows: &mut [ReplicaReport]) {
         let tp = TopicPartition::from_fields(&row.topic_id, row.partition);
         let Some(partition) = gone.iter().find(|it| Some(it.tp) == tp) else { continue };
         let text = format!(
-            "the replica's folder {} is gone, so its records are not kept: restart this broker",
+            "the replica's folder {} is gone: do not kill this broker, which saves its open files within seconds",
             folder(&node.config.node.data_dir, partition.tp).display()
         );
         row.error = Some(Error::new(ErrorCode::StorageFailed, text).with_topic(&*partition.topic).to_detail());
