@@ -63,8 +63,6 @@ pub struct ArchiveState {
     pub config: LogConfig,
     /// Whether control batches take an offset.
     pub control_format: ControlFormat,
-    /// Whether the wall clock jumped ahead and may be wrong. Nothing may be deleted for its age meanwhile.
-    pub is_clock_doubted: bool,
 }
 
 /// A partition's part of a backup: its state after all entries that the leader has applied.

@@ -35,6 +35,7 @@ mod retention;
 mod rollbacks;
 mod state;
 mod status;
+mod truncating;
 mod writers;
 
 use flowstone_protocol::{Error, ErrorCode, RaftIndex, ReplicaId, Term, Timestamp};
@@ -58,11 +59,9 @@ use crate::peer::{PeerBody, PeerMessage};
 use crate::raft_adapter::{Panicked, RaftAdapter};
 use crate::raft_log;
 use crate::request::Reconfigure;
+use crate::shard::wall_clock::Expiry;
 use crate::state_machine::Machine;
 
-/// Maximum number of requests and Raft messages that a replica queues while its log is being truncated. Further
-/// requests are refused with `OVERLOADED`. Further Raft messages are dropped, as Raft resends them.
-const HELD_MAX: usize = 4_096;
 /// Number of requests waiting for their log entry to commit at which the leader refuses further transaction markers and
 /// state machine commands with `OVERLOADED`. The same limit applies separately to waiting linearizable reads. Produce
 /// requests are limited by bytes instead.
@@ -75,8 +74,8 @@ pub struct Replica<M: Machine> {
     config: ReplicaConfig,
     /// Feature level of the cluster, which determines the storage formats that may be written.
     feature_level: u32,
-    /// Whether the wall clock recently jumped ahead and may be wrong. Time-based retention is paused while this is set.
-    is_clock_doubted: bool,
+    /// The time by which data is deleted for its age.
+    expiry: Expiry,
     offloading: Offloading,
 
     /// The Raft state, which owns the log.
@@ -185,7 +184,7 @@ impl<M: Machine> Replica<M> {
         }
         Ok(Self {
             feature_level: 1,
-            is_clock_doubted: false,
+            expiry: Expiry::OwnClock,
             offloading: Offloading::Forbidden,
             raft,
             members,
@@ -197,7 +196,7 @@ impl<M: Machine> Replica<M> {
             hard_states: HardStates::new(hard_state),
             flushes: LogFlushes::new(config.flush),
             unflushed: UnflushedReadies::default(),
-            truncation: Truncation::None,
+            truncation: Truncation::default(),
             held: Vec::new(),
             take_over: None,
             machine,
@@ -299,13 +298,7 @@ impl<M: Machine> Replica<M> {
     fn on_event(&mut self, event: Event<M>, now: Timestamp, fx: &mut Effects<M>) -> Result<(), Ended> {
         let is_report = matches!(event, Event::Flushed(_) | Event::HardStateFlushed(_) | Event::CheckpointWritten(_));
         if self.truncation.is_waiting() && !is_report {
-            // Changes of settings are rare and must not be lost, so they have no limit.
-            if self.held.len() < HELD_MAX || matches!(event, Event::Reconfigure(_)) {
-                self.held.push(event);
-            } else {
-                fx.answers
-                    .extend(event.refused(self.overloaded("too many requests are waiting for this partition's disk")));
-            }
+            self.hold(event, fx);
             return Ok(());
         }
         match event {
@@ -411,8 +404,7 @@ impl<M: Machine> Replica<M> {
             self.settle_linearizable_reads(fx)?;
             self.follow_silence(fx);
             if self.truncation.is_waiting() {
-                let is_flush_in_flight = self.flushes.is_in_flight();
-                let Some(ready) = self.truncation.take_ready(&self.hard_states, is_flush_in_flight) else { break };
+                let Some(ready) = self.advance_truncation()? else { break };
                 self.process_ready(ready, now, fx)?;
                 continue;
             }
@@ -468,6 +460,9 @@ impl<M: Machine> Replica<M> {
     fn release(&mut self, fx: &mut Effects<M>) -> Result<(), Ended> {
         let released = self.unflushed.release(self.flushes.flushed(), &self.hard_states, &mut fx.send_flushed);
         if let Some(ready) = released {
+            if fx.send_flushed.iter().any(|message| is_vote(message) && message.term == self.raft.term()) {
+                self.raft.vote_sent();
+            }
             self.raft.persisted_ready(ready)?;
             self.parked.answer_persisted(self.raft.persisted(), &mut fx.answers);
         }
@@ -481,12 +476,8 @@ impl<M: Machine> Replica<M> {
             return Err(Ended::Panicked("the Raft crate returned an unexpected snapshot".to_owned()));
         }
         let (first, flushed) = (ready.entries().first().map(|entry| RaftIndex::new(entry.index)), self.flushed_index());
-        if let Some(first) = first.filter(|&first| first <= flushed && !is_injected(Bug::CutWithoutMark)) {
-            // Flushed entries are truncated only after the lower flushed index is durable. Otherwise a crash in between
-            // would look like data loss.
-            let lower = HardState { flushed: RaftIndex::new(first.get() - 1), ..self.hard_states.last() };
-            let number = self.put_hard_state(lower, fx);
-            self.truncation = Truncation::begin(ready, first, number);
+        if let Some(first) = first.filter(|&first| first <= self.log().last_index()) {
+            self.begin_truncation(ready, first, fx);
             return Ok(());
         }
 
@@ -516,13 +507,8 @@ impl<M: Machine> Replica<M> {
         self.confirm_leadership(ready.take_read_states());
         fx.send_now.extend(to_peers(ready.take_messages()));
         let mut messages = to_peers(ready.take_persisted_messages());
-        // Answers to heartbeats are sent before the flush. Otherwise a leader whose followers have slow disks would be
-        // deposed. The term must be durable, as the answer tells the leader that this replica follows no other.
-        let is_term_flushed = hard_state.is_none() && self.hard_states.are_all_flushed();
-        if is_term_flushed {
-            let is_sign_of_life = |message: &PeerMessage| matches!(message.body, PeerBody::HeartbeatResponse { .. });
-            fx.send_now.extend(messages.extract_if(.., |message| is_sign_of_life(message)));
-        }
+        let is_vote_flushed = self.hard_states.are_all_flushed();
+        fx.send_now.extend(messages.extract_if(.., |message| needs_no_flush(message, is_vote_flushed)));
         let committed = ready.take_committed_entries();
         self.raft.written(ready)?;
         self.note_acknowledgements(&messages);
@@ -541,19 +527,7 @@ impl<M: Machine> Replica<M> {
                 raft_log::from_raft(entry).ok_or_else(|| Ended::Panicked(format!("entry {index} is malformed")))
             })
             .collect::<Result<Vec<LogEntry>, Ended>>()?;
-        let first = entries[0].index;
         let log = self.raft.log_mut();
-        if first <= log.last_index() {
-            let end = log.end_offset();
-            log.truncate_from(first).map_err(Ended::Storage)?;
-            if log.end_offset() < end {
-                tracing::info!(
-                    tp = %self.config.tp, from = %log.end_offset(), %end,
-                    "removing records that the new leader does not have; they are not known to be committed"
-                );
-            }
-            self.truncation = Truncation::None;
-        }
         log.append(&entries, now).map_err(Ended::Storage)?;
         self.flushes.wrote();
         if let Leadership::Serving { next_offset, .. } = self.leadership {
@@ -601,6 +575,24 @@ impl<M: Machine> Replica<M> {
             Some(term) => Leadership::Elected { term },
         };
     }
+}
+
+/// Returns whether a message of a replica that does not lead may overtake the replica's flushes.
+fn needs_no_flush(message: &PeerMessage, is_vote_flushed: bool) -> bool {
+    match message.body {
+        // These only say that the replica has seen no higher term so far, which no crash can make untrue. If they
+        // waited, slow disks would depose the leader. While a read is pending, every heartbeat asks for the second one.
+        PeerBody::HeartbeatResponse { .. } => true,
+        PeerBody::ReadIndexAnswer { .. } => !is_injected(Bug::HeartbeatWaitsForDisk),
+        // A pre-vote promises nothing. But it must not start a new election while the vote in the last one is on its way.
+        PeerBody::Vote { pre: true, .. } | PeerBody::VoteResponse { pre: true, .. } => is_vote_flushed,
+        _ => false,
+    }
+}
+
+/// Returns whether the sender of `message` votes with it, for itself or for the receiver.
+fn is_vote(message: &PeerMessage) -> bool {
+    matches!(message.body, PeerBody::Vote { pre: false, .. } | PeerBody::VoteResponse { pre: false, reject: false, .. })
 }
 
 impl From<Panicked> for Ended {

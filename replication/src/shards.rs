@@ -101,7 +101,6 @@ impl<M: Machine> Shards<M> {
             disk_reads: Arc::default(),
             feature_level: Arc::new(AtomicU32::new(config.feature_level)),
             changes: Arc::default(),
-            has_reported_jump: Arc::default(),
         };
         let (mut ports, mut cores) = (Vec::with_capacity(shards), Vec::with_capacity(shards));
         for (number, hard_states) in hard_states.into_iter().enumerate() {

@@ -426,6 +426,11 @@ struct Stepped {
 }
 
 impl Compaction {
+    /// See [`Cleaner::keep_tombstones_from`]. Call this before the first step.
+    pub fn keep_tombstones_from(&mut self, stamp: Timestamp) {
+        self.cleaner.keep_tombstones_from(stamp);
+    }
+
     /// Advances the compaction pass by about `bytes_max` bytes of blocking I/O, and by at least one batch. Call
     /// [`Log::compacted`] before the next step.
     ///

@@ -153,7 +153,7 @@ pub(crate) async fn list(
 fn adopted_from(archive: &Archive, cluster: ClusterId) -> Option<Timestamp> {
     archive.node.table.with(|table| {
         let is_adopted = table.archive().adopted().any(|(adopted, _)| adopted == cluster);
-        is_adopted.then(|| archive.env.now().before(table.config().backup_retention()))
+        is_adopted.then(|| archive.node.clock.earliest_or_never().before(table.config().backup_retention()))
     })
 }
 

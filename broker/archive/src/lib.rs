@@ -61,8 +61,14 @@ pub struct Connection {
 
 impl Connection {
     /// Uses the store that the program has `given`, or else the directory that `config` names. Sends no request.
-    pub fn new(config: &ArchiveConfig, given: Option<Arc<dyn Store>>, disk: Arc<dyn Disk>, metrics: &Metrics) -> Self {
-        let env: Arc<dyn Env> = Arc::new(Runtime::current());
+    pub fn new(
+        config: &ArchiveConfig,
+        given: Option<Arc<dyn Store>>,
+        disk: Arc<dyn Disk>,
+        runtime: Runtime,
+        metrics: &Metrics,
+    ) -> Self {
+        let env: Arc<dyn Env> = Arc::new(runtime);
         let directory = || Some(Arc::new(DirectoryStore::new(disk, config.directory()?, Arc::clone(&env))) as _);
         let store = given.or_else(directory);
         let has_store = store.is_some();

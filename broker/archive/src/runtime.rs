@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use flowstone_archive::Env;
+use flowstone_broker_node::clock::ClusterClock;
 use flowstone_protocol::Timestamp;
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
@@ -11,18 +12,28 @@ use tokio::runtime::Handle;
 pub struct Runtime {
     began: Instant,
     tokio: Handle,
+    clock: ClusterClock,
 }
 
 impl Runtime {
     /// Must be called on a tokio runtime.
     pub fn current() -> Self {
-        Self { began: Instant::now(), tokio: Handle::current() }
+        Self::with_clock(ClusterClock::default())
+    }
+
+    /// Like [`Self::current`], but takes the time from `clock` and not from the machine.
+    pub fn with_clock(clock: ClusterClock) -> Self {
+        Self { began: Instant::now(), tokio: Handle::current(), clock }
     }
 }
 
 impl Env for Runtime {
     fn now(&self) -> Timestamp {
-        flowstone_broker_config::now()
+        self.clock.stamp()
+    }
+
+    fn earliest(&self) -> Option<Timestamp> {
+        self.clock.earliest()
     }
 
     fn elapsed(&self) -> Duration {

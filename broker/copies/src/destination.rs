@@ -2,7 +2,7 @@
 
 use flowstone_archive::erasures::{Step, for_copy, history, parse_erasure};
 use flowstone_broker_node::access::{Caller, Operation, Resource};
-use flowstone_broker_node::clock::now;
+use flowstone_broker_node::clock::ClusterClock;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::records::offsets::confirm_leadership;
 use flowstone_broker_node::routing::{find, parse_tp};
@@ -34,14 +34,15 @@ pub fn repeat<'a>(
         };
         confirm_leadership(node, &partition).await?;
         // The ends are chosen before the metadata is read. So a promotion cannot have added clients' records below them.
-        let keys = if request.validate_only { Vec::new() } else { lacking(&partition, &wanted, &request) };
+        let keys = if request.validate_only { Vec::new() } else { lacking(&partition, &wanted, &request, &node.clock) };
         check_source(&copies.table().await?, tp, &request)?;
         let has_begun = !keys.is_empty();
         if has_begun {
             // The audit log must not keep the hashes.
             let detail = format!("RepeatErasuresRequest {{ partition: {}, keys: {} }}", tp.partition, keys.len());
             caller.check_change(Operation::Delete, Resource::Topic(&partition.topic), &format_args!("{detail}"))?;
-            let begun = partition.replica.change_erasures(ErasureChange::BeginAll { now: now(), keys }).await;
+            let now = node.clock.earliest_or_never();
+            let begun = partition.replica.change_erasures(ErasureChange::BeginAll { now, keys }).await;
             begun.map_err(|error| node.explain(error, &partition))?;
         }
         let own = partition.replica.erasures();
@@ -53,16 +54,22 @@ pub fn repeat<'a>(
 
 /// Returns the erasures that `partition` is to begin. None ends behind the partition: after a forced promotion, those
 /// offsets get other records.
-fn lacking(partition: &OpenPartition, wanted: &[ErasedKey], request: &pb::RepeatErasuresRequest) -> Vec<ErasedKey> {
+fn lacking(
+    partition: &OpenPartition,
+    wanted: &[ErasedKey],
+    request: &pb::RepeatErasuresRequest,
+    clock: &ClusterClock,
+) -> Vec<ErasedKey> {
+    let now = clock.stamp();
     let (end, own) = (partition.replica.status().high_watermark, partition.replica.erasures());
-    let until = now().after(partition.config().tombstones_kept);
+    let until = now.after(partition.config().tombstones_kept);
     let due = wanted
         .iter()
         .zip(&request.erasures)
         .filter(|(it, shown)| it.end <= end || shown.index > request.shortens_after);
     let keys =
         due.map(|(it, shown)| ErasedKey { tombstone_until: shown.has_tombstone.then_some(until), ..*it }.up_to(end));
-    keys.filter(|it| own.of(it.key).is_none_or(|own| own.end < it.end)).map(|it| for_copy(it, now())).collect()
+    keys.filter(|it| own.of(it.key).is_none_or(|own| own.end < it.end)).map(|it| for_copy(it, now)).collect()
 }
 
 fn check_source(table: &MetadataTable, tp: TopicPartition, request: &pb::RepeatErasuresRequest) -> Result<(), Error> {

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use flowstone_broker_node::access::Caller;
-use flowstone_broker_node::clock::now;
 use flowstone_broker_node::records::conditional::{check_append, count_append};
 use flowstone_broker_node::records::write::REQUEST_BYTES_MIN;
 use flowstone_coordination::config::topic::TopicConfig;
@@ -36,6 +35,7 @@ impl Append {
         key: &[u8],
         request: key_request::Append,
         ignores_losses: bool,
+        now: Timestamp,
     ) -> Result<Self, Error> {
         let invalid = |message: &str| Err(Error::new(ErrorCode::InvalidRequest, message));
         let key_request::Append { version, events, append_id, resent } = request;
@@ -56,7 +56,7 @@ impl Append {
             is_resent: resent,
             deletes: last.value.is_none(),
             ignores_losses,
-            batch: build(key, &events, &id, topic.max_message_bytes),
+            batch: build(key, &events, &id, topic.max_message_bytes, now),
             id,
         })
     }
@@ -116,8 +116,8 @@ impl Append {
 }
 
 /// Builds the batch of `events`. The last record gets the `id`, because compaction keeps that record longest.
-fn build(key: &[u8], events: &[pb::KeyEvent], id: &str, bytes_max: usize) -> Result<Bytes, Error> {
-    let (mut batch, now) = (RecordBatchBuilder::new(Compression::None), now());
+fn build(key: &[u8], events: &[pb::KeyEvent], id: &str, bytes_max: usize, now: Timestamp) -> Result<Bytes, Error> {
+    let mut batch = RecordBatchBuilder::new(Compression::None);
     for (number, event) in (1..).zip(events) {
         let id = (number == events.len()).then_some((APPEND_ID_HEADER.as_bytes(), Some(id.as_bytes())));
         let headers = event.headers.iter().map(|header| (&header.name[..], header.value.as_deref())).chain(id);

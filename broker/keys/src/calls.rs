@@ -80,7 +80,9 @@ fn admit(keys: &Keys, caller: &Caller, request: pb::KeyRequest) -> Result<(Arc<O
         Some(key_request::Call::History(history)) => page_request(history).map(Work::History),
         Some(key_request::Call::Append(append)) => caller
             .check(Operation::Write, Resource::Topic(&partition.topic))
-            .and_then(|()| Append::new(caller, &partition.config(), &request.key, append, ignores_losses))
+            .and_then(|()| {
+                Append::new(caller, &partition.config(), &request.key, append, ignores_losses, node.clock.stamp())
+            })
             .map(Work::Append),
         None => Err(Error::new(ErrorCode::InvalidRequest, "the request has no call; set `get`, `history` or `append`")),
     };

@@ -1,52 +1,40 @@
-//! The wall clock of the broker, and a guard against its jumps.
+//! The wall clock of the broker, and the times that it uses in place of that clock.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use flowstone_protocol::Timestamp;
-use flowstone_replication::WallClock;
-use parking_lot::Mutex;
+use flowstone_replication::{AgreedClock, Times};
 
 pub use flowstone_broker_config::now;
 
-/// Wall clock for deciding which data has expired. It detects when the system clock jumps forward.
-///
-/// All group and transaction coordinators on a broker share one `ExpiryClock`. Otherwise a coordinator that is elected
-/// after a jump would not know about the jump, and would delete data too early.
-#[derive(Debug, Default)]
-pub struct ExpiryClock {
-    /// Tracks jumps of the system clock. The lock is never held across an `await`.
-    clock: Mutex<WallClock>,
-}
+/// The times that follow from the comparison of all brokers' clocks. Whatever is deleted for its age must get its
+/// timestamp and its age from here, and not from [`now`]. The default one follows the machine's clock.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterClock(pub Arc<AgreedClock>);
 
-impl ExpiryClock {
-    /// Returns the current time for deleting expired data. Returns `None` for a while after the system clock jumped
-    /// forward; nothing may be deleted then. Call this every few seconds, so that a jump is detected.
-    pub fn now(&self) -> Option<Timestamp> {
-        let mut clock = self.clock.lock();
-        read(&mut clock, Instant::now(), now())
+impl ClusterClock {
+    /// Returns the clock of a starting broker, by which nothing expires until the clocks are compared.
+    pub fn undecided() -> Self {
+        Self(Arc::new(AgreedClock::undecided()))
     }
-}
 
-fn read(clock: &mut WallClock, now: Instant, wall: Timestamp) -> Option<Timestamp> {
-    clock.note(now, wall);
-    (!clock.is_doubted()).then_some(wall)
-}
+    pub fn times(&self) -> Times {
+        self.0.read(Instant::now(), now())
+    }
 
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
+    /// Returns the time to write into new data.
+    pub fn stamp(&self) -> Timestamp {
+        self.times().stamp
+    }
 
-    use super::*;
+    /// Returns the time by which data is deleted for its age; `None` while nothing may be.
+    pub fn earliest(&self) -> Option<Timestamp> {
+        self.times().earliest()
+    }
 
-    #[test]
-    fn nothing_expires_after_clock_was_set_ahead() {
-        let (start, second, year) = (Instant::now(), Duration::from_secs(1), Duration::from_secs(365 * 24 * 3_600));
-        let wall = Timestamp::new(1_700_000_000_000);
-        let mut clock = WallClock::default();
-        assert_eq!(read(&mut clock, start, wall), Some(wall));
-        assert_eq!(read(&mut clock, start + second, wall.after(year)), None);
-        assert_eq!(read(&mut clock, start + 2 * second, wall.after(year + second)), None);
-        let corrected = wall.after(3 * second);
-        assert_eq!(read(&mut clock, start + 3 * second, corrected), Some(corrected));
+    /// Like [`Self::earliest`], but returns a time at which nothing is old in place of `None`.
+    pub fn earliest_or_never(&self) -> Timestamp {
+        self.earliest().unwrap_or(Timestamp::NONE)
     }
 }

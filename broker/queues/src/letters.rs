@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_broker_node::access::Caller;
-use flowstone_broker_node::clock;
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::node::Node;
@@ -54,7 +53,7 @@ pub(crate) async fn write(node: &Node, queue: &Queue, source: &OpenPartition, le
         let (tp, limits) = target(node, name, partition)?;
         let copies = queue.settings.copies_dead_records;
         let origin = Origin { queue: &queue.name, topic: &source.topic, partition, copies };
-        for batch in batches(&origin, letters, limits, clock::now())? {
+        for batch in batches(&origin, letters, limits, node.clock.stamp())? {
             send(node, tp, batch.bytes).await.map_err(|error| error.with_topic(name).with_partition(tp.partition))?;
             written.offsets.extend(batch.offsets);
             written.shortened.extend(batch.shortened);

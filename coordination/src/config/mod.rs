@@ -2,6 +2,7 @@
 
 pub mod archive;
 pub mod autopilot;
+pub mod clock;
 pub mod cluster;
 pub mod given;
 pub mod log_level;

@@ -34,7 +34,7 @@ impl BrokerCondition {
             is_fenced: broker.fenced,
             is_draining: broker.draining,
             is_maintained: has(Unfit::Maintained),
-            is_degraded: has(Unfit::Degraded) || has(Unfit::SlowDisk),
+            is_degraded: has(Unfit::Degraded) || has(Unfit::SlowDisk) || has(Unfit::WrongClock),
             has_full_disk: has(Unfit::FullDisk),
             is_on_trial: has(Unfit::OnTrial),
             lacks_listener: has(Unfit::LacksListener),

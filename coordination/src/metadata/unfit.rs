@@ -14,6 +14,8 @@ use super::table::{METADATA_PARTITION, MetadataTable};
 pub enum Unfit {
     /// A person may stop the broker at any moment.
     Maintained,
+    /// The broker's clock is far from the majority's; see [`crate::clocks`].
+    WrongClock,
     /// The broker is much slower than its peers; see [`super::degraded`].
     Degraded,
     /// The broker has failed and returned again and again; see [`super::trials`].
@@ -60,6 +62,7 @@ impl fmt::Display for Unfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Maintained => "is in maintenance",
+            Self::WrongClock => "has a clock that is far from the majority's",
             Self::Degraded => "is degraded",
             Self::OnTrial => "is on trial after repeated failures",
             Self::LacksListener => "lacks a Kafka listener that other brokers have",

@@ -121,7 +121,7 @@ impl Store for DirectoryStore {
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<Listed>> {
-        let stale_before = self.env.now().before(UNFINISHED_KEPT);
+        let stale_before = self.env.earliest().map_or(Timestamp::NONE, |earliest| earliest.before(UNFINISHED_KEPT));
         self.run("list", prefix, move |files, prefix, _| {
             let mut listed = Vec::new();
             files.list(prefix, stale_before, &mut listed)?;

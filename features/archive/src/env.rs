@@ -12,6 +12,11 @@ use futures::future::{self, BoxFuture, Either};
 pub trait Env: Send + Sync + Debug {
     /// Returns the time of the wall clock, which may jump.
     fn now(&self) -> Timestamp;
+    /// Returns the time by which data is deleted for its age; `None` while nothing may be. On a broker, that is the
+    /// earliest clock of the cluster.
+    fn earliest(&self) -> Option<Timestamp> {
+        Some(self.now())
+    }
     /// Returns the time since a fixed moment. It never falls.
     fn elapsed(&self) -> Duration;
     /// Waits until `duration` has passed.

@@ -112,7 +112,8 @@ pub enum BatchError {
     },
     /// A record's timestamp is negative or too far in the future.
     #[error(
-        "record {record} has the invalid timestamp {timestamp} (allowed is 0 to {latest}): check the producer's clock"
+        "record {record} has the invalid timestamp {timestamp} (allowed is 0 to {latest}): check the producer's \
+         clock, and the brokers' with `flowstone doctor`"
     )]
     Timestamp {
         /// Index of the record within the batch, from 0.

@@ -140,7 +140,6 @@ impl<M: Machine> Replica<M> {
             wants_clean_to: self.machine.wants_clean_to(),
             config: log.config().clone(),
             control_format: log.control_format(),
-            is_clock_doubted: self.is_clock_doubted,
         })
     }
 

@@ -71,8 +71,8 @@ impl<M: Machine> Replica<M> {
     }
 
     pub(super) fn expire_tombstones(&mut self, now: Timestamp) {
-        if !self.is_clock_doubted
-            && let Some(change) = self.tombstone_expiry(now)
+        if let Some(earliest) = self.expiry.earliest(now)
+            && let Some(change) = self.tombstone_expiry(earliest)
             && self.raft.takes_proposals()
             // The next round of retention tries again.
             && let Err(error) = self.accept_erasure(change)

@@ -55,15 +55,17 @@ impl<M: Machine> Replica<M> {
             return Ok(());
         }
         let is_disk_short = self.offloading == Offloading::Early;
+        // No timestamp is old at the time 0, and the limits on size still apply.
+        let earliest = self.expiry.earliest(now).unwrap_or(Timestamp::new(0));
         let log = self.raft.log_mut();
-        match log.offload(now, is_disk_short) {
+        match log.offload(earliest, is_disk_short) {
             Ok(_) => {}
             Err(error) if log.is_poisoned() => return Err(error.into()),
             Err(error) => {
                 tracing::warn!(tp = %self.config.tp, %error, "cannot delete archived segments; trying again later");
             }
         }
-        if log.offload_awaits_checkpoint(now, is_disk_short) {
+        if log.offload_awaits_checkpoint(earliest, is_disk_short) {
             self.checkpoints.want();
         }
         Ok(())

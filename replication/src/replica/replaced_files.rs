@@ -33,10 +33,8 @@ impl<M: Machine> Replica<M> {
         if let Some(pass) = self.begin_erasure(limits.clone()) {
             return Some(pass);
         }
-        if self.is_clock_doubted {
-            // A pass also deletes tombstones for their age.
-            return None;
-        }
+        // A pass also deletes tombstones for their age.
+        let limits = CompactionLimits { now: self.expiry.earliest(now)?, ..limits };
         if !self.log().is_compaction_due(last_stable, &limits) {
             // A failed checkpoint is retried by the next round of retention.
             let awaits_checkpoint =
@@ -47,7 +45,9 @@ impl<M: Machine> Replica<M> {
             return None;
         }
         let settled = self.settled();
-        self.raft.log_mut().begin_compaction(settled, limits)
+        let mut pass = self.raft.log_mut().begin_compaction(settled, limits)?;
+        pass.keep_tombstones_from(now);
+        Some(pass)
     }
 
     /// Returns how the partition's transactions have ended.

@@ -6,6 +6,7 @@ use flowstone_storage::{LogStart, RetentionConfig, feature_level};
 use super::Replica;
 use super::disk_jobs::delete_trimmed;
 use crate::effects::Ended;
+use crate::shard::wall_clock::Expiry;
 use crate::state_machine::Machine;
 
 /// Number of bytes after the checkpoint from which a retention run requests the next one. A start after a crash then
@@ -13,15 +14,15 @@ use crate::state_machine::Machine;
 const PERIODIC_CHECKPOINT_BYTES: u64 = 4 << 20;
 
 impl<M: Machine> Replica<M> {
-    /// Pauses or resumes time-based retention. `is_doubted` means that the wall clock jumped ahead and may be wrong.
-    pub fn set_clock_doubted(&mut self, is_doubted: bool) {
-        self.is_clock_doubted = is_doubted;
+    /// Sets the time by which the next steps and compaction passes delete data for its age.
+    pub fn set_expiry(&mut self, expiry: Expiry) {
+        self.expiry = expiry;
     }
 
-    /// Returns the retention limits in effect. Omits the time limit while the wall clock is distrusted after a clock
-    /// jump.
+    /// Returns the retention limits in effect. Omits the time limit while deletion by age is paused.
     fn retention(&self) -> RetentionConfig {
-        RetentionConfig { time: self.config.retention.time.filter(|_| !self.is_clock_doubted), ..self.config.retention }
+        let time = self.config.retention.time.filter(|_| self.expiry != Expiry::Paused);
+        RetentionConfig { time, ..self.config.retention }
     }
 
     /// Returns whether a retention run may have work to do: records, tombstones or producer state to delete, a
@@ -45,13 +46,18 @@ impl<M: Machine> Replica<M> {
         }
         let mut retention = self.retention();
         let log = self.raft.log_mut();
-        log.note_time(now);
+        let earliest = self.expiry.earliest(now);
+        if let Some(earliest) = earliest {
+            log.note_times(now, earliest);
+        }
+        // During a pause, `retention` has no time limit.
+        let earliest = earliest.unwrap_or(now);
         if self.machine.last_stable_offset(log.high_watermark()) < log.high_watermark() {
             // The records of an open transaction become readable with its end. Their time begins then.
             retention.time = None;
         }
-        log.roll_if_due(&retention, now)?;
-        self.retain(now);
+        log.roll_if_due_by(&retention, now, earliest)?;
+        self.retain(earliest);
         self.expire(now);
         self.expire_tombstones(now);
         let stable = self.last_stable_offset();
@@ -64,7 +70,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Proposes to advance the log start past the records that exceed the retention limits. Ages are measured with the
-    /// leader's clock. Each replica moves its log start when it applies the proposal.
+    /// earliest clock, which shows `now`. Each replica moves its log start when it applies the proposal.
     fn retain(&mut self, now: Timestamp) {
         if !self.leadership.may_propose_log_start() || !self.raft.takes_proposals() {
             return;
@@ -117,13 +123,13 @@ impl<M: Machine> Replica<M> {
         self.accept_control(ControlType::LogStart, LogStart { offset: to, records_end }.encode())
     }
 
-    /// Proposes to expire producers that have been idle for too long, according to the leader's clock. Each replica
+    /// Proposes to expire producers that have been idle for too long, as the leader has measured it. Each replica
     /// drops their state when it applies the proposal.
     fn expire(&mut self, now: Timestamp) {
         if self.leadership.is_serving()
-            && !self.is_clock_doubted
+            && let Some(steady) = self.expiry.steady(now)
             && self.raft.takes_proposals()
-            && let Some(payload) = self.machine.expired(now)
+            && let Some(payload) = self.machine.expired(steady)
             // If the disk has no space for the entry, the next round tries again.
             && let Err(error) = self.accept_control(ControlType::ProducerExpiry, payload)
         {

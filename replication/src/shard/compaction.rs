@@ -44,6 +44,7 @@ impl<M: Machine> Shard<M> {
                 _ => self.compacting.slot += 1,
             }
         }
+        let times = self.times();
         for _ in 0..REPLICAS_AT_ONCE {
             let index = self.compacting.slot;
             let Some(slot) = self.slots.get_mut(index as usize) else {
@@ -65,14 +66,13 @@ impl<M: Machine> Shard<M> {
                 && (replica.log().config().compaction.is_some() || replica.log().must_erase())
             {
                 let seed = self.compacting.seeds.bits();
-                let now = (self.shared.clock)();
                 let (dirty, total) = replica.log().dirty_bytes();
                 if replica.log().config().compaction.is_some() {
                     self.compacting.dirty.0 += dirty;
                     self.compacting.dirty.1 += total;
                 }
-                replica.set_clock_doubted(self.timers.wall_clock.is_doubted());
-                let pass = replica.begin_compaction(self.compacting.memory_bytes, seed, now);
+                replica.set_expiry(times.expiry);
+                let pass = replica.begin_compaction(self.compacting.memory_bytes, seed, times.stamp);
                 if let Some(pass) = pass {
                     tracing::debug!(tp = %slot.spec.tp, dirty, total, "compaction started");
                     // The pass may leave later erasures, or be a compaction that had its turn.

@@ -1,67 +1,114 @@
-//! Decides whether time-based retention may trust the wall clock.
+//! The times that a broker uses in place of its own wall clock, which may be wrong.
 //!
-//! A clock that is set ahead by mistake makes all data look old. Time-based retention therefore pauses for a while
-//! after the wall clock jumps forward. The pause gives an operator time to correct the clock.
-//!
-//! This module detects a jump by comparing the wall clock with the monotonic clock. The monotonic clock stops while the
-//! machine sleeps, so waking from a long sleep also counts as a jump.
+//! The comparison of the brokers' clocks publishes an [`Agreement`] about once a second. In between, its times advance
+//! with the monotonic clock. So a jump of the wall clock deletes nothing before the comparison has seen it.
 
+use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use flowstone_protocol::Timestamp;
 
-/// How far the wall clock must move relative to the monotonic clock to count as a jump. Smaller moves are normal
-/// adjustments.
-const JUMP_MIN: Duration = Duration::from_secs(60 * 60);
-/// How long time-based retention is paused after the wall clock jumps ahead.
-const DOUBTED_FOR: Duration = Duration::from_secs(60 * 60);
-
-/// Detects forward jumps of the wall clock. Holds the last readings of the wall clock and the monotonic clock, and the
-/// time until which the wall clock is not trusted.
-#[derive(Debug, Default)]
-pub struct WallClock {
-    seen: Option<(Instant, Timestamp)>,
-    doubted_until: Option<Instant>,
+/// The result of comparing the brokers' clocks, at the moment `at`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Agreement {
+    /// Moment at which the other fields were true.
+    pub at: Instant,
+    /// Time since the comparison began.
+    pub uptime: Duration,
+    /// Time by which data is deleted for its age; `None` while nothing may be.
+    pub earliest: Option<Timestamp>,
+    /// Time to write into new data, if this broker's clock is known to be behind.
+    pub corrected: Option<Timestamp>,
+    /// Time on the latest clock of the other brokers.
+    pub latest: Option<Timestamp>,
 }
 
-/// A forward jump of the wall clock, with the size of the jump.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ClockJump(pub Duration);
-
-impl std::fmt::Display for ClockJump {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "the clock jumped ahead by {} s, because it was set or the machine slept: deletion by age is paused for an \
-             hour",
-            self.0.as_secs()
-        )
-    }
+/// How the age of data is measured.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Expiry {
+    /// By the caller's clock, because nothing compares clocks.
+    #[default]
+    OwnClock,
+    /// Not at all: nothing may be deleted for its age.
+    Paused,
+    /// By the clocks of the cluster.
+    Agreed {
+        /// Time on the earliest clock.
+        earliest: Timestamp,
+        /// Time on a clock that never jumps, and has an arbitrary origin.
+        steady: Timestamp,
+    },
 }
 
-impl WallClock {
-    /// Checks whether the wall clock (`wall`) has advanced much more than the monotonic clock (`now`) since the last
-    /// call. If so, returns the jump for the caller to report. Must be called every few seconds.
-    pub fn note(&mut self, now: Instant, wall: Timestamp) -> Option<ClockJump> {
-        let mut jump = None;
-        if let Some((before, told)) = self.seen.replace((now, wall)) {
-            let expected = told.after(now.saturating_duration_since(before));
-            if wall > expected.after(JUMP_MIN) {
-                let millis = wall.get().saturating_sub(expected.get()).unsigned_abs();
-                jump = Some(ClockJump(Duration::from_millis(millis)));
-                self.doubted_until = Some(now + DOUBTED_FOR);
-            } else if wall < expected.before(JUMP_MIN) {
-                // The clock was corrected, or is now behind, which only keeps records longer.
-                self.doubted_until = None;
-            }
+impl Expiry {
+    /// Returns the time with which stored timestamps are compared, where the caller's clock shows `now`.
+    pub fn earliest(self, now: Timestamp) -> Option<Timestamp> {
+        match self {
+            Self::OwnClock => Some(now),
+            Self::Paused => None,
+            Self::Agreed { earliest, .. } => Some(earliest.min(now)),
         }
-        self.doubted_until.take_if(|until| *until <= now);
-        jump
     }
 
-    /// Returns whether the clock jumped ahead recently and may be wrong.
-    pub fn is_doubted(&self) -> bool {
-        self.doubted_until.is_some()
+    /// Returns the time for ages that this process measures from their beginning. The earliest clock will not do: it
+    /// leaps ahead when a clock that was behind is corrected.
+    pub fn steady(self, now: Timestamp) -> Option<Timestamp> {
+        match self {
+            Self::OwnClock => Some(now),
+            Self::Paused => None,
+            Self::Agreed { steady, .. } => Some(steady),
+        }
+    }
+}
+
+/// The present time, for each of its uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Times {
+    /// Time to write into new data.
+    pub stamp: Timestamp,
+    /// Time against which a producer's timestamp counts as too far ahead. It is never before `stamp`.
+    pub latest: Timestamp,
+    /// Time by which data is deleted.
+    pub expiry: Expiry,
+}
+
+impl Times {
+    /// Returns the time by which data is deleted for its age; `None` while nothing may be.
+    pub fn earliest(self) -> Option<Timestamp> {
+        self.expiry.earliest(self.stamp)
+    }
+}
+
+/// Passes the latest [`Agreement`] to all threads of a broker. The default one follows the broker's own clock.
+#[derive(Debug, Default)]
+pub struct AgreedClock {
+    /// Locked only to copy the value.
+    agreement: RwLock<Option<Agreement>>,
+    until_agreed: Expiry,
+}
+
+impl AgreedClock {
+    /// Returns a clock by which nothing expires before the first agreement.
+    pub fn undecided() -> Self {
+        Self { agreement: RwLock::new(None), until_agreed: Expiry::Paused }
+    }
+
+    /// Replaces the agreement.
+    pub fn publish(&self, agreement: Agreement) {
+        *self.agreement.write().unwrap_or_else(PoisonError::into_inner) = Some(agreement);
+    }
+
+    /// Returns the times at the moment `now`, at which the broker's own clock shows `wall`.
+    pub fn read(&self, now: Instant, wall: Timestamp) -> Times {
+        let Some(agreement) = *self.agreement.read().unwrap_or_else(PoisonError::into_inner) else {
+            return Times { stamp: wall, latest: wall, expiry: self.until_agreed };
+        };
+        let passed = now.saturating_duration_since(agreement.at);
+        let stamp = agreement.corrected.map_or(wall, |corrected| corrected.after(passed).max(wall));
+        let latest = agreement.latest.map_or(stamp, |latest| latest.after(passed).max(stamp));
+        let steady = Timestamp::new(0).after(agreement.uptime + passed);
+        let agreed = |earliest: Timestamp| Expiry::Agreed { earliest: earliest.after(passed), steady };
+        Times { stamp, latest, expiry: agreement.earliest.map_or(Expiry::Paused, agreed) }
     }
 }
 
@@ -70,23 +117,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clock_that_jumps_ahead_is_distrusted_for_an_hour_or_until_it_is_set_back() {
-        let (start, minute, year) = (Instant::now(), Duration::from_secs(60), Duration::from_secs(365 * 24 * 3_600));
+    fn nothing_expires_after_clock_was_set_ahead() {
+        const SECOND: Duration = Duration::from_secs(1);
+        const YEAR: Duration = Duration::from_secs(365 * 24 * 3_600);
+        let at = Instant::now();
         let wall = Timestamp::new(1_700_000_000_000);
-        let mut clock = WallClock::default();
-        let mut check = |minutes: u32, wall: Timestamp, is_doubted: bool| {
-            let was_doubted = clock.is_doubted();
-            let jump = clock.note(start + minutes * minute, wall);
-            assert_eq!(clock.is_doubted(), is_doubted, "after {minutes} minutes");
-            assert_eq!(jump.is_some(), is_doubted && !was_doubted, "after {minutes} minutes");
-        };
-        check(0, wall, false);
-        check(1, wall.after(30 * minute), false);
-        check(2, wall.after(year), true);
-        check(3, wall.after(year + minute), true);
-        check(4, wall.after(4 * minute), false);
-        check(5, wall.after(year), true);
-        check(64, wall.after(year + 59 * minute), true);
-        check(65, wall.after(year + 60 * minute), false);
+        let clock = AgreedClock::undecided();
+        assert_eq!(clock.read(at, wall).earliest(), None);
+        clock.publish(Agreement { at, uptime: SECOND, earliest: Some(wall), corrected: None, latest: None });
+        assert_eq!(clock.read(at + SECOND, wall.after(YEAR)).earliest(), Some(wall.after(SECOND)));
+        assert_eq!(clock.read(at + SECOND, wall.before(YEAR)).earliest(), Some(wall.before(YEAR)));
     }
 }

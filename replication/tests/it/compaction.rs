@@ -14,8 +14,8 @@ use flowstone_protocol::{
     Timestamp, TopicId, TopicPartition,
 };
 use flowstone_replication::{
-    Acks, FlushMode, LogConfig, ManualShards, NoPeers, Permit, ReadRequest, ReplicaHandle, ReplicaSpec, Reply,
-    RetentionConfig, ShardMetrics, ShardsConfig, Start,
+    Acks, Agreement, FlushMode, LogConfig, ManualShards, NoPeers, Permit, ReadRequest, ReplicaHandle, ReplicaSpec,
+    Reply, RetentionConfig, ShardMetrics, ShardsConfig, Start,
 };
 use flowstone_storage::{CompactionConfig, DataDir, Disk, SimDisk};
 use tokio::sync::oneshot;
@@ -239,16 +239,49 @@ fn compaction_waits_after_clock_jump() {
     for _ in 0..10 {
         world.pass(second);
     }
-    // The wall clock is a year ahead. It does not go on in this test, which does not matter for an hour.
+    // The wall clock is a year ahead, so the comparison of clocks pauses deletion by age.
+    let paused = Agreement { at: world.now, uptime: second, earliest: None, corrected: None, latest: None };
+    config.agreed_clock.publish(paused);
     world.wall.fetch_add(365 * 24 * 3_600_000, Ordering::Relaxed);
     let passes = |world: &World| world.shards.shards().metrics().remove(0).compactions;
     for _ in 0..30 * 60 {
         world.pass(second);
     }
     assert_eq!(passes(&world), 0, "tombstones would be deleted for their age");
+    let earliest = Some(Timestamp::new(world.wall.load(Ordering::Relaxed)));
+    config.agreed_clock.publish(Agreement { at: world.now, earliest, ..paused });
     let began = world.now;
     while passes(&world) == 0 {
         world.pass(second);
-        assert!(world.now - began < 10 * PATIENCE, "the clock is trusted again after an hour");
+        assert!(world.now - began < 10 * PATIENCE, "the clock is trusted again");
+    }
+}
+
+#[test]
+fn tombstone_is_kept_from_the_written_time_until_the_earliest_clock_has_passed_its_horizon() {
+    const HOUR: Duration = Duration::from_secs(3_600);
+    let config = ShardsConfig { compaction_bytes_per_second: 1 << 40, ..idle() };
+    let compaction = CompactionConfig { dirty_per_mille_min: 1, tombstones_kept: HOUR, ..CompactionConfig::default() };
+    let (mut world, handle) = start(&config, compaction);
+    let written = Timestamp::new(1_700_000_000_000);
+    let mut tombstone = RecordBatchBuilder::new(Compression::None);
+    tombstone.append(written, Some(b"deleted"), None, []).unwrap();
+    world.write(&handle, tombstone);
+    let rows = [
+        ("another clock is behind", written, written.before(24 * HOUR), true),
+        ("it is corrected", written, written, true),
+        ("this clock is ahead", written.after(24 * HOUR), written, true),
+        ("the time is over", written.after(2 * HOUR), written.after(2 * HOUR), false),
+    ];
+    for (state, own, earliest, is_kept) in rows {
+        world.wall.store(own.get(), Ordering::Relaxed);
+        let earliest = Some(earliest);
+        config.agreed_clock.publish(Agreement { at: world.now, uptime: HOUR, earliest, corrected: None, latest: None });
+        world.write_kilobytes(&handle, 300);
+        for _ in 0..120 {
+            world.pass(Duration::from_secs(1));
+        }
+        let dropped_to = world.shards.replicas().next().unwrap().log().cleanness().dropped_to;
+        assert_eq!(dropped_to == Offset::ZERO, is_kept, "{state}");
     }
 }

@@ -127,10 +127,15 @@ fn clock_jump_pauses_deletion_by_age() {
     let mut shell = leads(&place, None);
     answered(shell.produce(batch(1, 0, 1, 10), Acks::Quorum)).expect("stored");
     shell.now = Timestamp::new(shell.now.get() + 1_000_000_000);
-    shell.replica.set_clock_doubted(true);
+    // Half a second after the record's timestamp.
+    let earliest = Timestamp::new(1_500);
+    shell.replica.set_expiry(flowstone_replication::Expiry::Agreed { earliest, steady: earliest });
+    shell.step([Event::Retain]);
+    assert_eq!(shell.replica.status().records, 1, "another broker's clock has not jumped");
+    shell.replica.set_expiry(flowstone_replication::Expiry::Paused);
     shell.step([Event::Retain]);
     assert_eq!(shell.replica.status().records, 1);
-    shell.replica.set_clock_doubted(false);
+    shell.replica.set_expiry(flowstone_replication::Expiry::OwnClock);
     shell.step([Event::Retain]);
     assert_eq!(shell.replica.status().records, 0);
 }

@@ -90,7 +90,10 @@ impl From<Cleaned> for Fate {
 pub struct Cleaner {
     settled: Settled,
     tombstones_kept: Duration,
+    /// Time by which tombstones are removed.
     now: Timestamp,
+    /// Time from which `tombstones_kept` counts for new tombstones.
+    kept_from: Timestamp,
     /// Offset up to which the log was compacted before this pass.
     clean_to: Offset,
     keys: OffsetMap,
@@ -107,12 +110,19 @@ pub struct Cleaner {
 }
 
 impl Cleaner {
+    /// Counts the time of new tombstones from `stamp`, if that is later than the pass's time. A pass goes by the earliest
+    /// clock. If that one is behind, a horizon from it would be over as soon as the clock is corrected.
+    pub fn keep_tombstones_from(&mut self, stamp: Timestamp) {
+        self.kept_from = stamp.max(self.now);
+    }
+
     /// Begins a pass at the time `now` over a log that is as clean as `before`.
     pub fn new(before: Cleanness, settled: Settled, tombstones_kept: Duration, now: Timestamp) -> Self {
         Self {
             settled,
             tombstones_kept,
             now,
+            kept_from: now,
             clean_to: before.clean_to,
             keys: OffsetMap::new(0, 0, 0),
             noted_to: before.clean_to,
@@ -213,7 +223,7 @@ impl Cleaner {
         }
         let now = self.now;
         let noted_to = self.noted_to;
-        let horizon = now.after(self.tombstones_kept);
+        let horizon = self.kept_from.after(self.tombstones_kept);
         let is_due = header.attributes.has_delete_horizon() && header.base_timestamp <= now;
         // A batch that was copied from another replica may have that replica's horizon. The records that its tombstones
         // delete are removed in this pass at the earliest, and must be gone before the tombstones are removed.

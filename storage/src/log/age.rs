@@ -56,6 +56,8 @@ pub(crate) struct Ahead {
     /// Time of the last call to `Log::note_time`. The next call adds the elapsed time to the age of each segment whose
     /// timestamps are in the future.
     noted_at: Timestamp,
+    /// The same moment on the earliest clock of the cluster.
+    earliest_noted_at: Timestamp,
     /// Age of the active segment for retention, used while the segment's latest record timestamp is in the future. The
     /// age counts from when the log noticed the future timestamp. Each append resets the age.
     pub(crate) active_for: Option<Duration>,
@@ -67,6 +69,12 @@ impl Log {
     ///
     /// Call this regularly, and before any function that uses the age of records.
     pub fn note_time(&mut self, now: Timestamp) {
+        self.note_times(now, now);
+    }
+
+    /// Like [`Self::note_time`], where the earliest clock of the cluster shows `earliest`. Segments age only by the
+    /// time that has passed on both clocks.
+    pub fn note_times(&mut self, now: Timestamp, earliest: Timestamp) {
         // The clock may have been set back.
         self.active.written_at = self.active.written_at.min(now);
         if self.active.records() > 0 {
@@ -79,14 +87,17 @@ impl Log {
             self.ahead = None;
             return;
         }
-        let ahead = self.ahead.get_or_insert_with(|| Box::new(Ahead { noted_at: now, active_for: None }));
-        let passed = between(std::mem::replace(&mut ahead.noted_at, now), now).min(PASSED_MAX);
+        let first = || Box::new(Ahead { noted_at: now, earliest_noted_at: earliest, active_for: None });
+        let ahead = self.ahead.get_or_insert_with(first);
+        let passed = between(ahead.noted_at, now).min(between(ahead.earliest_noted_at, earliest)).min(PASSED_MAX);
+        ahead.noted_at = now;
+        ahead.earliest_noted_at = earliest;
         ahead.active_for = is_active_ahead.then(|| ahead.active_for.map_or(Duration::ZERO, |seen| seen + passed));
         for segment in &mut self.sealed {
             segment.ahead_for = is_ahead(segment).then(|| match segment.ahead_for {
                 Some(seen) => seen + passed,
                 // The file's own time is right, since nothing was written to it after it was closed.
-                None => unchanged_for(&*self.disk, &segment.name.log_path(&self.dir), now),
+                None => unchanged_for(&*self.disk, &segment.name.log_path(&self.dir), earliest),
             });
         }
     }

@@ -115,8 +115,18 @@ impl Log {
     /// Returns whether the active segment has expired. All its records must be older than the retention time. Its last
     /// append must be older than the retention time or `READABLE_FOR_MIN`, whichever is shorter.
     pub(crate) fn is_active_expired(&self, retention: &RetentionConfig, now: Timestamp) -> bool {
+        self.is_active_expired_by(retention, now, now)
+    }
+
+    /// Like [`Self::is_active_expired`], but takes the records' age at the time `earliest`.
+    pub(crate) fn is_active_expired_by(
+        &self,
+        retention: &RetentionConfig,
+        now: Timestamp,
+        earliest: Timestamp,
+    ) -> bool {
         let ahead_for = self.ahead.as_ref().and_then(|ahead| ahead.active_for);
-        let record_age = age(self.active.max_timestamp(), ahead_for, now);
+        let record_age = age(self.active.max_timestamp(), ahead_for, earliest);
         let there_for = age(self.active.written_at, None, now);
         let is_expired = |time: Duration| record_age > time && there_for > time.min(READABLE_FOR_MIN);
         self.active.records() > 0 && retention.time.is_some_and(is_expired)
@@ -168,7 +178,9 @@ impl Log {
             // Ignore failures: the next opening finds that the file is not usable.
             let _ = self.disk.remove_file(&self.dir.join(Checkpoint::file_name(spare)));
         }
-        if self.flushes.is_dir_unsure() {
+        // A segment with a flushed entry has a durable name. That is the usual case, and the shard need not wait then.
+        let is_successor_durable = last.end_index <= self.flushed_index();
+        if !is_successor_durable && self.flushes.is_dir_unsure() {
             // Without this flush, a power failure could keep these removals and lose newer segments.
             self.disk.sync_dir(&self.dir).map_err(StorageError::io("flush", &self.dir))?;
         }

@@ -28,11 +28,21 @@ impl Log {
     /// expired. Returns whether the segment was rolled. A failed roll, for example on a full disk, is retried by the
     /// next call.
     pub fn roll_if_due(&mut self, retention: &RetentionConfig, now: Timestamp) -> Result<bool, StorageError> {
+        self.roll_if_due_by(retention, now, now)
+    }
+
+    /// Like [`Self::roll_if_due`], but records expire by `earliest`, the time on the earliest clock of the cluster.
+    pub fn roll_if_due_by(
+        &mut self,
+        retention: &RetentionConfig,
+        now: Timestamp,
+        earliest: Timestamp,
+    ) -> Result<bool, StorageError> {
         self.check_writable()?;
         let may_empty = self.feature_level >= RECORDS_END;
         // If nothing lies above the log start, it need not move for the segment to be deleted.
         let is_spent = self.log_start == self.end_offset && self.is_active_spent();
-        let is_expired = may_empty && (is_spent || self.is_active_expired(retention, now));
+        let is_expired = may_empty && (is_spent || self.is_active_expired_by(retention, now, earliest));
         if !self.is_old(now) && !is_expired {
             return Ok(false);
         }

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use flowstone_broker_node::access::{Caller, Operation, Resource};
-use flowstone_broker_node::clock::now;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::records::conditional::count_append;
@@ -80,7 +79,7 @@ async fn begin(
         return Err(lacking_tombstone());
     }
     // The index does not count records, and does not know aborted ones.
-    let finding = Finding { at: Some(now()), records: None };
+    let finding = Finding { at: Some(keys.node.clock.stamp()), records: None };
     let erased = ErasedKey { key, end: remains.end, tombstone_until: None, finding };
     leader.check_limit(&[erased])?;
     if request.validate_only {
@@ -95,7 +94,7 @@ async fn begin(
         // Aborted, trimmed or superseded records may still be on a disk.
         false => None,
     };
-    let tombstone_until = tombstone.map(|_| now().after(partition.config().tombstones_kept));
+    let tombstone_until = tombstone.map(|_| keys.node.clock.stamp().after(partition.config().tombstones_kept));
     let end = tombstone.map_or(remains.end, Offset::next);
     leader.commit(vec![ErasedKey { end, tombstone_until, ..erased }]).await?;
     Ok(pb::EraseKeyResponse { had_records, end: end.get() })
@@ -116,13 +115,13 @@ async fn begin_all(
         request,
         Partition { erased, removed_to, high_watermark, is_mirror: leader.is_mirror, tombstones_kept },
     )?;
-    let expected = plan.erasures(std::iter::repeat(high_watermark), now());
+    let expected = plan.erasures(std::iter::repeat(high_watermark), node.clock.stamp());
     leader.check_limit(&Vec::from_iter(expected.into_iter().flatten()))?;
     let mut erasures = vec![None; request.keys.len()];
     if !request.validate_only {
         let (number, count) = (request.partition, request.keys.iter().filter(|it| it.form_of.is_none()).count());
         leader.audit(caller, &format!("EraseKeysRequest {{ partition: {number}, keys: {count} }}"))?;
-        erasures = plan.erasures(leader.append_tombstones(&plan.tombstones()).await?, now());
+        erasures = plan.erasures(leader.append_tombstones(&plan.tombstones()).await?, node.clock.stamp());
         // A key's status stands for its forms, so its erasure must not begin before theirs.
         let mut ordered = Vec::from_iter(request.keys.iter().zip(&erasures));
         ordered.sort_by_key(|(key, _)| key.form_of.is_none());
@@ -162,7 +161,10 @@ impl<'a> Leader<'a> {
     fn check_limit(&self, keys: &[ErasedKey]) -> Result<(), Error> {
         let (erasures, log_start) = (self.partition.replica.erasures(), self.partition.replica.status().log_start);
         let (fits, keys_max) = match self.erases_many {
-            true => (erasures.has_room_for_all(keys, now(), log_start), Erasures::MANY_KEYS_MAX),
+            true => (
+                erasures.has_room_for_all(keys, self.node.clock.earliest_or_never(), log_start),
+                Erasures::MANY_KEYS_MAX,
+            ),
             false => {
                 let new = keys.iter().find(|it| erasures.of(it.key).is_none());
                 (new.is_none_or(|it| erasures.has_room_for(it.key, log_start)), Erasures::KEYS_MAX)
@@ -180,7 +182,7 @@ impl<'a> Leader<'a> {
     async fn append_tombstones(&self, keys: &[&[u8]]) -> Result<Vec<Offset>, Error> {
         let (config, replica, mut offsets) = (self.partition.config(), &self.partition.replica, Vec::new());
         while offsets.len() < keys.len() {
-            let (left, now) = (&keys[offsets.len()..], now());
+            let (left, now) = (&keys[offsets.len()..], self.node.clock.stamp());
             let (mut batch, count) = tombstones(left, self.erases_many, now, config.max_message_bytes)?;
             if config.timestamps == TimestampPolicy::LogAppendTime {
                 batch = rewrite::with_log_append_time(&batch, now)?;
@@ -210,7 +212,9 @@ impl<'a> Leader<'a> {
     async fn commit(&self, keys: Vec<ErasedKey>) -> Result<(), Error> {
         let replica = &self.partition.replica;
         if self.erases_many && !keys.is_empty() {
-            return replica.change_erasures(ErasureChange::BeginAll { now: now(), keys }).await;
+            // The entry also forgets the erasures that are old at this time.
+            let now = self.node.clock.earliest_or_never();
+            return replica.change_erasures(ErasureChange::BeginAll { now, keys }).await;
         }
         for some in keys.chunks(SINGLES_AT_ONCE) {
             let mut begun = Vec::new();

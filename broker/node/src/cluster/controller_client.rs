@@ -18,6 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot};
 
 use super::broker_calls::{Again, BrokerCall, MetadataEnd, MetadataPosition, Runs, send, send_for};
+use super::clocks::known::KnownClocks;
 use super::controller_state::{ControllerState, UNREACHABLE_FOR};
 use super::lagging::LaggingReplicas;
 use super::verdicts::KnownVerdicts;
@@ -63,6 +64,8 @@ pub struct ControllerClient {
     pub lagging: LaggingReplicas,
     /// Brokers that should not lead, by the controller's findings. The lists travel with the heartbeats.
     pub verdicts: KnownVerdicts,
+    /// The brokers' clocks, as this broker has read them.
+    pub clocks: KnownClocks,
     /// State of this broker's disk. The heartbeats report whether it hangs or fails.
     pub disk: DiskWatch,
     /// Client for calls to other brokers.
@@ -100,6 +103,7 @@ impl ControllerClient {
             state,
             lagging: LaggingReplicas::default(),
             verdicts: KnownVerdicts::default(),
+            clocks: KnownClocks::default(),
             disk: DiskWatch::default(),
             peers: network.client(),
             book: network.book().clone(),
@@ -181,6 +185,12 @@ impl ControllerClient {
         *self.cut.lock() = Some((broker, now));
     }
 
+    /// Prolongs a timeout that suits a healthy cluster by the time that slow disks and links add to commits now. Calls
+    /// to other brokers do that by themselves.
+    pub fn prolonged(&self, timeout: Duration) -> Duration {
+        self.peers.slowness().for_commits(timeout)
+    }
+
     /// Returns whether this broker is the controller.
     pub fn leads(&self) -> bool {
         self.metadata().status().is_ready()
@@ -235,7 +245,7 @@ impl ControllerClient {
     /// looking up something that may have just been created. After a timeout, the caller uses the local metadata as it
     /// is.
     pub async fn caught_up_soon(&self) {
-        drop(tokio::time::timeout(LOOK_UP_MAX, self.caught_up()).await);
+        drop(tokio::time::timeout(self.prolonged(LOOK_UP_MAX), self.caught_up()).await);
     }
 
     /// Returns the offset after the last committed record of the metadata log. First waits until a majority of the
@@ -312,6 +322,13 @@ impl ControllerClient {
                      metadata voters{voters} cannot be reached; try again in a moment, or start the brokers that are \
                      down"
                 );
+                // Without a controller there is no health, so nothing else would name this cause.
+                let text = match self.metadata().status().health {
+                    flowstone_replication::Health::Failed { message } => {
+                        format!("{text}; the metadata of broker {} has failed: {message}", self.me)
+                    }
+                    _ => text,
+                };
                 Error::new(ErrorCode::NoLeader, text)
             }
         }

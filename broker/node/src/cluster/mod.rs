@@ -15,6 +15,7 @@
 //! | [`controller_state`], [`controller_loop`], [`broker_sessions`] | do the work of the controller |
 //! | [`lagging`] | holds the replicas that their leaders report as not in sync |
 //! | [`timings`], [`verdicts`], [`unfit`] | measure flushes and round trips; know which brokers must not lead |
+//! | [`clocks`] | compares the brokers' clocks |
 //! | [`copy_limit`] | keeps the limit on copying up to date |
 //! | [`soft_state_file`] | stores the facts by which a restored data directory is noticed |
 //! | [`recovery`] | recovers the metadata after its majority is lost |
@@ -23,6 +24,7 @@ pub mod addresses;
 pub mod bootstrap;
 pub mod broker_calls;
 pub mod broker_sessions;
+pub mod clocks;
 pub mod cluster_session;
 pub mod controller_client;
 pub mod controller_loop;
@@ -41,6 +43,7 @@ pub mod recovery;
 pub mod registration;
 pub mod relay;
 pub mod report;
+pub(crate) mod slow_disks;
 pub mod soft_state_file;
 pub mod timings;
 pub mod token_keys;

@@ -183,6 +183,7 @@ impl PeerCalls for PeerService {
             founding: bootstrap_record.map(|record| record.to_message()),
             controller_id: control.as_ref().and_then(|control| control.controller()).map_or(-1, BrokerId::get),
             brokers: brokers.collect(),
+            clock: Some(control.as_ref().map(|control| control.clocks.report()).unwrap_or_default()),
             metadata_voter_id: control.as_ref().and_then(|control| voter(control)).map_or(0, ReplicaId::get),
         })
     }

@@ -21,7 +21,6 @@ use flowstone_storage::feature_level;
 use super::queue_rules::{delay_warning, short_retention};
 use super::schema_rules::{Failing, SchemaCheck, Unchecked};
 use crate::access::Caller;
-use crate::clock::now;
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
 
@@ -99,17 +98,20 @@ impl Rules {
             .table
             .with(|table| (table.feature_level().unsigned_abs(), short_retention(table, &partition.topic, &topic)));
         let log_append_time = topic.timestamps == TimestampPolicy::LogAppendTime;
+        // A clock that is behind must not refuse producers, so the limit counts from the latest one.
+        let times = node.clock.times();
+        let behind_latest = flowstone_coordination::clocks::distance(times.stamp, times.latest);
         // The replica itself checks the topic's maximum batch size. If that maximum was lowered, a batch that is sent
         // again must still be answered with its offset.
         let limits = ValidationLimits {
             max_decompressed_bytes: config.limits.decompressed_bytes,
             max_records: i32::try_from(config.limits.records_per_batch).unwrap_or(i32::MAX),
-            max_timestamp_ahead: topic.timestamp_ahead_max,
+            max_timestamp_ahead: topic.timestamp_ahead_max.saturating_add(behind_latest),
             // The topic replaces the timestamps. So the client's timestamps cannot be a reason to refuse a batch.
             any_timestamp: log_append_time,
             missing_timestamps: level >= feature_level::MISSING_TIMESTAMPS,
             require_keys: topic.compaction.is_some(),
-            ..ValidationLimits::new(config.batch_bytes_max(), now())
+            ..ValidationLimits::new(config.batch_bytes_max(), times.stamp)
         };
         let codec = match topic.compression {
             CompressionPolicy::Producer => None,

@@ -93,9 +93,6 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
                 }
             };
             let is_time = Instant::now() >= look_at;
-            // Read in every iteration, also for the group coordinators: the clock must be read regularly to detect that it
-            // was set ahead.
-            let expires_at = node.expiry_clock.now();
             let mut turns = Vec::new();
             while let Some(turn) = endings.begin_due(Instant::now()) {
                 turns.push(turn);
@@ -105,7 +102,7 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
             }
             let led = led_tables(&node);
             if looks || is_time {
-                let forget_by = expires_at.filter(|_| is_time && forgot.elapsed() >= forget_every);
+                let forget_by = node.clock.earliest().filter(|_| is_time && forgot.elapsed() >= forget_every);
                 if forget_by.is_some() {
                     forgot = Instant::now();
                 }

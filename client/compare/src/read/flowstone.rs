@@ -74,7 +74,7 @@ impl<'a> Reader<'a> {
         let mut facts = Facts::default();
         for setting in self.client.admin().cluster_config().await.map_err(why)? {
             // The name exists to tell two clusters apart.
-            if setting.key != "cluster.name" {
+            if setting.key != "cluster.name" && setting.key != "clock.ignored_brokers" {
                 facts.setting(&[&setting.key], &setting.value, setting.source == ConfigSource::Default);
             }
         }

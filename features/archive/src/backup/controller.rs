@@ -212,6 +212,7 @@ impl Controller {
 
         report(progress, "capturing the partitions", 0, 0);
         let at = env.now();
+        let lead = expiry::lead(at, env.earliest());
         let mut round = Round::new(&self.here, id);
         if round.capture_progress().await {
             // The metadata must have each topic to which a finished job has written, and followers may apply it first.
@@ -245,10 +246,12 @@ impl Controller {
         let composed = compose(id, &wanted, &answers, index.newest.as_ref().map_or(&[], |it| &it.parts));
         let (interval, retention) = (table.config().backup_interval(), table.config().backup_retention());
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+        let aged_to = expiry::aged_to(index.backups.first(), at, interval, lead);
+        let retention = retention.saturating_add(lead);
         let summary = Summary {
             id,
             at,
-            clock: expiry::clock_after(index.backups.first(), at, interval, timing.recent),
+            clock: expiry::clock_after(index.backups.first(), aged_to, interval, timing.recent),
             interval,
             partial: composed.partial(&table, &answers),
             topics: count(table.topic_count()),

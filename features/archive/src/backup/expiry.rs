@@ -28,6 +28,21 @@ pub(super) fn clock_after(previous: Option<&Summary>, at: Timestamp, interval: D
     })
 }
 
+/// Returns how far the controller's clock, which shows `at`, is ahead of the earliest one. Backups are kept that much
+/// longer. There is no limit while deletion by age is paused.
+pub(super) fn lead(at: Timestamp, earliest: Option<Timestamp>) -> Duration {
+    earliest.map_or(Duration::MAX, |earliest| Duration::from_millis(at.get().abs_diff(earliest.min(at).get())))
+}
+
+/// Returns the time up to which a backup at the time `at` ages those before it.
+///
+/// A gap that the schedule does not explain may be the `lead` of the controller's clock, which must not count. Ordinary
+/// gaps count in full: if [`Summary::clock`] stood still, all new backups would fall into one period and be thinned out.
+pub(super) fn aged_to(previous: Option<&Summary>, at: Timestamp, interval: Duration, lead: Duration) -> Timestamp {
+    let is_ordinary = previous.is_none_or(|previous| at <= previous.at.after(interval.saturating_mul(2)));
+    if is_ordinary { at } else { at.before(lead) }
+}
+
 /// Returns whether manifests may say why a backup stays for the whole retention.
 pub(super) fn may_pin(table: &MetadataTable) -> bool {
     table.feature_level() >= ARCHIVE_LOSSES.cast_signed()
@@ -164,6 +179,18 @@ mod tests {
         let earlier = (1..=6_000).rev().map(|number| Summary { by_hand: true, ..summary(number) }).collect();
         let left = kept(&summary(6_001), earlier, DAY, HOUR);
         assert_eq!(left[PINNED_MAX - 1..].iter().map(|it| it.id.number).collect::<Vec<_>>(), [1_001, 1]);
+    }
+
+    #[test]
+    fn controller_that_is_ahead_ages_backups_by_the_earliest_clock() {
+        let previous = Summary { at: Timestamp::new(0).after(DAY), clock: HOUR, ..summary(1) };
+        let clock = |at: Timestamp, earliest: Option<Timestamp>| {
+            clock_after(Some(&previous), aged_to(Some(&previous), at, MINUTE, lead(at, earliest)), MINUTE, HOUR)
+        };
+        let right = previous.at.after(MINUTE);
+        assert_eq!(clock(right.after(DAY * 30), Some(right)), HOUR + MINUTE);
+        assert_eq!(clock(right.after(DAY * 30), None), HOUR);
+        assert_eq!(clock(right, Some(right.before(DAY))), HOUR + MINUTE);
     }
 
     #[test]

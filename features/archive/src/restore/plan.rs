@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flowstone_coordination::config::archive::ENABLE;
+use flowstone_coordination::config::clock;
 use flowstone_coordination::config::cluster::{ClusterConfig, NAME, REPLICATION_FACTOR, TOPIC};
 use flowstone_coordination::config::given;
 use flowstone_coordination::config::topic::{TOPIC_KEYS, TopicConfig, TopicOverrides, effective, has_key_index};
 use flowstone_coordination::config::units::show_duration;
 use flowstone_coordination::coordinator::StateMachine;
+use flowstone_coordination::limits::Limit;
 use flowstone_coordination::metadata::archive::{BackupId, CutSource, ORIGINS_MAX, Origin};
 use flowstone_coordination::metadata::commands::{
     CreateTopic, MetadataCommand, RestoreTopic, RestoredWriters, after_loss, automatic_replicas, default_replicas,
@@ -49,7 +51,13 @@ pub(super) struct Plan<'a> {
 pub(super) fn settings(table: &MetadataTable, old: &MetadataTable) -> ClusterConfig {
     let mut settings = table.config().settings().clone();
     settings.retain(|key, _| !key.starts_with(TOPIC) && !given::is_key(key));
-    settings.extend(old.config().settings().clone().into_iter().filter(|(key, _)| key != NAME));
+    settings.extend(old.config().settings().clone().into_iter().filter(|(key, _)| key != NAME && !clock::is_key(key)));
+    // An old limit may be below its use. It would then refuse the restore, and nobody can change it in the backup.
+    for (limit, used) in [(Limit::Topics, old.topic_count()), (Limit::Partitions, old.partition_count())] {
+        if old.config().limit(limit).is_some_and(|max| max < used) {
+            settings.insert(limit.name().to_owned(), used.to_string());
+        }
+    }
     let mut limit = |key: &str, max: u32| {
         let value = settings.get(key)?.parse::<u32>().ok()?;
         if value > max {

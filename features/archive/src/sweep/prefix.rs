@@ -129,9 +129,15 @@ async fn kept_of_adopted(
         );
         return Err(Error::new(ErrorCode::InvalidRequest, text));
     }
-    let oldest = taken.manifest.summary.at.before(taken.table.config().backup_retention());
+    let now = controller.env().earliest().map(|earliest| earliest.min(taken.manifest.summary.at));
+    let oldest = now.map(|now| now.before(taken.table.config().backup_retention()));
     let index = Index::of(controller.store(), found).await?;
-    Ok(index.backups.iter().take_while(|it| it.at >= oldest).map(|it| it.id).collect())
+    Ok(index
+        .backups
+        .iter()
+        .take_while(|backup| oldest.is_none_or(|oldest| backup.at >= oldest))
+        .map(|it| it.id)
+        .collect())
 }
 
 /// Returns the values of [`Prefix::holds`] and [`Prefix::held`].

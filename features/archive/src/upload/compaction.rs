@@ -32,12 +32,20 @@ const BLOCKS_AT_ONCE: usize = 4;
 impl Work {
     /// Returns the objects that a pass would read now; `None` if no pass is due.
     pub(super) fn pass_inputs<'a>(&self, state: &'a ArchiveState, last_stable: Offset) -> Option<&'a [ArchivedObject]> {
-        let config = state.config.compaction.filter(|_| state.config.archive.is_some() && !state.is_clock_doubted)?;
+        let config = state.config.compaction.filter(|_| state.config.archive.is_some())?;
         // Such a replica may have forgotten aborts whose records are in the objects.
         if due::must_replace(state.cleanness, &state.catalog, state.log_start) {
             return None;
         }
-        due::pass(&state.catalog, &config, last_stable, state.wants_clean_to, self.uploader.env.now())
+        due::pass(&state.catalog, &config, last_stable, state.wants_clean_to, self.uploader.env.earliest()?)
+    }
+
+    /// Begins a pass that removes tombstones by the earliest clock, and none while deletion by age is paused.
+    fn cleaner(&self, before: Cleanness, settled: Settled, tombstones_kept: Duration) -> Cleaner {
+        let env = &self.uploader.env;
+        let mut cleaner = Cleaner::new(before, settled, tombstones_kept, env.earliest().unwrap_or(Timestamp::NONE));
+        cleaner.keep_tombstones_from(env.now());
+        cleaner
     }
 
     /// Removes erased records, and runs a compaction pass, as far as these are due. Uploads go on meanwhile.
@@ -59,7 +67,7 @@ impl Work {
         let keys = inputs.iter().filter(|object| object.end > before.clean_to).map(|object| object.records).sum();
         let keys_bytes = Cleaner::bytes_for(keys).min(settings.keys_bytes_max);
         let _memory = self.uploader.transfers.reserve(keys_bytes + BLOCKS_AT_ONCE as u64 * settings.block_bytes).await;
-        let (mut cleaner, seed) = (Cleaner::new(before, settled, config.tombstones_kept, env.now()), env.random());
+        let (mut cleaner, seed) = (self.cleaner(before, settled, config.tombstones_kept), env.random());
         let cleaner = blocking(env, move || {
             cleaner.allocate(keys_bytes, seed as u64);
             cleaner
@@ -102,7 +110,7 @@ impl Work {
         let (settings, env, transfers) = (&self.uploader.settings, &*self.uploader.env, &self.uploader.transfers);
         let keys_bytes = Cleaner::bytes_for(objects.iter().map(|it| it.records).sum()).min(settings.keys_bytes_max);
         let _memory = transfers.reserve(keys_bytes + BLOCKS_AT_ONCE as u64 * settings.block_bytes).await;
-        let (mut cleaner, seed) = (Cleaner::new(before, settled, tombstones_kept, env.now()), env.random());
+        let (mut cleaner, seed) = (self.cleaner(before, settled, tombstones_kept), env.random());
         let cleaner = blocking(env, move || {
             cleaner.allocate(keys_bytes, seed as u64);
             cleaner

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use crate::archive::KeptLocal;
 use crate::shard::config::ShardsConfig;
-use crate::shard::wall_clock::WallClock;
 
 /// Number of subsets into which a shard divides its replicas for checking log retention. It checks one subset at a
 /// time, to spread the work.
@@ -25,7 +24,6 @@ pub(crate) struct Timers {
     pub(crate) retention_at: Option<Instant>,
     pub(crate) retention_slice: u32,
     pub(crate) retention_step: Duration,
-    pub(crate) wall_clock: WallClock,
     pub(crate) abandoned_at: Option<Instant>,
     /// Time until which replicas may delete archived segments.
     pub(crate) offload_until: Option<Instant>,
@@ -47,7 +45,6 @@ impl Timers {
             retention_at: None,
             retention_slice: 0,
             retention_step: (config.retention_every / RETENTION_SLICES).max(Duration::from_millis(1)),
-            wall_clock: WallClock::default(),
             abandoned_at: None,
             offload_until: None,
             kept_local: Arc::default(),

@@ -8,6 +8,7 @@ use std::ops::Bound::Unbounded;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::groups::calls::describe::list;
 use flowstone_broker_node::schemas_routing::coordinator;
+use flowstone_coordination::config::clock;
 use flowstone_coordination::config::cluster::NAME;
 use flowstone_coordination::config::given;
 use flowstone_coordination::internal_topics::{AUDIT_TOPIC, InternalTopic};
@@ -83,7 +84,7 @@ fn held(call: &Call, kind: Kind, in_registry: InRegistry<'_>) -> Vec<String> {
         Kind::ClusterSettings => {
             let mut settings = node.table.with(|table| table.config().settings().clone());
             // Two clusters are meant to have different names.
-            settings.retain(|key, _| key != NAME && !given::is_key(key));
+            settings.retain(|key, _| key != NAME && !clock::is_key(key) && !given::is_key(key));
             match caller.may(Operation::DescribeConfigs, Resource::Cluster) {
                 true => settings.iter().map(|(key, value)| format!("{key}={value}")).collect(),
                 false => unnamed(!settings.is_empty()),

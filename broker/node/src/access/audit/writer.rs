@@ -18,7 +18,6 @@ use tokio::sync::oneshot;
 use super::Audit;
 use super::repeats::INTERVAL;
 use crate::access::Caller;
-use crate::clock;
 use crate::cluster::broker_calls::{AppendAudit, Runs, send};
 use crate::coordinator_topics::create_internal;
 use crate::node::Node;
@@ -124,7 +123,7 @@ impl Runs<AppendAudit> for Node {
             }
             let partition = local_replica(self, audit_partition(self).ok_or_else(not_ready)?)?;
             self.disk_space.check()?;
-            let (mut batch, now) = (RecordBatchBuilder::new(Compression::None), clock::now());
+            let (mut batch, now) = (RecordBatchBuilder::new(Compression::None), self.clock.stamp());
             for event in &events {
                 batch.append(now, None, Some(event), [])?;
             }

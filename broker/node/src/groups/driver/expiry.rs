@@ -78,7 +78,7 @@ impl Driver {
 
     pub(super) async fn sweep(&mut self) {
         let unread = Arc::new(self.expired_topics());
-        while let Some(by) = self.node.expiry_clock.now()
+        while let Some(by) = self.node.clock.earliest()
             && self.led.view.with(|table| offsets::is_due(table, &unread, by))
         {
             let command = GroupCommand::Expire { records_max: SWEEP_RECORDS_MAX, unread: Arc::clone(&unread), by };

@@ -78,7 +78,6 @@ impl Log {
             wants_clean_to: None,
             config: self.config.clone(),
             control_format: ControlFormat::WithoutOffset,
-            is_clock_doubted: false,
         }
     }
 }

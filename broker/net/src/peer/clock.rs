@@ -1,0 +1,50 @@
+//! Asks another broker for its time.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use flowstone_protocol::peer::{ClockReport, HelloRequest, HelloResponse};
+use flowstone_protocol::unary::{self, Encoded, Unary};
+use flowstone_protocol::{BrokerId, Timestamp};
+use futures::future::BoxFuture;
+use http::uri::PathAndQuery;
+use tonic::client::Grpc;
+
+use super::channels::Lane;
+use super::client::PeerClient;
+
+/// Another broker's time.
+#[derive(Clone, Copy, Debug)]
+pub enum PeerClock {
+    Reported(ClockReport),
+    /// HTTP's header `date` of the answer, in whole seconds. Releases up to 0.4.0 tell their time only in this way.
+    Dated(Timestamp),
+}
+
+impl PeerClient {
+    /// Returns the time of broker `to`; `None` if it does not answer within `deadline`.
+    #[inline(never)]
+    pub fn clock(&self, to: BrokerId, deadline: Duration) -> BoxFuture<'_, Option<PeerClock>> {
+        Box::pin(async move { tokio::time::timeout(deadline, self.ask_for_clock(to)).await.ok().flatten() })
+    }
+
+    async fn ask_for_clock(&self, to: BrokerId) -> Option<PeerClock> {
+        let identity = self.shared.identity();
+        let request = HelloRequest { caller: Some(identity.to_caller(Some(to))), is_probe: true, ..Default::default() };
+        let (_, channel) = self.to(to, Lane::Probes).ok()?;
+        let mut grpc = Grpc::new(channel);
+        grpc.ready().await.ok()?;
+        let path = PathAndQuery::from_static(HelloRequest::PATH);
+        let response = grpc.unary(tonic::Request::new(unary::encode(&request)), path, Encoded).await.ok()?;
+        let answer: HelloResponse = unary::decode(response.get_ref().clone()).ok()?;
+        // Any broker answers this call, and the address may have passed to another one.
+        let answerer = super::identity::PeerIdentity::from_caller(answer.answerer.as_ref()).ok()?;
+        if answerer.broker != to || answerer.cluster != identity.cluster {
+            return None;
+        }
+        if let Some(report) = answer.clock {
+            return Some(PeerClock::Reported(report));
+        }
+        let date = httpdate::parse_http_date(response.metadata().get("date")?.to_str().ok()?).ok()?;
+        Some(PeerClock::Dated(Timestamp::new(0).after(date.duration_since(UNIX_EPOCH).ok()?)))
+    }
+}
