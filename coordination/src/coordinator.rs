@@ -81,6 +81,10 @@ pub trait StateMachine: Clone + Debug + Send + Sync + 'static {
 
     /// Applies the record at offset `at` to the state.
     ///
+    /// All replicas apply the same records, so an assertion here stops all of them. Assert only that the state's indexes
+    /// and counts agree with it. Never assert which record may follow which: compaction, restores and lost ranges leave
+    /// records out, and earlier releases wrote by other rules.
+    ///
     /// # Errors
     /// If the record contradicts this state, or was written by a newer release. The coordinator then stops.
     fn apply(&mut self, record: Self::Record, at: Offset) -> Result<(), Error>;

@@ -13,12 +13,13 @@ use flowstone_protocol::{
 
 use super::identity::Identity;
 use super::tasks;
+use crate::limits::{Limit, LimitOverrides};
 
 /// Placeholder for the log offset of something that has not been written yet. Smaller than the offset of any record.
 const NEVER: Offset = Offset::new(i64::MIN);
 
 /// Limits and defaults for consumer groups, from this broker's configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct GroupRules {
     /// Maximum number of members of one group.
     pub members_max: usize,
@@ -30,6 +31,22 @@ pub struct GroupRules {
     pub offsets_retention: Duration,
     /// Assignor of groups whose members request no particular one.
     pub assignor: String,
+    /// The cluster's values of the three limits, which take precedence.
+    pub overrides: LimitOverrides,
+}
+
+impl GroupRules {
+    pub fn members_allowed(&self) -> usize {
+        self.overrides.or(Limit::GroupMembers, self.members_max)
+    }
+
+    pub fn groups_allowed(&self) -> usize {
+        self.overrides.or(Limit::Groups, self.groups_max)
+    }
+
+    pub fn offsets_allowed(&self) -> usize {
+        self.overrides.or(Limit::GroupOffsets, self.offsets_max)
+    }
 }
 
 impl Default for GroupRules {
@@ -40,6 +57,7 @@ impl Default for GroupRules {
             offsets_max: 100_000,
             offsets_retention: Duration::from_secs(7 * 86_400),
             assignor: "cooperative".to_owned(),
+            overrides: LimitOverrides::default(),
         }
     }
 }
@@ -407,6 +425,11 @@ impl Group {
         if self.instances.get(&member.instance).is_some_and(|known| **known == *id) {
             self.instances.remove(&member.instance);
         }
+        if self.members.is_empty() {
+            // A partition that a former member holds would never be assigned again.
+            let left = [self.holders.len(), self.targets.len(), self.instances.len(), self.word_bytes];
+            assert_eq!(left, [0; 4], "holders, targets, instances and bytes after the last member `{id}`");
+        }
         Some(member)
     }
 
@@ -521,7 +544,8 @@ impl GroupTable {
         let Some(offsets) = group.pending.get_mut(&producer) else { return };
         if offsets.remove(&tp).is_some() {
             group.settled_at = Unstored(Some(at));
-            let count = group.pending_counts.entry(tp).or_insert(1);
+            let count = group.pending_counts.entry(tp).or_default();
+            assert!(*count > 0, "the pending offset of `{name}` for {tp} was taken for stable");
             *count -= 1;
             if *count == 0 {
                 group.pending_counts.remove(&tp);
@@ -529,6 +553,11 @@ impl GroupTable {
         }
         if offsets.is_empty() {
             group.pending.remove(&producer);
+            assert_eq!(
+                group.pending.is_empty(),
+                group.pending_counts.is_empty(),
+                "the offsets of `{name}` are stable exactly if no transaction has one"
+            );
             self.forget_pending(producer, name);
         }
     }

@@ -171,6 +171,11 @@ impl SchemaTable {
         }
     }
 
+    /// Returns the subjects that have settings. The empty name stands for the whole registry.
+    pub(crate) fn subjects_with_settings(&self) -> impl Iterator<Item = &str> {
+        self.settings.keys().map(String::as_str)
+    }
+
     /// Returns the subjects from `first` on that have versions or settings, in order.
     pub fn subjects_from<'a>(&'a self, first: Bound<&'a str>) -> impl Iterator<Item = &'a str> {
         let range = (first, Bound::Unbounded);
@@ -221,6 +226,10 @@ impl SchemaTable {
             SchemaRecord::Retired(id, None) => drop(self.retired.remove(&id)),
             SchemaRecord::Unknown => return Err(of_newer_release()),
         }
+        if let Some((highest, _)) = self.schemas.last_key_value() {
+            let counted = self.counter.id_max;
+            assert!(*highest <= counted, "the id {highest} would be given out again: the counter is at {counted}");
+        }
         Ok(())
     }
 
@@ -248,7 +257,8 @@ impl SchemaTable {
         let (name, mut versions) =
             self.subjects.remove_entry(subject).unwrap_or_else(|| (subject.into(), BTreeMap::new()));
         if let Some(old) = versions.remove(&number) {
-            self.holders.remove(&(old.id, Arc::clone(&name), number));
+            let was_listed = self.holders.remove(&(old.id, Arc::clone(&name), number));
+            assert!(was_listed, "version {number} of `{name}` did not keep its schema {} from deletion", old.id);
         }
         if let Some(value) = value {
             versions.insert(number, value);

@@ -30,8 +30,10 @@ use std::time::Duration;
 
 use flowstone_protocol::{Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition, TransactionNumber, pb};
 
+use crate::limits::{Limit, LimitOverrides};
+
 /// Limits of transactions, from this broker's configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct TransactionRules {
     /// Longest timeout that a producer may request.
     pub timeout_max: Duration,
@@ -39,6 +41,14 @@ pub struct TransactionRules {
     pub id_expiration: Duration,
     /// Maximum number of transactional ids in one partition of `__transaction_state`.
     pub ids_max: usize,
+    /// The cluster's value of that limit, which takes precedence.
+    pub overrides: LimitOverrides,
+}
+
+impl TransactionRules {
+    pub fn ids_allowed(&self) -> usize {
+        self.overrides.or(Limit::TransactionalIds, self.ids_max)
+    }
 }
 
 impl Default for TransactionRules {
@@ -47,6 +57,7 @@ impl Default for TransactionRules {
             timeout_max: Duration::from_secs(15 * 60),
             id_expiration: Duration::from_secs(7 * 24 * 60 * 60),
             ids_max: 100_000,
+            overrides: LimitOverrides::default(),
         }
     }
 }
@@ -230,6 +241,12 @@ impl Transaction {
         TransactionNumber::new(self.numbered).filter(|_| self.version == TransactionVersion::V1)
     }
 
+    /// Returns whether no transaction is unfinished, and the state has not changed for `time`.
+    pub fn has_rested(&self, time: Duration, now: Timestamp) -> bool {
+        let rests = matches!(self.stage, Stage::Empty | Stage::CompleteCommit | Stage::CompleteAbort);
+        rests && self.updated_at.after(time) <= now
+    }
+
     /// Returns the producer id of the last ended transaction.
     pub(super) fn ended_producer(&self) -> ProducerId {
         self.previous.unwrap_or(self.producer)
@@ -315,7 +332,7 @@ impl TransactionTable {
         self.iter().find(|(_, it)| is_it(it)).map(|(id, _)| id)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.transactions.len()
     }
 
@@ -342,8 +359,7 @@ impl TransactionTable {
     }
 
     pub(super) fn is_unused(&self, transaction: &Transaction, now: Timestamp) -> bool {
-        let rests = matches!(transaction.stage, Stage::Empty | Stage::CompleteCommit | Stage::CompleteAbort);
-        rests && transaction.updated_at.after(self.rules.id_expiration) <= now
+        transaction.has_rested(self.rules.id_expiration, now)
     }
 
     fn put(&mut self, id: Arc<str>, transaction: Transaction, changed_at: Offset) {
@@ -357,7 +373,13 @@ impl TransactionTable {
 
     fn remove(&mut self, id: &str) {
         if let Some((id, before)) = self.transactions.remove_entry(id) {
-            self.preparing.remove(&id);
+            let awaited_markers = self.preparing.remove(&id);
+            let stage = before.transaction.stage;
+            assert_eq!(
+                awaited_markers,
+                stage.is_preparing(),
+                "only decided transactions await markers: `{id}`, {stage:?}"
+            );
             self.changed.remove(&before.changed_at);
         }
     }

@@ -43,6 +43,9 @@ impl StateMachine for GroupTable {
             None => None,
         };
         self.apply_record(key, value, at)?;
+        let changes = self.changed.len();
+        let known = self.groups.len() + self.members;
+        assert!(changes <= known, "{changes} last changes of {known} groups and members, at offset {at}");
         self.applied = Some(at);
         Ok(())
     }
@@ -95,6 +98,7 @@ impl GroupTable {
             (Key::Group(key), None) => {
                 if let Some(group) = self.groups.remove(&*key.group) {
                     self.changed.remove(&group.changed_at);
+                    assert!(self.members >= group.members.len(), "the members of `{}` were not counted", key.group);
                     self.members -= group.members.len();
                     for member in group.members.values() {
                         self.changed.remove(&member.changed_at);
@@ -121,6 +125,7 @@ impl GroupTable {
                 let gone =
                     self.groups.get_mut(&*key.group).and_then(|group| Arc::make_mut(group).take_out(&key.member_id));
                 if let Some(member) = gone {
+                    assert!(self.members > 0, "a member of `{}` was not counted", key.group);
                     self.members -= 1;
                     self.changed.remove(&member.changed_at);
                 }

@@ -169,6 +169,7 @@ impl MetadataTable {
         for place in entry.replicas() {
             self.weigh(place.broker, add, |load| &mut load.replicas);
             let held = self.held.entry(place.directory).or_default();
+            assert!(add || *held > 0, "{tp} leaves the directory {}, which has no counted replica", place.directory);
             *held = if add { *held + 1 } else { *held - 1 };
             if *held == 0 {
                 self.held.remove(&place.directory);
@@ -192,6 +193,7 @@ impl MetadataTable {
     fn weigh(&mut self, broker: BrokerId, add: bool, field: fn(&mut BrokerLoad) -> &mut u32) {
         let load = self.loads.entry(broker).or_default();
         let count = field(load);
+        assert!(add || *count > 0, "broker {broker} loses a replica or a leadership that was not counted");
         *count = if add { *count + 1 } else { *count - 1 };
         if *load == BrokerLoad::default() {
             self.loads.remove(&broker);
@@ -223,7 +225,8 @@ impl MetadataTable {
     fn touch(&mut self, id: TopicId, at: Offset) -> Result<(), Error> {
         let topic = self.topic_mut(id, at)?;
         let before = std::mem::replace(&mut topic.changed_at, at);
-        self.changed.remove(&(before, id));
+        let was_listed = self.changed.remove(&(before, id));
+        assert!(was_listed, "topic {id} changed at offset {before}, but readers of changes could not see that");
         self.changed.insert((at, id));
         Ok(())
     }
@@ -346,9 +349,11 @@ impl MetadataTable {
     fn delete(&mut self, topic: &[u8], at: Offset) -> Result<(), Error> {
         let id = records::parse_topic(topic, at)?;
         let topic = self.topics.remove(&id).ok_or_else(|| contradiction(at, "it deletes a missing topic"))?;
-        self.names.remove(&topic.name);
+        let named = self.names.remove(&topic.name);
+        assert_eq!(named, Some(id), "the name `{}` did not lead to its topic", topic.name);
         Arc::make_mut(&mut self.known_mirrors).forget_topic(id);
         if !topic.internal {
+            assert!(self.partitions >= topic.partitions.len(), "the partitions of `{}` were not counted", topic.name);
             self.partitions -= topic.partitions.len();
         }
         if topic.coordinated() == Some(InternalTopic::Schemas) {

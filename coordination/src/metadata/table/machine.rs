@@ -50,6 +50,8 @@ impl StateMachine for MetadataTable {
             ));
         };
         self.apply_record(record, at)?;
+        assert_eq!(self.names.len(), self.topics.len(), "each topic has one name, at offset {at}");
+        assert_eq!(self.changed.len(), self.topics.len(), "each topic has one last change, at offset {at}");
         self.applied = Some(at);
         Ok(())
     }

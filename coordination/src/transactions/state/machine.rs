@@ -44,6 +44,9 @@ impl StateMachine for TransactionTable {
             }
             None => self.remove(&record.id),
         }
+        let ids = self.transactions.len();
+        assert!(self.changed.len() <= ids, "{} last changes of {ids} ids, at offset {at}", self.changed.len());
+        assert!(self.preparing.len() <= ids, "{} of {ids} ids await markers, at offset {at}", self.preparing.len());
         self.applied = Some(at);
         Ok(())
     }
