@@ -310,9 +310,34 @@ pub enum Bug {
     EraseOnlyNewSegments,
     /// Injected bug: a pass that erases leaves the journal's files alone.
     EraseWithoutJournal,
+    /// Injected bug: a replica goes on acknowledging after its files have lost their names.
+    WriteToNamelessFiles,
+    /// Injected bug: a broker that stops closes its deleted files without saving them.
+    CloseNamelessFiles,
+    /// Injected bug: an election has the same timeout however slow the disks and links are.
+    FixedElectionTimeout,
+    /// Injected bug: the answer to a heartbeat with a pending read waits for the follower's flush.
+    HeartbeatWaitsForDisk,
+    /// Injected bug: a partition that has lost all its disks begins again at offset 0.
+    EmptyRecoveryForgetsOffsets,
+    /// Injected bug: the command that frees transactional ids also removes those with an open transaction.
+    FreeIdsInUse,
+    /// Injected bug: a broker deletes by its own clock, although another broker's is earlier.
+    DeleteByOwnClock,
+    /// Injected bug: a restart ends the wait after a leap of the clock.
+    RestartEndsClockWait,
 }
 
 impl Bug {
+    /// The bugs that let a wrong clock decide. The simulator's runs with wrong clocks must find them.
+    pub const OF_CLOCKS: [Self; 2] = [Self::DeleteByOwnClock, Self::RestartEndsClockWait];
+
+    /// The bugs that show when all brokers are slow.
+    pub const OF_SLOWNESS: [Self; 2] = [Self::FixedElectionTimeout, Self::HeartbeatWaitsForDisk];
+
+    /// The bugs that break a rule about vanished files. The simulator's runs with such files must find them.
+    pub const OF_FOLDERS: [Self; 2] = [Self::WriteToNamelessFiles, Self::CloseNamelessFiles];
+
     /// The bugs that break a rule of erasure. The simulator's runs with erasures must find them.
     pub const OF_ERASURES: [Self; 4] =
         [Self::EraseNextLife, Self::ServeErased, Self::EraseOnlyNewSegments, Self::EraseWithoutJournal];

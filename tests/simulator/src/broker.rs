@@ -38,6 +38,7 @@ use super::machine::{Ears, Listener, SimMachine};
 use super::plan::Plan;
 use super::time::LocalClock;
 use super::transactions::Transacting;
+use super::wrong_clocks::state::Comparing;
 
 /// Path of the data directory on the simulated disk.
 const DATA_DIR: &str = "/data";
@@ -62,6 +63,7 @@ pub(crate) struct SimBroker {
     /// with an empty one.
     pub(crate) directory: u32,
     pub(crate) clock: Arc<LocalClock>,
+    pub(crate) comparing: Comparing,
     /// Counter that increases whenever the broker's process starts or ends. Events that were scheduled under an earlier
     /// value are ignored.
     pub(crate) life: u64,
@@ -158,7 +160,7 @@ pub(crate) enum View {
 impl View {
     pub(crate) fn of_machine(&self) -> MachineView {
         match self {
-            Self::None => MachineView::Records,
+            Self::None => MachineView::Records(Default::default()),
             Self::Transactions(view) => MachineView::Transactions(view.0.clone()),
             Self::Groups(view) => MachineView::Groups(view.0.clone()),
         }
@@ -172,6 +174,7 @@ impl SimBroker {
             disk: SimDisk::new(0),
             directory: 0,
             clock,
+            comparing: Comparing::default(),
             life: 0,
             boots: 0,
             running: None,
@@ -236,6 +239,7 @@ impl SimBroker {
             retention_every: Duration::from_secs(if plan.has_few_clients() { 1 } else { 2 }),
             relaxed_flush_within: Duration::from_millis(300),
             scrub_every: Duration::from_secs(3),
+            watch_files_every: plan.watch_files_every(),
             // For an archive and an index, it matters that some replicas are compacted much further than others.
             compaction_every: Duration::from_millis(match plan.archive.is_some() || plan.index.is_some() {
                 true => [300, 900, 6_000][index % 3],
@@ -250,7 +254,9 @@ impl SimBroker {
             },
             feature_level: plan.feature_level,
             boot_id: format!("boot {}", self.boots),
-            inline_flush_bytes_max: if self.random.one_in(4) { 256 << 10 } else { 0 },
+            // A flush within a shard's round takes no simulated time, so it would escape a slow disk.
+            inline_flush_bytes_max: if self.random.one_in(4) && plan.slowness.is_none() { 256 << 10 } else { 0 },
+            agreed_clock: self.comparing.restart(plan.wrong_clocks.is_some()),
             ..ShardsConfig::default()
         };
         let shards = ManualShards::start(

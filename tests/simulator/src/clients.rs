@@ -443,7 +443,8 @@ impl World {
         } else if let Some(at) = deliveries.once() {
             self.schedule_at(at, Event::Request { broker, operation, request });
         }
-        self.schedule(PATIENCE, Event::Answer { operation, answer: Answer::Lost });
+        let patience = if self.plan.slowness.is_some() { crate::slowness::PATIENCE } else { PATIENCE };
+        self.schedule(patience, Event::Answer { operation, answer: Answer::Lost });
     }
 
     /// Handles a client's request that arrived at a broker. `operation` is the request's unique number.

@@ -388,6 +388,8 @@ impl MetadataView {
         self.0.with(|table| {
             let entry = table.partition(tp)?;
             let restored = entry.restored().and_then(|_| entry.initial_voters().first().map(|&first| (first, first)));
+            // An empty log begins like a backup without records.
+            let restored = restored.or(entry.emptied().map(|emptied| (emptied.replica, emptied.replica)));
             Some(Partition {
                 wanted: entry.replicas().iter().map(ReplicaPlace::from).collect(),
                 leaving: entry.leaving().iter().map(ReplicaPlace::from).collect(),

@@ -89,6 +89,16 @@ counts! {
     lost,
     /// Number of times that the simulator filled a broker's disk.
     full_disks,
+    /// Number of times that the disks of all brokers became slow.
+    all_disks_slow,
+    /// Number of times that all links between brokers became slow.
+    all_links_slow,
+    /// Number of times that the disks of all brokers were filled.
+    all_disks_full,
+    /// Number of times that all brokers were paused.
+    all_paused,
+    /// Number of crashes after which a cluster had to make progress while it was slow.
+    slow_failovers,
     /// Number of bits that were flipped on a disk.
     rot,
     /// Number of log flushes that went through a journal.
@@ -232,6 +242,8 @@ counts! {
     topics_restored,
     /// Number of backups that were restored into another cluster, and then read.
     clusters_restored,
+    /// Number of files and folders that were deleted under a running broker.
+    files_vanished,
     /// Number of appends of copiers that a mirror has stored.
     appends_copied,
     /// Number of appends of copiers that a mirror refused, because it ends at another offset.

@@ -189,6 +189,9 @@ impl World {
                 self.brokers[broker].slow_flushes = Some(self.random.millis(500, 10_000));
                 self.schedule(Duration::from_secs(8), Event::Undo(Undo::FastDisk { broker }));
             }
+            Fault::AllBrokers => self.inject_common_fault(),
+            Fault::Vanish if up => self.vanish(broker, any_group),
+            Fault::VanishEverywhere => self.vanish_everywhere(any_group),
             Fault::Rot => self.rot(broker),
             Fault::RotJournal if up => self.rot_journal(broker),
             Fault::Wipe => self.wipe(broker),

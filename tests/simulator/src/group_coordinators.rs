@@ -95,7 +95,12 @@ impl World {
                 }
             },
             Ask::Expire => handle.command(Command::expire_offsets(), asked),
-            Ask::Init { .. } | Ask::Add { .. } | Ask::End { .. } | Ask::Abort { .. } => {
+            Ask::Init { .. }
+            | Ask::InitOnce { .. }
+            | Ask::Add { .. }
+            | Ask::End { .. }
+            | Ask::Abort { .. }
+            | Ask::Release { .. } => {
                 unreachable!("{ask:?} is not a request for a group coordinator")
             }
         }

@@ -22,7 +22,7 @@
 //! checked at the end), `archive` (uploads, backups, sweeps and restores), `features` (runs with mirrors and a key index),
 //! `autopilot` (runs in which the cluster moves its replicas by itself), `queues` (runs with a queue and its workers),
 //! `moves` (runs in which a zone fails during a move), `combined` (runs with backups, mirrors, a queue, keys and moves),
-//! `erasures` (runs in which keys are erased).
+//! `erasures` (runs in which keys are erased), `slowness` (runs in which one fault hits all brokers).
 
 #![forbid(unsafe_code)]
 
@@ -31,6 +31,7 @@ mod autopilot;
 mod broker;
 mod clients;
 mod combined;
+mod common_faults;
 mod controller;
 mod coordination;
 mod counts;
@@ -49,18 +50,23 @@ mod plan;
 mod queues;
 mod scenario;
 mod scripted;
+mod slowness;
 mod tasks;
 mod time;
 mod trace;
 mod transactions;
 mod transcript;
+mod vanishing;
+mod ways_out;
 mod world;
+mod wrong_clocks;
 
 use std::ops::Range;
 
 pub use archive::{ArchivePlan, Begun, Loss};
 pub use autopilot::AutopilotPlan;
 pub use combined::plan::{CombinedPlan, Focus};
+pub use common_faults::CommonFault;
 pub use counts::Counts;
 pub use erasures::plan::ErasurePlan;
 pub use index::{Cleanup, IndexPlan};
@@ -70,7 +76,9 @@ pub use network::Weather;
 pub use plan::{Fault, Plan};
 pub use queues::QueuePlan;
 pub use scripted::Owner;
+pub use slowness::{SlownessPlan, Victim};
 pub use world::{Report, World, hear_panics, take_panic};
+pub use wrong_clocks::state::WrongClocks;
 
 /// Simulates a cluster with this seed, and returns the result.
 pub fn run(seed: u64) -> Report {

@@ -56,13 +56,15 @@ impl Weather {
 pub(crate) struct Network {
     random: Random,
     pub(crate) weather: Weather,
+    /// Further delay of each message between two brokers.
+    pub(crate) peer_delay: Duration,
     cut: BTreeMap<(Node, Node), u32>,
     last_delivery: BTreeMap<(Node, Node), Duration>,
 }
 
 impl Network {
     pub(crate) fn new(random: Random, weather: Weather) -> Self {
-        Self { random, weather, cut: BTreeMap::new(), last_delivery: BTreeMap::new() }
+        Self { random, weather, peer_delay: Duration::ZERO, cut: BTreeMap::new(), last_delivery: BTreeMap::new() }
     }
 
     /// Cuts the connection from one node to another. Cuts of the same connection add up: it works again only after
@@ -84,6 +86,7 @@ impl Network {
 
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
+        self.peer_delay = Duration::ZERO;
         self.weather = Weather::CALM;
     }
 
@@ -107,6 +110,9 @@ impl Network {
             return now + self.random.millis(1_000, 20_000);
         }
         let mut at = now + self.random.micros(least, most);
+        if from != Node::Clients && to != Node::Clients {
+            at += self.peer_delay;
+        }
         if !self.weather.reorders {
             let last = self.last_delivery.entry((from, to)).or_default();
             at = at.max(*last + Duration::from_nanos(1));

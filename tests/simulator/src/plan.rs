@@ -18,6 +18,7 @@ use super::index::{Cleanup, IndexPlan};
 use super::mirror::MirrorPlan;
 use super::network::Weather;
 use super::queues::QueuePlan;
+use super::slowness::SlownessPlan;
 
 /// Kinds of faults that the simulator can cause. `tests/faults.md` describes how the cluster must react to each of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -122,6 +123,12 @@ pub enum Fault {
     Maintain,
     /// Restarts all brokers in turn with another version.
     Roll,
+    /// Slows down all disks or all links, fills all disks, or pauses all brokers.
+    AllBrokers,
+    /// Deletes a folder or a file under one running broker.
+    Vanish,
+    /// Deletes a folder or a file under all running brokers, and restarts them.
+    VanishEverywhere,
 }
 
 impl Fault {
@@ -231,6 +238,8 @@ pub struct Plan {
     /// Whether one non-transactional topic uses `flowstone.flush=relaxed`, which acknowledges records before flushing
     /// them.
     pub relaxed: bool,
+    /// Which clocks are far off. If `None`, the brokers do not compare their clocks.
+    pub wrong_clocks: Option<crate::wrong_clocks::state::WrongClocks>,
     /// Retention time of user topics. `None` keeps records forever.
     pub keeps_for: Option<Duration>,
     /// Whether all producers sometimes pause for longer than the retention time, so that all records of a partition are
@@ -274,6 +283,8 @@ pub struct Plan {
     pub combined: Option<CombinedPlan>,
     /// Whether the run consists of one move, during which a zone fails.
     pub has_move: bool,
+    /// Settings of a run that consists of one fault of all brokers; `None` in other runs.
+    pub slowness: Option<SlownessPlan>,
     /// Whether every event is printed.
     pub prints: bool,
 }
@@ -302,6 +313,7 @@ impl Plan {
             segment_bytes: 16 << 10,
             journal_bytes: 64 << 10,
             relaxed: false,
+            wrong_clocks: None,
             keeps_for: None,
             rests: false,
             clocks_ahead: false,
@@ -321,13 +333,31 @@ impl Plan {
             erasures: None,
             combined: None,
             has_move: false,
+            slowness: None,
             prints: false,
         }
     }
 
+    /// Derives the settings of an ordinary seed. One in twelve checks progress during a fault of all brokers.
+    pub fn drawn(seed: u64) -> Self {
+        if Random::for_purpose(seed, 201).one_in(12) {
+            return Self::with_slowness(seed);
+        }
+        if Random::for_purpose(seed, 222).one_in(25) {
+            return Self::with_vanishing(seed);
+        }
+        if Random::for_purpose(seed, 210).one_in(16) {
+            return Self::with_wrong_clocks(seed);
+        }
+        let mut plan = Self::mixed(seed);
+        plan.draw_common_faults();
+        plan.draw_vanishing();
+        plan
+    }
+
     /// Derives random settings from a seed. About half of all seeds include transactions, and a quarter an archive.
     /// One in six has mirrors and a key index.
-    pub fn drawn(seed: u64) -> Self {
+    pub fn mixed(seed: u64) -> Self {
         if Random::for_purpose(seed, 40).one_in(6) {
             return Self::with_features(seed, true, true);
         }
@@ -376,6 +406,7 @@ impl Plan {
             journal_bytes: [0, 16 << 10, 16 << 10, 64 << 10, 64 << 10, 256 << 10]
                 [Random::for_purpose(seed, 8).index(6)],
             relaxed: random.one_in(6),
+            wrong_clocks: None,
             keeps_for: random.one_in(6).then_some(Duration::from_secs(4)),
             rests: random.one_in(2),
             clocks_ahead: random.one_in(2),
@@ -395,6 +426,7 @@ impl Plan {
             erasures: None,
             combined: None,
             has_move: false,
+            slowness: None,
             prints: false,
         }
     }

@@ -54,12 +54,17 @@ fn passes(answer: &Answer) -> bool {
 impl World {
     /// Finds the simulated topic of the given kind, such as the topic of group coordinators. Returns the position of
     /// that topic's first partition in the simulation's list of all partitions.
-    fn partition_of(&self, kind: Kind) -> usize {
+    pub(crate) fn partition_of(&self, kind: Kind) -> usize {
         self.group_with(kind).expect("the plan has such a topic")
     }
 
     /// Sends a request to a partition's leader, and retries until it succeeds or fails permanently.
-    fn ask_until_answered(&mut self, group: usize, request: &Request) -> Answer {
+    pub(crate) fn ask_until_answered(&mut self, group: usize, request: &Request) -> Answer {
+        self.ask_while(group, request, passes)
+    }
+
+    /// Sends a request to a partition's leader, and repeats it while `is_retried` holds for the answer.
+    fn ask_while(&mut self, group: usize, request: &Request, is_retried: fn(&Answer) -> bool) -> Answer {
         let until = self.now + SOON;
         let script = self.clients.iter().position(|client| matches!(client, Client::Script { .. }));
         let client = script.unwrap_or_else(|| {
@@ -73,7 +78,7 @@ impl World {
             self.run_until(until, |world| matches!(&world.clients[client], Client::Script { answer: Some(_) }));
             let asked = std::mem::replace(&mut self.clients[client], Client::Script { answer: None });
             if let Client::Script { answer: Some(answer) } = asked
-                && !passes(&answer)
+                && !is_retried(&answer)
             {
                 return answer;
             }
@@ -88,6 +93,15 @@ impl World {
     pub fn begin_with(&mut self, id: &str) -> Result<Owner, ErrorCode> {
         let request = Request::Ask(Ask::Init { id: id.to_owned() });
         owner_from(self.ask_until_answered(self.partition_of(Kind::Transactions), &request))
+    }
+
+    /// Like [`World::begin_with`], without a retry.
+    ///
+    /// # Errors
+    /// The coordinator's error code, also a retriable one.
+    pub fn begin_once(&mut self, id: &str) -> Result<Owner, ErrorCode> {
+        let request = Request::Ask(Ask::InitOnce { id: id.to_owned() });
+        owner_from(self.ask_while(self.partition_of(Kind::Transactions), &request, |_| false))
     }
 
     /// Bumps the producer epoch of a transactional id to the highest usable value. Returns the producer id and that

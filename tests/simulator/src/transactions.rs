@@ -58,6 +58,14 @@ pub(crate) enum Ask {
     Abort {
         id: String,
     },
+    /// Like `Init`, for a scenario that counts the ids. The network never repeats it.
+    InitOnce {
+        id: String,
+    },
+    /// An operator's request to free those of these transactional ids that have no unfinished transaction.
+    Release {
+        ids: Vec<Arc<str>>,
+    },
     Join(Joining),
     Report {
         member: String,
@@ -81,6 +89,7 @@ impl Ask {
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Self::Init { .. } | Self::Add { .. } | Self::End { .. } | Self::Abort { .. } => Kind::Transactions,
+            Self::InitOnce { .. } | Self::Release { .. } => Kind::Transactions,
             _ => Kind::Groups,
         }
     }
@@ -96,6 +105,7 @@ impl Ask {
             Self::Init { .. } | Self::Add { .. } | Self::End { .. } | Self::Abort { .. } | Self::Report { .. } => true,
             Self::Commit(committing) => matches!(committing.transaction, Some((_, _, TransactionVersion::V2))),
             Self::Join(_) | Self::Leave { .. } | Self::Fetch { .. } | Self::Expire => false,
+            Self::InitOnce { .. } | Self::Release { .. } => false,
         }
     }
 }
@@ -276,13 +286,14 @@ impl World {
     pub(crate) fn on_ask(&mut self, broker: usize, operation: u64, tp: TopicPartition, ask: &Ask) {
         let fresh = self.fresh();
         let command = match ask {
-            Ask::Init { id } => Command::init_transactions(id, TRANSACTION_TIMEOUT, fresh),
+            Ask::Init { id } | Ask::InitOnce { id } => Command::init_transactions(id, TRANSACTION_TIMEOUT, fresh),
             Ask::Add { id, owner, tps, group } => {
                 Command::add_to_transaction(id, *owner, tps, group.as_deref(), AdditionKind::Explicit)
             }
             Ask::End { id, owner, commit, begins_next, version } => {
                 Command::end_transaction(id, *owner, *commit, *begins_next, *version, fresh)
             }
+            Ask::Release { ids } => Command::release_ids(ids.clone()),
             Ask::Abort { id } => Command::abort_transaction(id, fresh),
             _ => return self.on_group_ask(broker, operation, tp, ask),
         };

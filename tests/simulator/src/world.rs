@@ -46,6 +46,7 @@ use crate::clients::callers::Callers;
 use crate::clients::keyed::KeyedLog;
 use crate::clients::members::Ownership;
 use crate::clients::transactors::Fences;
+use crate::wrong_clocks::state::Ages;
 
 pub(crate) use self::queue::Event;
 
@@ -77,6 +78,8 @@ pub struct World {
     pub(crate) random: Random,
     pub(crate) brokers: Vec<SimBroker>,
     pub(crate) network: Network,
+    /// Duration of each flush while the disks of all brokers are slow.
+    pub(crate) throttled_flush: Option<Duration>,
     pub(crate) groups: Vec<Group>,
     /// Offset of the newest metadata record that is known to be committed.
     pub(crate) table_at: Offset,
@@ -105,6 +108,7 @@ pub struct World {
     /// to the offset after the batch's last record.
     pub(crate) with_records: Vec<BTreeMap<Offset, Offset>>,
     pub(crate) damaged: Vec<Listener>,
+    pub(crate) ages: Ages,
     pub(crate) fences: Fences,
     pub(crate) ownership: Ownership,
     pub(crate) keyed: KeyedLog,
@@ -149,6 +153,7 @@ impl World {
             random,
             brokers,
             network,
+            throttled_flush: None,
             groups: Vec::new(),
             table_at: Offset::new(-1),
             registered: 0,
@@ -168,6 +173,7 @@ impl World {
             committed: vec![Vec::new(); plan.partitions()],
             with_records: vec![BTreeMap::new(); plan.partitions()],
             damaged: Vec::new(),
+            ages: Ages::default(),
             fences: Fences::default(),
             ownership: Ownership::default(),
             keyed: KeyedLog::default(),
@@ -192,6 +198,7 @@ impl World {
             plan,
         };
         take_panic();
+        world.set_wrong_clocks();
         world.make_groups();
         if !world.plan.is_restored() {
             world.make_clients();
@@ -224,6 +231,8 @@ impl World {
         }
         if self.plan.has_move {
             self.play_move();
+        } else if let Some(slowness) = self.plan.slowness {
+            self.play_slowness(slowness);
         } else {
             self.run_for(Duration::from_secs(1) + self.plan.faulty_for);
         }
@@ -470,7 +479,9 @@ impl World {
         self.note("job", &[broker as u64, kind as u64], || format!("broker {}: {kind:?}", broker_id(broker)));
         // A flush covers only data that was written before the flush was submitted.
         let disk = self.brokers[broker].disk.clone();
-        disk.set_flush_horizon(matches!(kind, JobKind::Flush | JobKind::LargeFlush).then_some(ordered_at));
+        disk.set_flush_horizon(
+            matches!(kind, JobKind::Flush | JobKind::HardState | JobKind::LargeFlush).then_some(ordered_at),
+        );
         job();
         disk.set_flush_horizon(None);
         self.after(broker);
@@ -594,6 +605,7 @@ impl World {
             known[index] = Some((entry.term, entry.next_offset()));
             if entry.header.data_records() > 0 {
                 self.with_records[group].insert(entry.base_offset, entry.next_offset());
+                self.note_age(group, entry.base_offset, entry.header.max_timestamp);
             }
         }
         if self.plan.queue.is_some() {
@@ -608,6 +620,7 @@ impl World {
             && group < self.plan.record_groups()
             && log_start.get() > self.groups[group].trimmed_to
         {
+            self.judge_retention(group, log_start);
             self.counts.retained += 1;
             let last = self.with_records[group].last_key_value();
             self.counts.emptied += u64::from(last.is_none_or(|(_, end)| *end <= log_start));
@@ -769,7 +782,7 @@ impl World {
             let takes = match kind {
                 // A thread wakes up a little late.
                 _ if at.is_some() => it.random.micros(1, 100),
-                JobKind::Flush | JobKind::LargeFlush | JobKind::Journal => match it.slow_flushes {
+                JobKind::Flush | JobKind::HardState | JobKind::LargeFlush | JobKind::Journal => match it.slow_flushes {
                     Some(slow) => slow,
                     None if it.random.one_in(50) => it.random.millis(5, 60),
                     None => it.random.micros(100, 2_000),
@@ -777,6 +790,9 @@ impl World {
                 JobKind::Read => it.random.micros(50, 5_000),
                 JobKind::Work | JobKind::Clean => it.random.micros(100, 10_000),
             };
+            // Checkpoints, new segments and compaction flush too.
+            let flushes = at.is_none() && !matches!(kind, JobKind::Read);
+            let takes = takes + self.throttled_flush.filter(|_| flushes).unwrap_or_default();
             self.numbers += 1;
             running.jobs.insert(self.numbers, (kind, job, it.disk.counts().operations));
             let waits = at.map_or(Duration::ZERO, |at| at.saturating_duration_since(it.clock.now()));

@@ -118,7 +118,7 @@ impl World {
         });
     }
 
-    pub(super) fn resume(&mut self, broker: usize) {
+    pub(crate) fn resume(&mut self, broker: usize) {
         if !std::mem::take(&mut self.brokers[broker].is_paused) {
             return;
         }
@@ -141,6 +141,7 @@ impl World {
         self.is_healing = true;
         self.stops_sending = true;
         self.network.heal();
+        self.throttled_flush = None;
         self.heal_archive();
         self.note("heal", &[], || "all faults end");
         for broker in 0..self.brokers.len() {

@@ -55,12 +55,12 @@ const FOUND: [(Bug, &str, Search); 30] = [
             plan.return_from_copy();
         }),
     ),
-    (Bug::IgnoreDeletedKeys, "the source's record", Seeds(100, miss_tombstones)),
-    (Bug::CopyPastMissedTombstones, "the source's record", Seeds(100, miss_tombstones)),
+    (Bug::IgnoreDeletedKeys, "the source's record", Seeds(400, miss_tombstones)),
+    (Bug::CopyPastMissedTombstones, "the source's record", Seeds(3_000, miss_tombstones)),
     (
         Bug::EndsBeforeOffsets,
         "offset ahead",
-        Seeds(100, |plan| {
+        Seeds(700, |plan| {
             transact(plan);
             (mirror(plan).bytes_per_second, mirror(plan).promotion, plan.faults) = (Some(3_000), None, Vec::new());
         }),

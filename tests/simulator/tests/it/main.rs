@@ -4,16 +4,21 @@
 //! - `scenarios`: a failure that needs its steps in a certain order gets a test here.
 //! - `archive`: the same for uploads, backups and sweeps.
 //! - `features`: the same for mirrors and the key index.
+//! - `ways_out`: the same for an operator's commands that end a bad state, with their injected bugs.
 //! - `autopilot`: seeds with the autopilot, and its injected bugs.
 //! - `queues`: the same with a queue.
 //! - `moves`: the same with a zone that fails during a move.
 //! - `erasures`: the same with erased keys.
+//! - `slowness`: the same with one fault of all brokers.
+//! - `vanishing`: the same with files that are deleted under all brokers.
+//! - `clocks`: the same with clocks that are far off.
 //! - `combined`: the same with all features.
 //! - `injected_bugs`, `feature_bugs`: a new injected bug gets a row here. A bug is injected into one thread only, so
 //!   the other tests are not affected.
 
 mod archive;
 mod autopilot;
+mod clocks;
 mod combined;
 mod erasures;
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
@@ -31,3 +36,6 @@ mod panics;
 mod queues;
 mod scenarios;
 mod simulator;
+mod slowness;
+mod vanishing;
+mod ways_out;

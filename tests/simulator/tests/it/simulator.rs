@@ -77,14 +77,14 @@ fn every_seed_holds_and_replays_exactly() {
 fn relaxed_copy_that_ends_with_a_kill_after_a_power_failure_is_replaced() {
     let _recording = panics::record();
     for (seed, course) in [(1638, "the copy follows a recovery"), (3476, "the copy replaces a lost replica")] {
-        assert_eq!(run(seed).broken, None, "{course}");
+        assert_eq!(World::new(Plan::mixed(seed)).run().broken, None, "{course}");
     }
 }
 
 #[test]
 fn emptied_mirror_reports_that_it_lacks_the_offsets_that_its_source_has_used_again() {
     let _recording = panics::record();
-    assert_eq!(run(9001).broken, None);
+    assert_eq!(World::new(Plan::mixed(9001)).run().broken, None);
 }
 
 /// Returns the kinds of events that have not occurred.
