@@ -1,17 +1,20 @@
 /* Makes a broker slow while it runs. It is loaded with LD_PRELOAD.
  *
- * While the file $SLOW_FLUSHES exists, each flush takes 100 ms more. $DETOURS has pairs of ports, such as
+ * While the file $SLOW_FLUSHES exists, each flush takes as many milliseconds more as the file has bytes.
+ * $DETOURS has pairs of ports, such as
  * "7071:8001 7171:8002 ": a connection to the first goes to the second, where a relay can delay it. */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
 static void delay(void) {
     const char *file = getenv("SLOW_FLUSHES");
-    if (file && access(file, F_OK) == 0) usleep(100 * 1000);
+    struct stat status;
+    if (file && stat(file, &status) == 0) usleep(status.st_size * 1000);
 }
 
 int fdatasync(int file) {

@@ -8,10 +8,10 @@ import statistics
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from unittest import mock
 
+from checks._slow_broker import delay_flushes, preloaded
 from checks._steady import Steady
-from harness import Context, check, expect_equal, packages, wait_for
+from harness import Context, check, expect_equal, wait_for
 from harness.cluster import SETTINGS, Broker, Cluster
 from mirror.support.link import Link
 from systems.support.client import Client
@@ -97,7 +97,7 @@ def slow_flushes(context: Context) -> str:
     cluster, switch = context.cluster(3), context.path("slow")
     with preloaded(SLOW_FLUSHES=str(switch)):
         cluster.broker(3).restart()
-    return slow_down(context, cluster, switch.touch)
+    return slow_down(context, cluster, lambda: delay_flushes(switch, 0.1))
 
 
 @check("autopilot/slow-network", default=False)
@@ -166,14 +166,6 @@ def settle(cluster: Cluster) -> list[dict]:
         return shown["actions"] if not shown["moves_total"] and time.time() - latest > 2 * WINDOW else None
 
     return wait_for("the autopilot to rest", actions)
-
-
-def preloaded(**variables: str) -> mock._patch_dict:
-    """Returns a context manager. Processes that start within it have `_slow_broker.c` and its `variables`."""
-    source = Path(__file__).with_name("_slow_broker.c")
-    command = [packages.tool("cc"), "-shared", "-fPIC", "-o", "slow.so", source]
-    directory = packages.cached("slow-broker", [source], lambda context: context.run(command))
-    return mock.patch.dict(os.environ, LD_PRELOAD=str(directory / "slow.so"), **variables)
 
 
 def metric(broker: Broker, name: str) -> float:
