@@ -7,7 +7,7 @@
 //! To add a format, define a constant below with the next release's level, and check it where the data is written.
 
 /// Highest feature level that this release supports.
-pub const NEWEST: u32 = 5;
+pub const NEWEST: u32 = 6;
 
 /// Lowest feature level for which an upgraded cluster waits, so that its brokers can go back to the older release.
 pub const FIRST_WITH_WAIT: u32 = 4;
@@ -157,3 +157,15 @@ pub const SCHEMA_OPTIONS: u32 = 5;
 
 /// Minimum feature level at which client ids have quotas. Older brokers cannot read these records of the metadata.
 pub const CLIENT_QUOTAS: u32 = 5;
+
+/// Minimum feature level at which a partition is recovered as an empty log. Older brokers would begin it at offset 0,
+/// and delete the replicas that return.
+pub const EMPTY_RECOVERY: u32 = 6;
+
+/// Minimum feature level at which the cluster's settings override the brokers' shared limits. Older brokers would ignore
+/// them.
+pub const SHARED_LIMITS: u32 = 6;
+
+/// Minimum feature level at which a broker stores the file `last-run`, and the cluster its settings about clocks. Older
+/// brokers would let the file become outdated, and refuse keys that they do not know.
+pub const CLOCKS: u32 = 6;

@@ -18,6 +18,7 @@ use flowstone_coordination::coordinator::StateMachine;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{LostMajority, MetadataCommand, MetadataReply};
+use flowstone_coordination::metadata::emptied::Reached;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::wanted_replica::RestoredVoter;
 use flowstone_coordination::schemas::commands::SchemaCommand;
@@ -187,6 +188,14 @@ impl Runs<AddLostSchemas> for Archive {
 }
 
 impl BackupRecovery for Archive {
+    fn reached(self: Arc<Self>, tp: TopicPartition) -> BoxFuture<'static, Result<Reached, Error>> {
+        Box::pin(async move {
+            self.marker.confirmed()?;
+            let late = |_| Err(Error::new(ErrorCode::StorageFailed, "the archive does not answer"));
+            tokio::time::timeout(RECOVER_MAX, restorer(&self)?.reached(tp)).await.unwrap_or_else(late)
+        })
+    }
+
     fn add_lost_schemas(self: Arc<Self>) -> BoxFuture<'static, Result<String, Error>> {
         Box::pin(async move {
             let (cluster, began) = (OfNode(Arc::downgrade(&self)), Instant::now());

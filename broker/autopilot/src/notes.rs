@@ -6,7 +6,7 @@ use flowstone_autopilot::{Mode, ObstacleKind, Status};
 use flowstone_broker_node::health_notes::note;
 use flowstone_coordination::config::units::show_duration;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::{BrokerId, Timestamp, pb};
+use flowstone_protocol::{BrokerId, Timestamp, advice, pb};
 
 const KIND: &str = "autopilot";
 
@@ -16,7 +16,11 @@ pub(crate) fn of(table: &MetadataTable, seen: Option<&Status>, now: Timestamp) -
     let obstacles = seen.filter(|_| mode != Mode::Off).into_iter().flat_map(|seen| &seen.obstacles);
     let unhealed = obstacles.filter(|it| it.kind == ObstacleKind::CannotHeal).map(|it| pb::HealthNote {
         broker_id: it.broker.map_or(-1, BrokerId::get),
-        ..note(KIND, format!("the autopilot cannot heal: {}", it.text), "see `flowstone autopilot`")
+        ..note(
+            KIND,
+            format!("the autopilot cannot heal: {}", it.text),
+            advice!(autopilot_gets_a_broker_and_may_act, "see `flowstone autopilot`"),
+        )
     });
     let mut notes: Vec<_> = unhealed.collect();
 
@@ -28,11 +32,19 @@ pub(crate) fn of(table: &MetadataTable, seen: Option<&Status>, now: Timestamp) -
     match (mode, advised) {
         (Mode::On, advised) if is_paused => {
             let what = format!("the autopilot is paused, and {}", advised.as_deref().unwrap_or("begins no moves"));
-            notes.push(note(KIND, what, "`flowstone autopilot resume` lets it continue"));
+            notes.push(note(
+                KIND,
+                what,
+                advice!(pause_maintenance_and_hold_are_ended, "`flowstone autopilot resume` lets it continue"),
+            ));
         }
         (Mode::Advise, Some(advised)) => {
             let first = if table.has_autopilot() { "" } else { "finish the upgrade, and then " };
-            let remedy = format!("see `flowstone autopilot`; to let it act, {first}set `autopilot.mode` to `on`");
+            let remedy = advice!(
+                autopilot_gets_a_broker_and_may_act,
+                "see `flowstone autopilot`; to let it act, {first}run `flowstone cluster config set \
+                 autopilot.mode=on`"
+            );
             notes.push(note(KIND, format!("the autopilot {advised}"), remedy));
         }
         _ => {}
@@ -44,7 +56,10 @@ pub(crate) fn of(table: &MetadataTable, seen: Option<&Status>, now: Timestamp) -
         let what = format!(
             "broker {broker} is in maintenance for up to {left}: it hands its leaderships over, and is not healed"
         );
-        let remedy = format!("`flowstone broker-admin maintain {broker} --end` ends that now");
+        let remedy = advice!(
+            pause_maintenance_and_hold_are_ended,
+            "`flowstone broker-admin maintain {broker} --end` ends that now"
+        );
         pb::HealthNote { broker_id: broker.get(), ..note("maintenance", what, remedy) }
     }));
     notes

@@ -73,7 +73,8 @@ impl DiskSpace {
             ErrorCode::DiskFull,
             format!(
                 "the broker's disk has {} bytes left, below `storage.free_bytes_min` ({}): writes are refused, reads \
-                 still work; free disk space, lower `retention.ms` or `retention.bytes`, or delete topics",
+                 still work; free disk space, lower `retention.ms` or `retention.bytes`, or delete topics; \
+                 `flowstone cluster health` names the queues whose holds keep records from retention",
                 self.free_bytes(),
                 self.state.free_bytes_min
             ),

@@ -1,7 +1,7 @@
 //! Notes in the cluster's health: what an operator should know, although it does not make the cluster unhealthy.
 
 use flowstone_coordination::metadata::table::{METADATA_TOPIC, MetadataTable};
-use flowstone_protocol::{PartitionId, pb};
+use flowstone_protocol::{Advice, PartitionId, pb};
 use parking_lot::RwLock;
 
 /// Maximum number of topics whose partitions one note lists.
@@ -29,7 +29,7 @@ impl NoteSources {
 }
 
 /// Returns a note about no broker and no partition. `kind` is a word that programs may rely on.
-pub fn note(kind: &str, what: impl Into<String>, remedy: impl Into<String>) -> pb::HealthNote {
+pub fn note(kind: &str, what: impl Into<String>, remedy: Advice) -> pb::HealthNote {
     let (kind, what, remedy) = (kind.to_owned(), what.into(), remedy.into());
     pb::HealthNote { kind, what, remedy, broker_id: -1, partitions: 0, topics: Vec::new() }
 }
@@ -55,7 +55,7 @@ impl Concerned {
     }
 
     /// Returns a note about these partitions. `what` gets their description: "the metadata and 2 partitions (t/0,3)".
-    pub fn note(self, kind: &str, what: impl FnOnce(&str) -> String, remedy: &str) -> pb::HealthNote {
+    pub fn note(self, kind: &str, what: impl FnOnce(&str) -> String, remedy: Advice) -> pb::HealthNote {
         let note = note(kind, what(&self.described()), remedy);
         pb::HealthNote { partitions: self.count as i32, topics: self.topics, ..note }
     }
@@ -89,7 +89,7 @@ mod tests {
         for (topic, partitions) in topics {
             (0..*partitions).for_each(|partition| concerned.add(topic, PartitionId::new(partition)));
         }
-        concerned.note("racks", str::to_owned, "")
+        concerned.note("racks", str::to_owned, Advice::NONE)
     }
 
     #[test]

@@ -13,7 +13,7 @@ use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;
 use flowstone_broker_node::cluster::{addresses, broker_sessions, join, registration};
 use flowstone_broker_node::readiness::Readiness;
 use flowstone_protocol::peer::{HelloRequest, HelloResponse, Listener, RegisterRequest, RegisterResponse};
-use flowstone_protocol::{BrokerId, Error};
+use flowstone_protocol::{BrokerId, DirectoryId, Error};
 use flowstone_storage::DataDir;
 use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
@@ -68,6 +68,7 @@ impl Joining {
                     let checked = join::check(me, seeds, &before, self.hello()).await;
                     checked.map_err(StartError::Cluster)?;
                 }
+                check_owner(&known, me.broker, me.directory).map_err(StartError::Cluster)?;
                 (Arc::new(data_dir), known)
             }
             // An earlier start was interrupted after it had saved the first of two parts of the identity.
@@ -175,6 +176,20 @@ impl Joining {
             let (client, request) = (client.clone(), request.clone());
             Box::pin(async move { client.hello(&address, request, HELLO_MAX).await })
         }
+    }
+}
+
+/// Refuses a data directory that is known to be another broker's. The controller would refuse it too, but two voters
+/// that have swapped their directories leave the cluster without one.
+fn check_owner(known: &ClusterIdentity, me: BrokerId, directory: DirectoryId) -> Result<(), String> {
+    let mut members = known.brokers.iter().chain(&known.bootstrap_record.voters);
+    match members.find(|member| member.directory == directory).map(|member| member.broker) {
+        Some(owner) if owner != me => Err(format!(
+            "this data directory (id {directory}) belongs to broker {owner}; if brokers have swapped their directories \
+             or volumes, swap them back, or start this one with node.id = {owner}; only a new broker starts with an \
+             empty node.data_dir"
+        )),
+        _ => Ok(()),
     }
 }
 

@@ -173,6 +173,7 @@ async fn manifest_that_the_metadata_does_not_know_stops_sweeps_until_the_cluster
     stopped_by(&world, &format!("flowstone archive adopt {own}")).await;
     assert!(backup(&world).await.number > 50, "the copy notices this cluster in the same way");
     assert!(sweeps(&world, 2).await.problems.iter().any(|problem| problem.remedy.contains("has not begun")));
+    assert!(status(&world).await.problems.iter().any(|problem| problem.remedy.contains("until the next sweep")));
     assert_refused(adopt(&world, own, false).await, "seems to run");
     copy.summary.at = Timestamp::new(1);
     write(&copy).await;

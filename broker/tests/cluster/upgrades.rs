@@ -172,6 +172,40 @@ async fn upgraded_cluster_waits_and_names_the_command_that_finishes_it() {
     world.any().admin.alter_cluster_config(name).await.expect("set");
 }
 
+/// Waits until the note about the upgrade gives `advice`, or until there is none.
+async fn is_advised(world: &World, advice: Option<&str>) {
+    until("the note about the upgrade", async || {
+        let notes = world.any().health().await.map_err(|error| error.to_string())?.notes;
+        match (notes.iter().find(|note| note.kind == "upgrade"), advice) {
+            (Some(note), Some(advice)) if note.remedy.contains(advice) => Ok(()),
+            (None, None) => Ok(()),
+            (note, _) => Err(format!("{note:?}")),
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: restarts brokers four times"]
+async fn upgrade_is_finished_by_following_the_notes() {
+    let mut world = at_level_3("1d").await;
+    restart_as(&mut world, 1, 4).await;
+    is_advised(&world, Some("upgrade the other brokers")).await;
+    for id in [2, 3] {
+        restart_as(&mut world, id, 4).await;
+    }
+    world.stop(3).await;
+    is_advised(&world, Some("start each broker")).await;
+    world.start(3).await;
+    is_advised(&world, Some("`flowstone cluster upgrade hold` stops the clock")).await;
+    hold(&world, false).await;
+    is_advised(&world, Some("`flowstone cluster upgrade finish` ends the upgrade")).await;
+    let finish = pb::FinishUpgradeRequest { validate_only: false };
+    soon("finish", world.any().admin.finish_upgrade(finish)).await.expect("possible");
+    is_advised(&world, None).await;
+    world.healthy().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn single_broker_with_older_release_refuses_newer_metadata() {
     let mut world = World::places(1).await;

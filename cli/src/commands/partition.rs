@@ -73,7 +73,8 @@ Examples:
   flowstone partition recover --all --dry-run                # what is left of each partition without a leader
   flowstone partition recover orders                         # those of one topic, each from its best copy
   flowstone partition recover orders 0 --from 2
-  flowstone partition recover orders 0 --from-backup         # no broker has a copy")]
+  flowstone partition recover orders 0 --from-backup         # no broker has a copy
+  flowstone partition recover orders 0 --empty               # there is no backup either: go on without its records")]
     Recover(recover::RecoverArgs),
 }
 

@@ -17,6 +17,8 @@ use crate::error::{Error, ErrorCode, Result};
 const NO_SURVIVOR: i32 = -1;
 /// Stands in a request for the surviving broker if the controller chooses it.
 const BEST_SURVIVOR: i32 = -2;
+/// Stands in a request for the surviving broker if the partition starts empty.
+const EMPTY_LOG: i32 = -3;
 const METADATA_TOPIC: &str = "__cluster_metadata";
 /// Pause before a broker is asked again about work that is still under way.
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -37,7 +39,7 @@ pub struct RecoveredPartition {
     pub detail: String,
     /// The backup from which the partition continues, if it does. The other fields then describe the backup's records.
     pub backup: Option<Backup>,
-    /// Id of the broker whose replica is kept; `None` for a backup, or if the controller is too old to report it.
+    /// Id of the broker whose replica is kept; `None` if none is, or if the controller is too old to report it.
     pub broker: Option<i32>,
     /// Offsets below the end whose records cannot be read any more; at most 1000 ranges. Readers skip them.
     pub gaps: Vec<Range<i64>>,
@@ -104,6 +106,39 @@ impl Admin {
     /// As [`recover_partition_from_backup`](Self::recover_partition_from_backup).
     pub async fn plan_recovery_from_backup(&self, topic: &str, partition: i32) -> Result<RecoveredPartition> {
         self.ask_until_done(request(topic, partition, NO_SURVIVOR)).await
+    }
+
+    /// Lets a partition that has permanently lost all its replicas continue with an empty log. **All its records are
+    /// lost**, also if their brokers are only down. Such a broker sets its replica aside when it returns.
+    ///
+    /// The log begins at the highest offset that the cluster still knows, and at least at `min_offset`. That is the
+    /// result's `end_offset`.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `UNSUPPORTED` below feature level 6; `INVALID_REQUEST` if a running broker
+    /// or a backup has records, or if groups or the archive cannot be asked and `min_offset` is `None`.
+    pub async fn recover_partition_empty(
+        &self,
+        topic: &str,
+        partition: i32,
+        min_offset: Option<i64>,
+    ) -> Result<RecoveredPartition> {
+        let request = pb::RecoverPartitionRequest { min_offset, ..request(topic, partition, EMPTY_LOG) };
+        let planned = self.ask_until_done(request.clone()).await?;
+        self.recover_once(request, planned).await
+    }
+
+    /// Returns the state with which [`recover_partition_empty`](Self::recover_partition_empty) would continue.
+    ///
+    /// # Errors
+    /// As [`recover_partition_empty`](Self::recover_partition_empty).
+    pub async fn plan_empty_recovery(
+        &self,
+        topic: &str,
+        partition: i32,
+        min_offset: Option<i64>,
+    ) -> Result<RecoveredPartition> {
+        self.ask_until_done(pb::RecoverPartitionRequest { min_offset, ..request(topic, partition, EMPTY_LOG) }).await
     }
 
     /// Plans the recovery of each partition without a working leader, or whose leader has found damaged records: of
@@ -212,7 +247,7 @@ impl Admin {
                     let from = planned.broker.unwrap_or(request.from_broker_id);
                     let is_it = |known: &PartitionRecovery| {
                         (&known.topic, known.partition) == (&request.topic, request.partition)
-                            && (known.survivor == from || known.backup.is_some())
+                            && (known.survivor == from || known.backup.is_some() || from == EMPTY_LOG)
                     };
                     let now = self.describe_cluster().await?.recoveries;
                     if !now.iter().any(|known| is_it(known) && !before.contains(known)) {
@@ -260,7 +295,7 @@ impl Admin {
 /// Returns the request for a dry run.
 fn request(topic: &str, partition: i32, from_broker_id: i32) -> pb::RecoverPartitionRequest {
     let topic = topic.to_owned();
-    pb::RecoverPartitionRequest { topic, partition, from_broker_id, validate_only: true, only_wait: false }
+    pb::RecoverPartitionRequest { topic, partition, from_broker_id, validate_only: true, ..Default::default() }
 }
 
 /// Returns whether no leader serves the partition. One on a full disk does.

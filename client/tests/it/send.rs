@@ -248,6 +248,8 @@ fn cluster(admin: Admin) {
         admin.plan_rebalance(true).await?;
         admin.rebalance(true).await?;
         admin.plan_recovery(&name, 0, 1).await?;
+        admin.plan_empty_recovery(&name, 0, None).await?;
+        admin.recover_partition_empty(&name, 0, None).await?;
         admin.plan_recovery_from_backup(&name, 0).await?;
         admin.recover_partition_from_backup(&name, 0).await?;
         admin.recover_partitions(admin.plan_recoveries(Some(&name)).await?).await;

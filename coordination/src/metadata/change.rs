@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use flowstone_protocol::{BrokerId, DirectoryId, LeaderEpoch, ReplicaId};
 
 use super::archive::CutSource;
+use super::empty_start::Emptied;
 use super::order::Order;
 
 /// Location of a replica: its broker, its data directory and its id.
@@ -133,6 +134,7 @@ pub struct Assignment {
     pub recovered: Option<Recovered>,
     /// The state from a backup with which the initial voters begin; `None` if they begin with an empty log.
     pub restored: Option<CutSource>,
+    pub emptied: Option<Box<Emptied>>,
     /// Whether a person has chosen the brokers. The autopilot then moves only the replicas of dead brokers.
     pub is_pinned: bool,
     pub mover: Mover,
@@ -162,6 +164,7 @@ struct Unsettled {
     may_remove: bool,
     recovered: Option<Recovered>,
     restored: Option<Box<CutSource>>,
+    emptied: Option<Box<Emptied>>,
     is_pinned: bool,
     mover: Mover,
     order: Option<Box<Order>>,
@@ -176,6 +179,7 @@ impl PartitionEntry {
             may_remove: assignment.may_remove,
             recovered: assignment.recovered,
             restored: assignment.restored.map(Box::new),
+            emptied: assignment.emptied,
             is_pinned: assignment.is_pinned,
             mover: assignment.mover,
             order: assignment.order.map(Box::new),
@@ -186,6 +190,7 @@ impl PartitionEntry {
             && !unsettled.may_remove
             && unsettled.recovered.is_none()
             && unsettled.restored.is_none()
+            && unsettled.emptied.is_none()
             && !unsettled.is_pinned;
         let unsettled = if at_rest { None } else { Some(Box::new(unsettled)) };
         Self { replicas: assignment.replicas.into_boxed_slice(), leader: Leader::NONE, unsettled }
@@ -265,6 +270,16 @@ impl PartitionEntry {
     /// Returns the state from a backup with which the initial voters begin; `None` if they begin with an empty log.
     pub fn restored(&self) -> Option<CutSource> {
         self.unsettled.as_ref()?.restored.as_deref().copied()
+    }
+
+    /// Returns the latest recovery as an empty log, if the partition ever had one.
+    pub fn emptied(&self) -> Option<&Emptied> {
+        self.unsettled.as_ref()?.emptied.as_deref()
+    }
+
+    /// Returns whether a recovery as an empty log has dropped `replica`. Its files must be set aside, and not deleted.
+    pub fn has_given_up(&self, replica: ReplicaId) -> bool {
+        self.emptied().is_some_and(|emptied| emptied.given_up.contains(&replica))
     }
 
     /// Returns the sorted ids of the Raft group's initial voters. A voter that has left the group stays listed until
@@ -352,6 +367,7 @@ impl PartitionEntry {
                 may_remove: unsettled.may_remove,
                 recovered: unsettled.recovered,
                 restored: unsettled.restored.map(|cut| *cut),
+                emptied: unsettled.emptied,
                 is_pinned: unsettled.is_pinned,
                 mover: unsettled.mover,
                 order: unsettled.order.map(|order| *order),
@@ -380,6 +396,7 @@ impl Assignment {
             may_remove: false,
             recovered: None,
             restored: None,
+            emptied: None,
             is_pinned: false,
             mover: Mover::Other,
             order: None,
@@ -508,6 +525,23 @@ impl Assignment {
         let replicas = std::iter::once(first).chain(others).collect();
         let initial_voters = InitialVoters::These(vec![first.replica]);
         Self { initial_voters, restored: Some(cut), ..Self::new(replicas) }.normal()
+    }
+
+    /// Returns the replica assignment that recovers a partition as an empty log. `first` is the only voter, and `others`
+    /// are new replicas that copy its log.
+    #[must_use]
+    pub fn emptied(first: ReplicaLocation, emptied: Emptied, others: Vec<ReplicaLocation>) -> Self {
+        let replicas = std::iter::once(first).chain(others).collect();
+        let initial_voters = InitialVoters::These(vec![first.replica]);
+        Self { initial_voters, emptied: Some(Box::new(emptied)), ..Self::new(replicas) }.normal()
+    }
+
+    /// Adds to the assignment of a recovery what outlasts the Raft group of `entry`.
+    #[must_use]
+    pub fn succeeding(mut self, entry: &PartitionEntry) -> Self {
+        self.is_pinned = entry.is_pinned();
+        self.emptied = self.emptied.or_else(|| entry.emptied().cloned().map(Box::new));
+        self
     }
 
     /// Returns a copy of the partition's replica assignment, for a reassignment to modify. The copy lists the Raft

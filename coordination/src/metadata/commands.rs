@@ -8,6 +8,7 @@ mod autopilot;
 mod brokers;
 mod config;
 mod copied_access;
+mod empty_recovery;
 mod known_mirrors;
 mod lost_ranges;
 mod mirrors;
@@ -33,6 +34,7 @@ use flowstone_storage::feature_level::CLIENT_QUOTAS;
 
 use super::archive::BackupId;
 use super::change::Mover;
+use super::emptied::Reached;
 use super::order::OrderKind;
 use super::past_actions::{StoredAction, show_acted};
 use super::table::{KafkaListener, MetadataTable, ReplicaLocation, Topic};
@@ -48,6 +50,7 @@ pub use archive::ArchiveCommand;
 pub use autopilot::AutopilotCommand;
 pub use brokers::maybe_copy;
 pub use copied_access::{check_access_copy, may_copy_access};
+pub use empty_recovery::check_may_be_emptied;
 pub use lost_ranges::{LossCommand, after_loss, check_loss_level};
 pub use mirrors::{MirrorCommand, check_mirror_level, copy_target, has_repairs_level};
 pub use partitions::{can_replace, waits_for_archive};
@@ -123,6 +126,8 @@ pub enum MetadataCommand {
     LeadersChanged { broker: BrokerId, leaders: Vec<Leadership> },
     /// Recovers a partition whose majority is lost for good: the log of one replica becomes the partition's log.
     RecoverPartition(RecoverPartition),
+    /// Recovers a partition that has lost all its replicas, as an empty log. The reply is [`MetadataReply::Recovered`].
+    RecoverEmpty(RecoverEmpty),
     /// Changes what partitions are known to have lost.
     Losses(LossCommand),
     /// Changes what the metadata knows about the archive.
@@ -303,6 +308,18 @@ pub struct Leadership {
     pub epoch: LeaderEpoch,
 }
 
+/// Arguments of [`MetadataCommand::RecoverEmpty`].
+#[derive(Clone, Debug)]
+pub struct RecoverEmpty {
+    pub tp: TopicPartition,
+    /// How far the partition had come, by what is known outside the metadata.
+    pub known: Reached,
+    /// Replicas that can never vote again, although their brokers are alive.
+    pub known_lost: Vec<ReplicaId>,
+    pub seed: u64,
+    pub validate_only: bool,
+}
+
 /// Arguments of [`MetadataCommand::RecoverPartition`].
 #[derive(Clone, Debug)]
 pub struct RecoverPartition {
@@ -451,6 +468,7 @@ fn decide_knowing(
         MetadataCommand::MoveProgress(progress) => Ok(partitions::progress(table, &progress)),
         MetadataCommand::LeadersChanged { broker, leaders } => Ok(partitions::leaders_changed(table, broker, &leaders)),
         MetadataCommand::RecoverPartition(recover) => partitions::recover(table, recover, now),
+        MetadataCommand::RecoverEmpty(command) => empty_recovery::decide(table, command, now),
         MetadataCommand::Losses(command) => lost_ranges::decide(table, command),
         MetadataCommand::Archive(command) => archive::decide(table, command),
         MetadataCommand::Restore(command) => restore::decide(table, usage, command, now),

@@ -26,6 +26,8 @@ pub mod change;
 pub mod chunked;
 pub mod commands;
 pub mod degraded;
+pub mod emptied;
+pub mod empty_start;
 pub mod group_goal;
 pub mod known_mirrors;
 pub mod lacking;
@@ -57,6 +59,8 @@ mod autopilot_tests;
 #[cfg(test)]
 mod command_tests;
 #[cfg(test)]
+mod emptied_tests;
+#[cfg(test)]
 mod mirror_tests;
 #[cfg(test)]
 mod order_tests;
@@ -68,6 +72,7 @@ mod refusal_tests;
 mod scaling_tests;
 #[cfg(test)]
 mod schemas_tests;
+pub mod slow_disks;
 #[cfg(test)]
 mod table_tests;
 #[cfg(test)]

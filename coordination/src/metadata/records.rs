@@ -17,6 +17,7 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::archive::{CutSource, Origin};
 use super::change::{Assignment, InitialVoters, Leader, Mover, PartitionEntry, Recovered};
+use super::empty_start::Emptied;
 use super::order::Order;
 use super::past_actions::show_acted;
 use super::table::{
@@ -129,6 +130,7 @@ impl MetadataTable {
             order: shown.order.as_ref().and_then(Order::parse),
             recovered,
             restored: restored.map_err(|field| malformed(at, field))?,
+            emptied: shown.emptied.as_ref().map(|emptied| Box::new(Emptied::parse(emptied))),
         };
         let leader = shown.leader.map(|leader| Leader {
             broker: BrokerId::new(leader.broker_id),
@@ -241,6 +243,7 @@ fn show_assignment_with(
         recovered_from: assignment.recovered.map_or(0, |recovered| recovered.from.get()),
         leader: None,
         restored: assignment.restored.map(CutSource::show),
+        emptied: assignment.emptied.as_deref().map(Emptied::show),
     }
 }
 

@@ -48,7 +48,10 @@ impl WantedReplica {
             // An empty log would lose the restored records.
             _ if restored.is_some() => Start::Learner,
             Some(Recovered { replica: survivor, from }) if survivor == replica => Start::Recovered { from },
-            _ if entry.is_initial_voter(replica) => Start::FirstVoter { voters: preferred_first(entry).into() },
+            _ if entry.is_initial_voter(replica) => match entry.emptied() {
+                Some(emptied) if emptied.replica == replica => emptied.first_log(),
+                _ => Start::FirstVoter { voters: preferred_first(entry).into() },
+            },
             _ => Start::Learner,
         };
         let peers = entry.places().map(|place| (place.replica, place.broker)).collect();

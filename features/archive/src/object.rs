@@ -121,6 +121,12 @@ impl Index {
         if index.position == position as u64 { Ok(index) } else { Err(Damage::Index("it is at a wrong position")) }
     }
 
+    /// Finds and decodes the index in the last bytes of an object.
+    pub fn of_tail(tail: &[u8]) -> Result<Self, Damage> {
+        let position = tail.windows(MAGIC.len()).rposition(|bytes| bytes == MAGIC);
+        Self::parse(&tail[position.ok_or(Damage::Index("there is none"))?..])
+    }
+
     /// Returns the positions of the bytes of a block.
     pub fn range(&self, block: usize) -> Range<u64> {
         self.blocks[block].position..self.blocks.get(block + 1).map_or(self.position, |next| next.position)

@@ -13,6 +13,7 @@
 //! | `offsets` | brings the groups' offsets to their coordinators |
 //! | `schemas` | brings the schemas to the registry's coordinator |
 //! | `lost_schemas` | finds the schemas that a recovery of the registry has lost |
+//! | `reached` | finds out how far a partition had come that starts empty |
 //! | `cuts` | gives each new replica its first state, on every broker |
 
 mod cluster;
@@ -25,6 +26,7 @@ mod mend;
 mod offsets;
 mod partition;
 mod plan;
+mod reached;
 mod salvage;
 mod schemas;
 mod source;

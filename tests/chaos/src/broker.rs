@@ -30,6 +30,10 @@ pub struct Broker {
     network: Arc<Network>,
     /// Configuration overrides for this broker, each as `key=value`.
     settings: Vec<String>,
+    /// Path of libfaketime, once the broker has a clock of its own.
+    faketime: Option<PathBuf>,
+    /// Shell commands that prepare the process; empty if it starts without a shell.
+    prelude: String,
     listeners: Listeners,
     process: Option<Process>,
     /// Whether the process is paused with SIGSTOP.
@@ -64,6 +68,8 @@ impl Broker {
             client: Proxy::start(network, Node::Broker(id), Dialers::Clients)?,
             network: network.clone(),
             settings: Vec::new(),
+            faketime: None,
+            prelude: String::new(),
             listeners: Listeners { client: free_address(), peer: free_address(), admin: free_address() },
             process: None,
             paused: false,
@@ -118,6 +124,11 @@ impl Broker {
         self.settings.push(assignment.into());
     }
 
+    /// Sets shell commands, such as `ulimit` or `export`, that run in the broker's process before each later start.
+    pub fn set_prelude(&mut self, commands: impl Into<String>) {
+        self.prelude = commands.into();
+    }
+
     /// Starts the binary `flowstone` as this broker's process, with `seeds` as its seed brokers. The process listens on
     /// free ports, and the broker's test proxies forward to these ports. Does not wait until the broker is ready.
     pub(crate) fn start(&mut self, flowstone: &Path, seeds: &[SocketAddr]) -> Outcome {
@@ -140,9 +151,17 @@ impl Broker {
         let log = OpenOptions::new().create(true).append(true).open(&messages);
         let log = log.map_err(Failure::of(messages.display()))?;
         let mut command = Command::new(flowstone);
+        if !self.prelude.is_empty() {
+            command = Command::new("sh");
+            command.args(["-c", &format!("{} && exec \"$0\" \"$@\"", self.prelude)]).arg(flowstone);
+        }
         command.arg("broker").arg("--config").arg(&config);
         for assignment in &self.settings {
             command.args(["--set", assignment]);
+        }
+        if let Some(library) = &self.faketime {
+            command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", self.folder.join("clock"));
+            command.env("FAKETIME_CACHE_DURATION", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let process = Process::spawn(&mut command).map_err(Failure::of(format!("broker {}", self.id)))?;
@@ -151,6 +170,22 @@ impl Broker {
         self.peer.set_target(Some(peer));
         self.process = Some(process);
         Ok(())
+    }
+
+    /// Makes the broker's wall clock wrong by `offset`, such as `+30d`. The first call has its effect at the next start,
+    /// and later ones within seconds.
+    ///
+    /// # Errors
+    /// libfaketime is not installed.
+    pub fn set_clock(&mut self, offset: &str) -> Outcome {
+        let folders = fs::read_dir("/usr/lib").map_err(Failure::of("/usr/lib"))?.flatten();
+        let library =
+            folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1")).find(|path| path.exists());
+        self.faketime = Some(library.ok_or_else(|| Failure::new("install the package libfaketime".to_owned()))?);
+        // The broker must not read half of the file.
+        let new = self.folder.join("clock.new");
+        let written = fs::write(&new, offset).and_then(|()| fs::rename(&new, self.folder.join("clock")));
+        written.map_err(Failure::of("the file of the clock"))
     }
 
     /// Returns whether the process is running. A paused process counts as running.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
+use flowstone_advice::advice;
 use flowstone_client::security::Resource;
 use flowstone_client::{
     AlterClusterConfig, BrokerDescription, BrokerHealth, BrokerState, ClusterHealth, ConfigValue, ErrorCode, HistoryOf,
@@ -178,11 +179,14 @@ fn unknown_health(controller: Option<i32>, surveyed: Option<Surveyed>) -> Value 
     let (what, remedy) = match controller {
         Some(id) => (
             format!("broker {id}, the controller, has not answered in time, so the cluster's health is not known"),
-            "if this lasts, check that broker's load and network",
+            advice!(not_tested, "if this lasts, check that broker's load and network"),
         ),
         None => (
             "the cluster has no controller, so topics, users and replicas cannot be changed".to_owned(),
-            "a controller needs a majority: start the brokers that are down, and check the network between them",
+            advice!(
+                brokers_that_cannot_elect_a_controller_are_connected,
+                "a controller needs a majority: start the brokers that are down, and check the network between them"
+            ),
         ),
     };
     let (what, unavailable) = match surveyed {
@@ -193,7 +197,7 @@ fn unknown_health(controller: Option<i32>, surveyed: Option<Surveyed>) -> Value 
     };
     json!({
         "healthy": false,
-        "causes": [{ "what": what, "remedy": remedy, "broker": controller, "partitions": unavailable }],
+        "causes": [{ "what": what, "remedy": remedy.to_string(), "broker": controller, "partitions": unavailable }],
         "controller": controller,
         "partitions_total": null,
         "under_replicated": null,

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use flowstone_broker_config::ConnectionLimit;
+use flowstone_protocol::{Advice, advice};
 use parking_lot::Mutex;
 
 /// Minimum interval between two log messages about one reason.
@@ -57,16 +58,23 @@ impl Reason {
         }
     }
 
-    fn remedy(&self) -> String {
+    fn remedy(&self) -> Advice {
         match self {
             Self::Limit(limit) | Self::Shared(limit) => {
-                format!("stop the client that opens too many, or {}", limit.remedy())
+                advice!(refused_clients_are_admitted, "stop the client that opens too many, or {}", limit.remedy())
             }
-            Self::Displaced { limit, .. } => format!("stop the client that does not log in, or {}", limit.remedy()),
-            Self::Quota(_) => "stop the client that opens too many, or raise its quota: `flowstone quota list`".into(),
+            Self::Displaced { limit, .. } => {
+                advice!(refused_clients_are_admitted, "stop the client that does not log in, or {}", limit.remedy())
+            }
+            Self::Quota(_) => advice!(
+                refused_clients_are_admitted,
+                "stop the client that opens too many, or raise its quota: `flowstone quota list`"
+            ),
             Self::NotAccepted(_) => {
-                "with too many open files, raise the hard limit (`LimitNOFILE=`, `ulimit -Hn`), and restart the broker"
-                    .into()
+                advice!(
+                    clock_and_limit_on_files_are_corrected,
+                    "with too many open files, raise the hard limit (`LimitNOFILE=`, `ulimit -Hn`), and restart the broker"
+                )
             }
         }
     }
@@ -132,7 +140,7 @@ impl Refusals {
                 Reason::NotAccepted(_) => "has left connections waiting".to_owned(),
                 _ => format!("has refused {count} connection{}{from}", if *count == 1 { "" } else { "s" }),
             };
-            Finding { what: format!("{done}: {}", reason.why()), remedy: reason.remedy() }
+            Finding { what: format!("{done}: {}", reason.why()), remedy: reason.remedy().into() }
         };
         let all = self.series.lock();
         let mut recent: Vec<&Series> = all.iter().filter(|series| series.is_recent(now)).collect();

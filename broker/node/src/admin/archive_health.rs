@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use flowstone_protocol::pb;
+use flowstone_protocol::{Advice, advice, pb};
 use futures::future::BoxFuture;
 
 /// The recovery point is overdue after this many intervals.
@@ -17,10 +17,16 @@ const OVERDUE_ATTEMPTS: u64 = 5;
 /// Maximum number of ranges of offsets that a problem names.
 const RANGES_MAX: usize = 10;
 const NO_BROKER: i32 = -1;
-/// The remedy for files that only backups need.
-const DAMAGED_BACKUPS: &str = "`flowstone backup list` names the damaged backups, and `flowstone backup verify NUMBER` \
+
+/// Returns the remedy for files that only backups need.
+fn damaged_backups() -> Advice {
+    advice!(
+        lost_files_of_the_archive_are_put_back,
+        "`flowstone backup list` names the damaged backups, and `flowstone backup verify NUMBER` \
                                their files; stop whatever deletes them, and put them back if you may need those backups; \
-                               otherwise take a new one with `flowstone backup create`, and let them expire";
+                               otherwise take a new one with `flowstone backup create`, and let them expire"
+    )
+}
 
 /// Supplies the archive's part of the cluster's health. The crate that runs the archive implements it.
 pub trait ArchiveWatch: Debug + Send + Sync {
@@ -38,7 +44,7 @@ pub fn problems(status: &pb::ArchiveStatus) -> Vec<pb::ArchiveProblem> {
     let mut found = Vec::new();
     found.extend((status.objects_missing > 0).then(|| lost_records(status)));
     if status.objects_missing == 0 && status.backups_damaged > 0 {
-        found.push(problem(format!("{} backup(s) lack a file", status.backups_damaged), DAMAGED_BACKUPS));
+        found.push(problem(format!("{} backup(s) lack a file", status.backups_damaged), damaged_backups()));
     }
     found.extend(failing_brokers(&status.brokers));
     // If no broker can use the archive, the errors of backups and sweeps would only repeat that cause.
@@ -47,43 +53,56 @@ pub fn problems(status: &pb::ArchiveStatus) -> Vec<pb::ArchiveProblem> {
     if status.is_in_doubt && !is_unusable {
         found.push(problem(
             "the archive may lack any object, because it is new or brokers have written to different places".to_owned(),
-            "no broker deletes archived segments until a backup of all partitions is checked; `flowstone backup create` \
-             tries that now",
+            advice!(backup_is_taken_once_its_partition_is_back, "no broker deletes archived segments until a backup of all partitions is checked; `flowstone backup create` \
+             tries that now"),
         ));
     }
     if !status.check_error.is_empty() && !is_unusable {
-        found.push(problem("the archive cannot be checked for lost files".to_owned(), &status.check_error));
+        found.push(problem(
+            "the archive cannot be checked for lost files".to_owned(),
+            advice!(not_tested, "{}", status.check_error),
+        ));
     }
     found.extend(late_backup(status).filter(|_| !is_unusable));
     let full = partitions(status, |broker| &broker.full_catalogs);
     if !full.is_empty() {
         found.push(problem(
             format!("partitions have too many objects, and upload no more: {full}"),
-            "lower `retention.ms` or `retention.bytes`, and raise `segment.bytes` and `segment.ms` if they are small",
+            advice!(not_tested, "lower `retention.ms` or `retention.bytes`, and raise `segment.bytes` and `segment.ms` if they are small"),
         ));
     }
     if !status.sweep_error.is_empty() && !is_unusable {
-        found.push(problem("the sweep does not free the archive's space".to_owned(), &status.sweep_error));
+        found.push(problem(
+            "the sweep does not free the archive's space".to_owned(),
+            advice!(
+                manifest_that_the_metadata_does_not_know_stops_sweeps_until_the_cluster_adopts_itself,
+                "{}; this shows until the next sweep (`archive.sweep_interval`)",
+                status.sweep_error
+            ),
+        ));
     }
     let aborting = partitions(status, |broker| &broker.many_aborts);
     if !aborting.is_empty() {
         found.push(problem(
             format!("partitions remember more than half of the aborted transactions that they can: {aborting}"),
-            "lower `retention.ms`, or find out why the producers abort; at the limit, new transactions are refused",
+            advice!(
+                not_tested,
+                "lower `retention.ms`, or find out why the producers abort; at the limit, new transactions are refused"
+            ),
         ));
     }
     found
 }
 
-fn problem(what: String, remedy: &str) -> pb::ArchiveProblem {
-    pb::ArchiveProblem { what, remedy: remedy.to_owned(), broker_id: NO_BROKER }
+fn problem(what: String, remedy: Advice) -> pb::ArchiveProblem {
+    pb::ArchiveProblem { what, remedy: remedy.into(), broker_id: NO_BROKER }
 }
 
 /// Returns the problem that names the records whose objects are lost.
 fn lost_records(status: &pb::ArchiveStatus) -> pb::ArchiveProblem {
     let mut what = format!("the archive lacks {} object(s) that partitions or backups need", status.objects_missing);
     if status.at_risk.is_empty() {
-        return problem(what, DAMAGED_BACKUPS);
+        return problem(what, damaged_backups());
     }
     for (at, range) in status.at_risk.iter().take(RANGES_MAX).enumerate() {
         let pb::RecordsAtRisk { topic, partition, first_offset, end_offset } = range;
@@ -97,12 +116,13 @@ fn lost_records(status: &pb::ArchiveStatus) -> pb::ArchiveProblem {
         "" => "brokers keep and upload those records that their disks still have".to_owned(),
         error => format!("uploading them again has failed ({error})"),
     };
-    let remedy = format!(
+    let remedy = advice!(
+        lost_files_of_the_archive_are_put_back,
         "{uploads}; stop whatever deletes objects, such as a lifecycle rule of the bucket; put back those that `flowstone \
          backup verify` names, or give their records up with `flowstone topic trim`; moves of these partitions wait \
          until then"
     );
-    problem(what, &remedy)
+    problem(what, remedy)
 }
 
 /// Returns one problem for each error that brokers have with the archive.
@@ -116,8 +136,11 @@ fn failing_brokers(brokers: &[pb::BrokerArchive]) -> impl Iterator<Item = pb::Ar
             [id] => (format!("broker {id}"), id),
             _ => (format!("brokers {}", ids.iter().map(i32::to_string).collect::<Vec<_>>().join(", ")), NO_BROKER),
         };
-        let remedy = format!("{error}; until that is mended, new records are not backed up, and stay on the disks");
-        pb::ArchiveProblem { what: format!("{who} cannot use the archive"), remedy, broker_id }
+        let remedy = advice!(
+            unmounted_archive_is_mounted,
+            "{error}; until that is mended, new records are not backed up, and stay on the disks"
+        );
+        pb::ArchiveProblem { what: format!("{who} cannot use the archive"), remedy: remedy.into(), broker_id }
     })
 }
 
@@ -143,7 +166,13 @@ fn late_backup(status: &pb::ArchiveStatus) -> Option<pb::ArchiveProblem> {
         _ => return None,
     };
     let why = why.as_deref().unwrap_or("the latest has not ended");
-    Some(problem(what, &format!("{why}; `flowstone backup create` tries again, and shows the progress")))
+    Some(problem(
+        what,
+        advice!(
+            backup_is_taken_once_its_partition_is_back,
+            "{why}; `flowstone backup create` tries again, and shows the progress"
+        ),
+    ))
 }
 
 /// Joins the names of partitions that the brokers list in `field`.

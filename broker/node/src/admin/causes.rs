@@ -3,14 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use flowstone_protocol::peer::DiskProbe;
-use flowstone_protocol::{BrokerId, pb};
+use flowstone_protocol::{Advice, BrokerId, advice, pb};
 
 use crate::lag_trend::{SPAN_MIN, Trend};
 
 /// Maximum number of partitions that the text of a cause names.
 const NAMED_MAX: i32 = 20;
-/// The remedy for a link between brokers that is cut.
-pub(super) const CHECK_NETWORK: &str = "check the network, the firewalls and `advertise.peer`; `flowstone cluster health -o wide` shows the peer addresses";
+
+/// Returns the remedy for a link between brokers that is cut.
+pub(super) fn check_network() -> Advice {
+    advice!(
+        cut_links_are_mended,
+        "check the network, the firewalls and `advertise.peer`; `flowstone cluster health -o wide` shows the peer addresses"
+    )
+}
 
 /// A cause of unhealthy partitions. The variants are ordered by severity, the most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,22 +118,23 @@ impl Cause {
         controller: BrokerId,
         trend: Option<Trend>,
         costs_majority: bool,
-    ) -> (String, String) {
-        let waiting = |what: String, until: &str| (what, format!("wait: {until}"));
+    ) -> (String, Advice) {
         match self {
             Self::Diverged(broker, replicas) => (
                 format!(
                     "acknowledged records are lost: {replicas} replica(s) of broker {broker} had records that their \
                      leaders lack, after a data directory was restored from an older copy"
                 ),
-                format!(
+                advice!(
+                    diverged_replicas_are_saved_and_deleted,
                     "the log of broker {broker} names partitions and offsets; save the records that you need from \
                      `set-aside/*.diverged` in its data directory, then delete these folders"
                 ),
             ),
             Self::FirstSegmentsMissing(broker) => (
                 format!("broker {broker} has lost the files with the oldest records of {detail}"),
-                format!(
+                advice!(
+                    damaged_records_are_given_up,
                     "if there are other replicas, move the partition off broker {broker} (`flowstone partition move`); \
                      otherwise only a backup has the records (`flowstone topic restore --as`), and `flowstone topic \
                      trim` to that offset accepts the loss"
@@ -135,27 +142,33 @@ impl Cause {
             ),
             Self::Unreadable(broker) => (
                 format!("records on the disk of broker {broker} are damaged, and cannot be read or copied: {detail}"),
-                "they are repaired from another replica that has them, so start its broker; otherwise `flowstone \
+                advice!(
+                    damaged_records_are_given_up,
+                    "they are repaired from another replica that has them, so start its broker; otherwise `flowstone \
                  partition recover --all --dry-run` shows how to go on without them"
-                    .to_owned(),
+                ),
             ),
             Self::MajorityLost => (
                 "partitions have lost the disks of too many replicas, and waiting does not help".to_owned(),
-                "run `flowstone partition recover --all`, which shows first what is lost; for one partition, add its \
-                 topic and number with `--from BROKER` or `--from-backup` instead; or delete the topic; stop \
-                 brokers whose disks fail first"
-                    .to_owned(),
+                advice!(
+                    partition_without_any_disk_starts_empty,
+                    "run `flowstone partition recover --all`, which shows first what is lost; for one partition, add its \
+                 topic and number with `--from BROKER` or `--from-backup` instead, or with `--empty` if neither a \
+                 replica nor a backup is left; stop brokers whose disks fail first"
+                ),
             ),
             Self::Outdated(broker) => (
                 format!("the data directory of broker {broker} is an older copy"),
-                format!(
+                advice!(
+                    older_copy_of_a_data_directory_catches_up,
                     "start all brokers and wait: its replicas catch up by themselves; if a partition still has no \
                      leader, or another broker is gone for good, stop broker {broker} and use `flowstone partition recover`"
                 ),
             ),
             Self::Down(broker) if costs_majority => (
                 format!("broker {broker} is down"),
-                format!(
+                advice!(
+                    partition_goes_on_without_its_dead_majority,
                     "start it; only if it is gone for good, go on without its records in the partitions that have no \
                      leader (`flowstone partition recover --all --dry-run`), and give its other replicas to another \
                      broker: flowstone broker-admin replace {broker} NEW"
@@ -163,90 +176,126 @@ impl Cause {
             ),
             Self::Replaced(broker) => (
                 format!("broker {broker} is down, and its replicas are being replaced"),
-                "`flowstone partition list --moving` shows the progress; stop no other broker until then".to_owned(),
+                advice!(
+                    move_off_a_dead_broker_is_awaited,
+                    "`flowstone partition list --moving` shows the progress; stop no other broker until then"
+                ),
             ),
-            Self::Cut(..) | Self::CutBothWays(..) => (detail.to_owned(), CHECK_NETWORK.to_owned()),
+            Self::Cut(..) | Self::CutBothWays(..) => (detail.to_owned(), check_network()),
             Self::Down(broker) => (
                 format!("broker {broker} is down"),
-                format!(
+                advice!(
+                    dead_broker_and_its_dead_successor_are_replaced,
                     "start it; if it is gone for good, give its replicas to another one: flowstone broker-admin \
                      replace {broker} NEW"
                 ),
             ),
             Self::DiskHangs(broker) => (
                 format!("the disk of broker {broker} hangs"),
-                "check that its volume is attached and not frozen; the broker catches up by itself once the disk \
+                advice!(
+                    frozen_volumes_are_thawed,
+                    "check that its volume is attached and not frozen; the broker catches up by itself once the disk \
                  answers; stop no other broker until then"
-                    .to_owned(),
+                ),
             ),
             Self::UnusedDiskHangs(broker) => (
                 format!("the disk of broker {broker} hangs"),
-                "it holds no replicas, so it can be stopped and repaired: check that its volume is attached and not \
+                advice!(
+                    frozen_volumes_are_thawed,
+                    "it holds no replicas, so it can be stopped and repaired: check that its volume is attached and not \
                  frozen"
-                    .to_owned(),
+                ),
             ),
             Self::DiskFails(broker) => (
                 format!("writes to the disk of broker {broker} fail"),
-                format!(
-                    "see the log of broker {broker} and `dmesg` on its machine; if its data directory is gone, stop it at \
-                     once, since new records are not kept; otherwise repair or replace the disk"
+                advice!(
+                    failing_disk_is_repaired,
+                    "see the log of broker {broker} and `dmesg` on its machine; if its data directory was moved or \
+                     unmounted, put it back, and the broker goes on by itself; if the log says that files are not \
+                     saved, do not stop the broker; otherwise repair or replace the disk, and restart the broker"
                 ),
             ),
             Self::DiskStalls(broker) => (
                 format!("the disk of broker {broker} is slow or hangs"),
-                "check its volume, and what else writes to it".to_owned(),
+                advice!(slow_disk_gets_its_speed_back, "check its volume, and what else writes to it"),
             ),
             Self::DiskFull(broker) => (
                 format!("the disk of broker {broker} is full"),
-                "free some space there, lower retention.ms or retention.bytes, or delete topics; until then, the \
+                advice!(
+                    full_disk_is_freed_by_lower_retention,
+                    "free some space there, lower retention.ms or retention.bytes, or delete topics; until then, the \
                  partitions that it leads refuse writes; if `df` shows free space, see `df -i`"
-                    .to_owned(),
+                ),
             ),
             Self::Unanswering(broker) => (
                 format!("broker {broker} does not answer broker {controller}, the controller"),
-                "check that it is running, and check the network between the two brokers".to_owned(),
+                advice!(
+                    stuck_broker_is_restarted,
+                    "check that it is running, and check the network between the two brokers"
+                ),
             ),
             Self::Failed(broker) => (
                 format!("replicas have failed: {detail}"),
-                format!(
+                advice!(
+                    damaged_records_are_given_up,
                     "see the log of broker {broker}, and `flowstone cluster health -o wide` for each partition; if \
                      damaged ones stay without a leader, `flowstone partition recover --all` continues with what is left"
                 ),
             ),
             Self::NoLeader => (
                 "some partitions have no leader, although their brokers are running".to_owned(),
-                "wait a few seconds for an election; if no leader is elected, see the logs of these brokers".to_owned(),
+                advice!(
+                    not_tested,
+                    "wait a few seconds for an election; if no leader is elected, see the logs of these brokers"
+                ),
             ),
             Self::Decommissioned(broker) => (
                 format!("broker {broker} is not part of the cluster any more"),
-                "move its partitions to other brokers: flowstone partition move".to_owned(),
+                advice!(not_tested, "move its partitions to other brokers: flowstone partition move"),
             ),
             Self::Emptied(broker) if costs_majority => (
                 format!("broker {broker} came back with another data directory"),
-                "start the brokers that are down: its replicas can be copied only once their partitions have a leader"
-                    .to_owned(),
+                advice!(
+                    broker_with_a_new_disk_catches_up,
+                    "start the brokers that are down: its replicas can be copied only once their partitions have a leader"
+                ),
             ),
-            Self::Emptied(broker) => waiting(
+            Self::Emptied(broker) => (
                 format!("broker {broker} came back with another data directory"),
-                "its replicas are copied again from the other brokers",
+                advice!(
+                    broker_with_a_new_disk_catches_up,
+                    "wait: its replicas are copied again from the other brokers"
+                ),
             ),
             Self::Behind(broker) => {
-                let check = format!(
-                    "check the network, the disk and the log of broker {broker}, and `limits.pull_bytes_per_second`"
-                );
+                let check = |trend: &str| {
+                    advice!(
+                        lost_replica_is_copied_again,
+                        "their lag {trend}; check the network, the disk and the log of broker {broker}, and \
+                         `limits.pull_bytes_per_second`"
+                    )
+                };
                 let remedy = match trend {
-                    Some(Trend::Shrinks) => "wait: their lag shrinks".to_owned(),
-                    Some(Trend::Stands) => format!("their lag does not shrink; {check}"),
-                    Some(Trend::Grows) => format!("their lag grows; {check}"),
+                    Some(Trend::Shrinks) => advice!(lost_replica_is_copied_again, "wait: their lag shrinks"),
+                    Some(Trend::Stands) => check("does not shrink"),
+                    Some(Trend::Grows) => check("grows"),
                     None => {
-                        format!("it is not known yet whether their lag shrinks; ask again in {} s", SPAN_MIN.as_secs())
+                        advice!(
+                            lost_replica_is_copied_again,
+                            "it is not known yet whether their lag shrinks; ask again in {} s",
+                            SPAN_MIN.as_secs()
+                        )
                     }
                 };
                 (format!("replicas of broker {broker} are behind"), remedy)
             }
-            Self::Leaving(broker) => waiting(
+            Self::Leaving(broker) => (
                 format!("replaced replicas of broker {broker} still count as voters"),
-                "they are removed once the new replicas have caught up, which `flowstone partition list --moving` shows",
+                advice!(
+                    lost_replica_is_copied_again,
+                    "wait: they are removed once the new replicas have caught up, which `flowstone partition list \
+                     --moving` shows"
+                ),
             ),
         }
     }
@@ -259,6 +308,8 @@ pub(super) struct Causes {
     found: BTreeMap<Cause, (i32, String)>,
     /// Causes of the partitions that cannot elect a leader while their dead brokers stay away.
     costly: BTreeSet<Cause>,
+    /// Remedies that replace the usual ones.
+    special: BTreeMap<Cause, Advice>,
 }
 
 impl Causes {
@@ -270,6 +321,15 @@ impl Causes {
     /// Records that `causes` together leave a partition without a majority.
     pub(super) fn cost_majority(&mut self, causes: impl Iterator<Item = Cause>) {
         self.costly.extend(causes);
+    }
+
+    /// Replaces the remedy of each full disk for which `special` has one.
+    pub(super) fn advise_on_full_disks(&mut self, special: impl Fn(BrokerId) -> Option<Advice>) {
+        for cause in self.found.keys() {
+            if let Cause::DiskFull(broker) = cause {
+                self.special.extend(special(*broker).map(|remedy| (*cause, remedy)));
+            }
+        }
     }
 
     /// Returns whether a cause says that the broker `from` cannot reach the broker `to`.
@@ -323,6 +383,7 @@ impl Causes {
         let told = self.found.into_iter().map(|(cause, (partitions, detail))| {
             let trend = cause.broker().and_then(|broker| trends.get(&broker).copied());
             let (what, remedy) = cause.explained(&detail, controller, trend, self.costly.contains(&cause));
+            let remedy = self.special.remove(&cause).unwrap_or(remedy).into();
             pb::HealthCause { what, remedy, broker_id: cause.broker().map_or(-1, BrokerId::get), partitions }
         });
         told.collect()
@@ -365,7 +426,8 @@ mod tests {
     #[test]
     fn waiting_is_advised_only_for_a_shrinking_lag_and_recovery_only_without_a_majority() {
         let broker = BrokerId::new(2);
-        let remedy = |cause: Cause, trend, costs_majority| cause.explained("", broker, trend, costs_majority).1;
+        let remedy =
+            |cause: Cause, trend, costs_majority| cause.explained("", broker, trend, costs_majority).1.to_string();
         for trend in [None, Some(Trend::Shrinks), Some(Trend::Stands), Some(Trend::Grows)] {
             assert_eq!(remedy(Cause::Behind(broker), trend, false).contains("wait"), trend == Some(Trend::Shrinks));
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use flowstone_coordination::config::units::show_duration;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::{Timestamp, pb};
+use flowstone_protocol::{Timestamp, advice, pb};
 
 /// Time without a sync after which a mirror is listed. It is far above the interval at which syncs are stored.
 const LATE_AFTER: Duration = Duration::from_secs(300);
@@ -26,13 +26,22 @@ pub(super) fn problems(table: &MetadataTable, now: Timestamp) -> Vec<pb::HealthC
             0 if age < LATE_AFTER => return None,
             0 => (
                 format!("was not synced for {}", show_duration(age)),
-                "check that its copier runs and reaches both clusters",
+                advice!(
+                    late_and_stopped_mirror_goes_on,
+                    "check that its copier runs and reaches both clusters: flowstone mirror describe {name}"
+                ),
             ),
-            _ => (format!("has {stopped} stopped partition(s)"), "read why they have stopped"),
+            _ => (
+                format!("has {stopped} stopped partition(s)"),
+                advice!(
+                    late_and_stopped_mirror_goes_on,
+                    "read why they have stopped: flowstone mirror describe {name}"
+                ),
+            ),
         };
         Some(pb::HealthCause {
             what: format!("mirror `{name}` {what}"),
-            remedy: format!("{remedy}: flowstone mirror describe {name}"),
+            remedy: remedy.into(),
             broker_id: -1,
             partitions: 0,
         })

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{
-    MetadataCommand, MetadataReply, MovePartition, PlannedMove, unknown_partition,
+    MetadataCommand, MetadataReply, MovePartition, PlannedMove, check_may_be_emptied, unknown_partition,
 };
 use flowstone_coordination::metadata::order::OrderKind;
-use flowstone_coordination::metadata::table::{METADATA_TOPIC, MetadataTable, Topic};
+use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC, MetadataTable, Topic};
 use flowstone_protocol::peer::{InstructRequest, instruct_request};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, PartitionId, ReplicaId, TopicPartition, pb};
 use futures::future::BoxFuture;
@@ -214,7 +214,8 @@ pub(super) fn transfer(
                             }
                         }
                     };
-                    let followed = tokio::time::timeout(FOLLOW_UP_MAX, follow).await.ok().flatten();
+                    let followed =
+                        tokio::time::timeout(node.control.prolonged(FOLLOW_UP_MAX), follow).await.ok().flatten();
                     return Ok(followed.or(to.map(|(broker, _)| broker)));
                 }
                 Err(Error { code: ErrorCode::NotLeader, leader_hint: Some((hint, _)), .. }) if hint != leader => {
@@ -299,14 +300,23 @@ async fn begin_planned(node: &Node, caller: &Caller, planned: (PlannedMove, Stri
     begun.inspect_err(|error| tracing::debug!(%tp, %error, "cannot start a planned move")).ok().map(|_| planned)
 }
 
+/// Value of `from_broker_id` that asks for a recovery as an empty log.
+pub(super) const EMPTY_LOG: i32 = -3;
+
 pub async fn recover_partition(
     node: &Node,
     caller: &Caller,
     request: pb::RecoverPartitionRequest,
 ) -> Result<pb::RecoverPartitionResponse, Error> {
     caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
+    if request.min_offset.is_some() && request.from_broker_id != EMPTY_LOG {
+        return Err(Error::new(ErrorCode::InvalidRequest, "`min_offset` applies only to a recovery as an empty log"));
+    }
     if request.topic != METADATA_TOPIC {
         return node.control.run(node, caller, calls::RecoverPartition(request)).await;
+    }
+    if request.from_broker_id == EMPTY_LOG {
+        node.table.with(|table| check_may_be_emptied(table, METADATA_PARTITION))?;
     }
     // No controller can decide this, because the metadata log itself must be recovered. The surviving broker decides.
     recovery::handle_request(&node.control, caller, request).await

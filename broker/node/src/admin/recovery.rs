@@ -1,6 +1,7 @@
 //! The controller's part of `partition recover`: a partition that has lost its majority, or whose only replica is
-//! damaged, continues from one replica or from its newest backup.
+//! damaged, continues from one replica, from its newest backup, or with an empty log.
 
+mod empty;
 mod survivors;
 
 use std::sync::Weak;
@@ -9,7 +10,9 @@ use std::time::{Duration, Instant};
 use flowstone_coordination::config::topic::has_key_index;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::change::PartitionEntry;
-use flowstone_coordination::metadata::commands::{LostMajority, MetadataCommand, MetadataReply, RecoverPartition};
+use flowstone_coordination::metadata::commands::{
+    LostMajority, MetadataCommand, MetadataReply, RecoverPartition, check_may_be_emptied,
+};
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::lost::NOT_REMEMBERED;
 use flowstone_protocol::peer::{DiskProbe, ReplicaReport};
@@ -20,7 +23,7 @@ use self::survivors::{Found, Survivor, is_open, is_quarantined};
 use super::describe::{confirmed, named};
 use super::moves::not_a_replica;
 use super::odd_answer;
-use super::partitions::partition_of;
+use super::partitions::{EMPTY_LOG, partition_of};
 use crate::access::Caller;
 use crate::cluster::broker_calls::{self as calls, Runs};
 use crate::cluster::report::Reports;
@@ -88,7 +91,10 @@ async fn recover(
 ) -> Result<pb::RecoverPartitionResponse, Error> {
     let from = BrokerId::new(request.from_broker_id);
     let place = entry.places().find(|place| place.broker == from).copied();
-    if place.is_none() && ![NO_SURVIVOR, BEST_SURVIVOR].contains(&request.from_broker_id) {
+    let starts_empty = request.from_broker_id == EMPTY_LOG;
+    if starts_empty {
+        node.table.with(|table| check_may_be_emptied(table, tp))?;
+    } else if place.is_none() && ![NO_SURVIVOR, BEST_SURVIVOR].contains(&request.from_broker_id) {
         return Err(not_a_replica(node, from, entry));
     }
     let is_archived = node.table.with(|table| table.is_archived(topic));
@@ -99,6 +105,7 @@ async fn recover(
     if let Some((leader, row)) = leader {
         check_leader_may_be_replaced(leader, row, entry, request.from_broker_id)?;
     }
+    survivors::check_none_can_return(&reports, tp)?;
     // A leader has all acknowledged records, also those after any backup.
     let may_use_backup = is_archived && leader.is_none();
     let mut lost = lost_majority(node, &reports, tp, request.validate_only);
@@ -107,26 +114,34 @@ async fn recover(
         Some(place)
             if node.table.with(|table| table.broker(from).is_some_and(|it| it.directory != place.directory)) =>
         {
-            let or = if is_archived { ", or use `--from-backup`" } else { "" };
+            let or = if is_archived { ", or use `--from-backup`" } else { ", or use `--empty` if none has it" };
             let text = format!("broker {from} has a new data directory, without the partition; name another{or}");
             return Err(Error::new(ErrorCode::InvalidRequest, text));
         }
         Some(place) => survivors::named(node, &reports, tp, place).await?,
-        None if request.from_broker_id == BEST_SURVIVOR => survivors::chosen(node, &reports, tp, entry).await?,
-        None => Found::default(),
+        None if request.from_broker_id == NO_SURVIVOR => Found::default(),
+        None => survivors::chosen(node, &reports, tp, entry).await?,
     };
     lost.known_lost.extend(damaged);
-    let Some(Survivor { place, row, survey }) = survivor else {
+    if survivor.is_none() {
         // A restored replica whose backup is gone cannot open, and reports no id.
         let is_unusable = |row: &ReplicaReport| row.error.as_ref().is_some_and(|it| it.code() == ErrorCode::CorruptLog);
         let failed = reports.replicas().filter(|(_, of, row)| *of == tp && (is_quarantined(row) || is_unusable(row)));
         let places = failed.flat_map(|(broker, ..)| entry.places().filter(move |place| place.broker == broker));
         lost.known_lost.extend(places.map(|place| place.replica));
+    }
+    let is_surveying =
+        survivor.as_ref().and_then(|found| found.survey.as_ref()).is_some_and(|survey| survey.is_pending);
+    if starts_empty && !is_surveying {
+        let emptied = empty::recover(node, topic, lost, survivor, request.min_offset).await;
+        return emptied.map_err(|refusal| naming_faulty_disks(refusal, &reports, entry));
+    }
+    let Some(Survivor { place, row, survey }) = survivor else {
         let recovered = if may_use_backup { from_backup(node, lost).await? } else { None };
-        return recovered.ok_or_else(|| nothing_left(request.from_broker_id, &unusable));
+        return recovered.ok_or_else(|| nothing_left(request, &unusable));
     };
     let from = place.broker;
-    if survey.as_ref().is_some_and(|survey| survey.is_pending) {
+    if is_surveying {
         let detail = format!("broker {from} is still reading its replica to find out what is left");
         if !request.validate_only {
             return Err(Error::new(ErrorCode::LeaderNotReady, format!("{detail}; try again")));
@@ -253,15 +268,20 @@ fn unknown(from: BrokerId, detail: String) -> pb::RecoverPartitionResponse {
     pb::RecoverPartitionResponse { end_offset: -1, last_epoch: -1, detail, broker_id, ..Default::default() }
 }
 
-fn nothing_left(from_broker_id: i32, unusable: &[String]) -> Error {
-    if from_broker_id == NO_SURVIVOR {
-        let text = "no backup has the records of this partition; name a broker that has a replica";
+fn nothing_left(request: &pb::RecoverPartitionRequest, unusable: &[String]) -> Error {
+    let last_resort = format!(
+        "if all its disks are gone for good, go on without its records: `flowstone partition recover {} {} --empty`",
+        request.topic, request.partition
+    );
+    if request.from_broker_id == NO_SURVIVOR {
+        let text =
+            format!("no backup has the records of this partition; name a broker that has a replica; {last_resort}");
         return Error::new(ErrorCode::UnknownBackup, text);
     }
     let why = if unusable.is_empty() { "start a broker that has one".to_owned() } else { unusable.join("; ") };
     Error::new(
         ErrorCode::InvalidRequest,
-        format!("there is no backup, and no usable replica on a running broker: {why}"),
+        format!("there is no backup, and no usable replica on a running broker: {why}; {last_resort}"),
     )
 }
 

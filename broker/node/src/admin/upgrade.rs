@@ -131,7 +131,7 @@ fn status(node: &Node, table: &MetadataTable) -> pb::UpgradeStatus {
         is_alive: !broker.fenced,
     });
     let (summary, remedy) =
-        upgrade::summary(table, &hung).map(|it| (it.what, it.remedy.to_owned())).unwrap_or_default();
+        upgrade::summary(table, &hung).map(|it| (it.what, it.remedy.to_string())).unwrap_or_default();
     pb::UpgradeStatus {
         state: state.into(),
         feature_level: table.feature_level(),

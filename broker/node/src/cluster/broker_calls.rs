@@ -17,8 +17,8 @@ use flowstone_broker_net::peer::PeerClient;
 use flowstone_protocol::internal::LostRangesChanged;
 use flowstone_protocol::peer::{
     AddTopicPartitionsRequest, AuditEvents, BrokerHeartbeatRequest, BrokerHeartbeatResponse,
-    CreateAssignedTopicRequest, DeleteTopicByIdRequest, ForwardRequest, ReplicaSurvey, SurveyReplicaRequest, TokenKeys,
-    TransactionMarker,
+    CreateAssignedTopicRequest, DeleteTopicByIdRequest, ForwardRequest, FurthestGroupRequest, FurthestGroupResponse,
+    ReplicaSurvey, SurveyReplicaRequest, TokenKeys, TransactionMarker,
 };
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, PartitionId, pb};
 use futures::future::BoxFuture;
@@ -285,6 +285,8 @@ broker_calls! {
     AddLostRanges(LostRangesChanged) -> (), Harmless, "AddLostRanges";
     /// Raises the feature level to the newest that all brokers support.
     FinishUpgrade(()) -> pb::UpgradeStatus, Harmless, "FinishUpgrade";
+    /// Asks a broker how far its groups have read a partition. Needs feature level 6.
+    FurthestGroup(FurthestGroupRequest) -> FurthestGroupResponse, Harmless, "FurthestGroup";
     /// Asks a broker what a forced recovery would keep of its replica.
     SurveyReplica(SurveyReplicaRequest) -> ReplicaSurvey, Harmless, "SurveyReplica";
     /// Deletes the oldest records of a partition. The called broker must be the partition's leader.

@@ -10,6 +10,7 @@ pub mod copied_offsets;
 pub mod delete_offsets;
 pub mod describe;
 pub mod earliest;
+mod furthest;
 pub mod members;
 pub mod offsets;
 pub mod polling;

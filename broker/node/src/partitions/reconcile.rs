@@ -31,7 +31,9 @@ use super::metadata_replica::{MetadataReplacement, metadata_places};
 use super::open::{LocalReplica, LocalReplicas, OpenPartition};
 use super::replica_settings::{apply_settings, flush_mode, log_config, retention};
 use super::restored::{RestoredStarts, start_of};
-use super::unassigned_files::{may_use_files, remove_unassigned, set_aside};
+use super::unassigned_files::{
+    given_up, has_files_of, may_use_files, remove_unassigned, set_aside, set_given_up_aside,
+};
 use crate::cluster::controller_client::MetadataRecovery;
 use crate::log_names;
 
@@ -254,7 +256,8 @@ impl Reconciler {
         let is_open = matches!(slot, LocalReplica::Open(_));
         self.replicas.set(tp, slot);
         if !is_open {
-            if self.table.with(|table| table.partition(tp).and_then(PartitionEntry::restored).is_some()) {
+            let is_prepared_first = |entry: &PartitionEntry| entry.restored().is_some() || entry.emptied().is_some();
+            if self.table.with(|table| table.partition(tp).is_some_and(is_prepared_first)) {
                 self.retries.spawn(async move {
                     tokio::time::sleep(RESTORE_AGAIN_AFTER).await;
                     tp
@@ -520,6 +523,7 @@ impl Reconciler {
         // An earlier replica of the partition must be closed first, and its deletion must have ended. While the broker
         // starts, there is no earlier replica.
         let is_first = self.done.is_none();
+        let given_up = given_up(&self.table, tp);
         let (data_dir, starts) = (Arc::clone(&self.data_dir), self.restored_starts.clone());
         let opening = self.openings.spawn(async move {
             if !is_first {
@@ -527,6 +531,9 @@ impl Reconciler {
                 close(&shards, tp, false).await;
             }
             drop(earlier);
+            if let Err(error) = set_given_up_aside(Arc::clone(&data_dir), tp, given_up).await {
+                return (tp, LocalReplica::Failed(Box::new(error.with_topic(topic.name.as_str()))));
+            }
             let (mut machine, view) = PartitionMachine::behind(topic.coordinated(), &rules);
             if topic.begins_copied(tp.partition) {
                 machine.begin_as_mirror();
@@ -573,6 +580,9 @@ impl Reconciler {
         let (shards, data_dir) = (Arc::downgrade(shards), Arc::clone(&self.data_dir));
         // The shard deletes only the files of replicas that are open.
         let is_open = matches!(slot, LocalReplica::Open(_));
+        let given_up = given_up(&self.table, tp);
+        let is_newer = matches!(&slot, LocalReplica::Open(open) if !given_up.contains(&open.replica_id));
+        let may_delete = removal == Removal::Deleted && (given_up.is_empty() || is_newer);
         drop(slot);
         let clearing = self.clearings.spawn(async move {
             // An aborted task still finishes its current step, which may open the replica. So this waits for the task,
@@ -580,13 +590,15 @@ impl Reconciler {
             while opening.as_ref().is_some_and(|opening| !opening.is_finished()) {
                 task::yield_now().await;
             }
-            close(&shards, tp, removal == Removal::Deleted).await;
-            if removal == Removal::Deleted && is_open {
+            close(&shards, tp, may_delete).await;
+            if may_delete && is_open {
                 return;
             }
             let clearing = task::spawn_blocking(move || match removal {
-                Removal::Deleted => data_dir.remove_replica(tp).map_err(|error| error.to_string()),
-                Removal::Unknown => set_aside(&data_dir, tp).map_err(|error| error.to_string()),
+                Removal::Deleted if !has_files_of(&data_dir, tp, &given_up) => {
+                    data_dir.remove_replica(tp).map_err(|error| error.to_string())
+                }
+                Removal::Deleted | Removal::Unknown => set_aside(&data_dir, tp).map_err(|error| error.to_string()),
             });
             if let Ok(Err(error)) = clearing.await {
                 tracing::warn!(%tp, error, "cannot remove the folder of a removed replica; the next start tries again");

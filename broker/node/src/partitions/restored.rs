@@ -4,8 +4,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use flowstone_coordination::metadata::commands::LostMajority;
+use flowstone_coordination::metadata::emptied::Reached;
 use flowstone_coordination::metadata::wanted_replica::{RestoredVoter, WantedReplica};
-use flowstone_protocol::{Error, ErrorCode, PartitionId, pb};
+use flowstone_protocol::{Error, ErrorCode, PartitionId, TopicPartition, pb};
 use flowstone_replication::Start;
 use flowstone_storage::DataDir;
 use futures::future::BoxFuture;
@@ -25,6 +26,9 @@ pub trait BackupRecovery: Send + Sync + Debug {
         self: Arc<Self>,
         lost: LostMajority,
     ) -> BoxFuture<'static, Result<Option<pb::RecoverPartitionResponse>, Error>>;
+
+    /// Returns how far a partition had come, by the newest backup and by the archive's objects.
+    fn reached(self: Arc<Self>, tp: TopicPartition) -> BoxFuture<'static, Result<Reached, Error>>;
 
     /// Gives the recovered registry the schemas that only the newest backup has. Returns a text that says what was
     /// added, which is empty if nothing was. It may be repeated.

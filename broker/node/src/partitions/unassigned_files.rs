@@ -1,7 +1,7 @@
 //! Deletes the files of replicas that the metadata does not assign to this broker.
 //!
 //! A forced recovery of the metadata log can lose assignments. After such a recovery, the files are moved to the folder
-//! `set-aside` instead.
+//! `set-aside` instead. So are the files of a replica that returns after its partition was recovered as an empty log.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable};
-use flowstone_protocol::{ReplicaId, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, ReplicaId, TopicPartition};
 use flowstone_storage::data_dir::{DAMAGED_SUFFIX, DIVERGED_SUFFIX, SET_ASIDE_NAME};
 use flowstone_storage::{DataDir, DataDirError, ReplicaIdentity};
 
@@ -19,7 +19,7 @@ use crate::cluster::identity_file::IdentityFile;
 /// Numbers of the replica folders in `set-aside`.
 #[derive(Debug, Default)]
 pub(crate) struct SetAside {
-    /// Replicas that the metadata has lost.
+    /// Replicas that the metadata has lost, or that a recovery as an empty log has given up.
     pub(crate) unknown: u32,
     /// Replicas that had committed entries which their leader lacks.
     pub(crate) diverged: u32,
@@ -66,6 +66,7 @@ pub(super) async fn remove_unassigned(
         (table.recovery(), here.collect::<HashMap<_, _>>())
     });
     let is_sure = recovery == settled;
+    let table = table.clone();
     let data_dir = Arc::clone(data_dir);
     let removed = tokio::task::spawn_blocking(move || {
         let mut is_done = true;
@@ -77,7 +78,7 @@ pub(super) async fn remove_unassigned(
             if is_known {
                 continue;
             }
-            if may_delete {
+            if may_delete && !has_files_of(&data_dir, tp, &given_up(&table, tp)) {
                 tracing::info!(%tp, "removing the folder of a replica that was deleted");
                 data_dir.remove_replica(tp)?;
             } else if let Err(error) = set_aside(&data_dir, tp) {
@@ -102,6 +103,35 @@ pub(super) async fn remove_unassigned(
     }
 }
 
+/// Returns the replicas that recoveries of `tp` as an empty log have dropped.
+pub(super) fn given_up(table: &Published<MetadataTable>, tp: TopicPartition) -> Vec<ReplicaId> {
+    table.with(|table| Some(table.partition(tp)?.emptied()?.given_up.clone())).unwrap_or_default()
+}
+
+/// Returns whether the folder of `tp` may have the files of one of `replicas`. Files without a readable id count.
+pub(super) fn has_files_of(data_dir: &DataDir, tp: TopicPartition, replicas: &[ReplicaId]) -> bool {
+    !replicas.is_empty() && held(data_dir, tp).is_none_or(|held| replicas.contains(&held))
+}
+
+/// Sets the files of `tp` aside if they belong to one of the replicas `given_up`. A new replica would overwrite them.
+pub(super) async fn set_given_up_aside(
+    data_dir: Arc<DataDir>,
+    tp: TopicPartition,
+    given_up: Vec<ReplicaId>,
+) -> Result<(), Error> {
+    if given_up.is_empty() {
+        return Ok(());
+    }
+    let moved = tokio::task::spawn_blocking(move || match held(&data_dir, tp) {
+        Some(held) if given_up.contains(&held) => set_aside(&data_dir, tp),
+        _ => Ok(()),
+    });
+    moved.await.map_err(|_| Error::shutting_down())?.map_err(|error| {
+        let text = format!("cannot set the files of the partition's earlier replica aside: {error}; check the disk");
+        Error::new(ErrorCode::StorageFailed, text)
+    })
+}
+
 pub(super) fn set_aside(data_dir: &DataDir, tp: TopicPartition) -> std::io::Result<()> {
     let (disk, from) = (data_dir.disk(), data_dir.replica_dir(tp));
     if !disk.exists(&from)? {
@@ -115,8 +145,8 @@ pub(super) fn set_aside(data_dir: &DataDir, tp: TopicPartition) -> std::io::Resu
     let to = aside.join(format!("{}-{}-{:016x}", tp.topic, tp.partition, rand::random::<u64>()));
     tracing::error!(
         %tp, to = %to.display(),
-        "this replica is missing from the recovered metadata: its folder is set aside; delete it if you do not need \
-         its records"
+        "this replica is missing from the recovered metadata, or its partition was recovered as an empty log: its \
+         folder is set aside; delete it if you do not need its records"
     );
     disk.rename(&from, &to)?;
     disk.sync_dir(&aside)?;

@@ -7,7 +7,7 @@ use flowstone_broker_node::health_notes::Concerned;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::config::units::show_bytes;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::{PartitionId, pb};
+use flowstone_protocol::{PartitionId, advice, pb};
 use flowstone_queues::QueueId;
 use tokio::time::Instant;
 
@@ -68,6 +68,9 @@ pub(super) fn hold_note(table: &MetadataTable, hold: &FilledHold) -> Option<pb::
         |place: &str| format!("queue `{name}` holds {percent}% of its bound of {bound} in {place}{oldest}; {result}");
     let mut concerned = Concerned::default();
     concerned.add(&hold.topic, PartitionId::new(hold.partition));
-    let remedy = "add workers, run or drop the oldest job, or raise the bound with `flowstone queue alter --hold`";
+    let remedy = advice!(
+        stalled_and_full_queue_goes_on,
+        "add workers, run or drop the oldest job, or raise the bound with `flowstone queue alter {name} --hold SIZE`"
+    );
     Some(concerned.note(KIND, what, remedy))
 }

@@ -8,7 +8,7 @@ use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::health_notes::{Concerned, note};
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::{BrokerId, PartitionId, pb};
+use flowstone_protocol::{BrokerId, PartitionId, advice, pb};
 use flowstone_queues::QueueId;
 use parking_lot::Mutex;
 
@@ -46,7 +46,11 @@ impl Reports {
         if notes.len() > NOTES_MAX {
             let what = format!("{} more notes about queues are left out", notes.len() - NOTES_MAX);
             notes.truncate(NOTES_MAX);
-            notes.push(note(KIND, what, "`flowstone queue list` shows all queues"));
+            notes.push(note(
+                KIND,
+                what,
+                advice!(queues_get_their_topics_back, "`flowstone queue list` shows all queues"),
+            ));
         }
         notes
     }
@@ -65,7 +69,14 @@ impl Reports {
             let mut concerned = Concerned::default();
             partitions.into_iter().for_each(|(topic, partition)| concerned.add(topic, PartitionId::new(partition)));
             let what = |partitions: &str| format!("queue `{name}` is stalled in {partitions}: {why}");
-            concerned.note(KIND, what, "`flowstone queue describe` shows the cause in each partition")
+            concerned.note(
+                KIND,
+                what,
+                advice!(
+                    stalled_and_full_queue_goes_on,
+                    "`flowstone queue describe {name}` shows the cause in each partition"
+                ),
+            )
         });
         let mut all = hold_notes(table, reports.values().flat_map(|(_, report)| &report.holds));
         all.extend(notes);
@@ -77,7 +88,10 @@ impl Reports {
 fn missing_topic_note(table: &MetadataTable, queue: &Queue) -> Option<pb::HealthNote> {
     let (name, mut missing) = (&queue.name, queue.topics.keys().filter(|topic| table.topic_named(topic).is_none()));
     if queue.topics.is_empty() {
-        let remedy = "add one with `flowstone queue alter`, or delete the queue";
+        let remedy = advice!(
+            queues_get_their_topics_back,
+            "add one with `flowstone queue alter {name} --add-topic TOPIC`, or delete the queue"
+        );
         return Some(note(KIND, format!("queue `{name}` reads no topic"), remedy));
     }
     let first = missing.next()?;
@@ -85,7 +99,10 @@ fn missing_topic_note(table: &MetadataTable, queue: &Queue) -> Option<pb::Health
         0 => format!("the topic `{first}` of queue `{name}` was"),
         more => format!("the topic `{first}` and {more} more of queue `{name}` were"),
     };
-    let remedy = "restore or create the topic, or remove it from the queue with `flowstone queue alter`";
+    let remedy = advice!(
+        queues_get_their_topics_back,
+        "restore or create the topic, or remove it with `flowstone queue alter {name} --remove-topic {first}`"
+    );
     Some(note(KIND, format!("{topics} deleted, with any unfinished records"), remedy))
 }
 
@@ -97,7 +114,11 @@ fn missing_dead_letter_notes(table: &MetadataTable) -> impl Iterator<Item = pb::
             "the dead-letter topic `{topic}` of queue `{}` does not exist, so records that are given up stay open",
             queue.name
         );
-        let remedy = "create the topic, or name another one with `flowstone queue alter`";
+        let remedy = advice!(
+            stalled_and_full_queue_goes_on,
+            "create the topic, or name another one with `flowstone queue alter {} --dead-letters TOPIC`",
+            queue.name
+        );
         queue.live_mirror(table).is_none().then(|| note(KIND, what, remedy))
     })
 }

@@ -68,7 +68,7 @@ impl Validator {
             tokio::time::sleep(REFRESH_EVERY).await;
             let is_taken = self.node.table.with(name_taken::is_so);
             if is_taken && !was_taken {
-                tracing::warn!("{}; {}", name_taken::WHAT, name_taken::REMEDY);
+                tracing::warn!("{}; {}", name_taken::WHAT, name_taken::remedy());
             }
             was_taken = is_taken;
             self.pace.lock().prune(Instant::now());

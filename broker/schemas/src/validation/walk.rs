@@ -229,7 +229,7 @@ impl Answers<'_> {
         match answer.as_ref().map(|answer| &answer.fact) {
             Some(Fact::Found(found)) => Ok((&**found, is_new)),
             Some(Fact::NameTaken) if is_new => {
-                let cause = format!("cannot be checked: {}; {}", name_taken::WHAT, name_taken::REMEDY);
+                let cause = format!("cannot be checked: {}; {}", name_taken::WHAT, name_taken::remedy());
                 Err(Stop::Fail(NOT_IN_SUBJECT, cause))
             }
             Some(fact) if is_new => Err(absent(question, matches!(fact, Fact::NoRegistry))),

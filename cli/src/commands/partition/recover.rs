@@ -18,7 +18,7 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 const AT_ONCE: usize = 16;
 
 #[derive(Args, Debug)]
-#[command(group(ArgGroup::new("source").args(["from", "from_backup"]).requires("partition")))]
+#[command(group(ArgGroup::new("source").args(["from", "from_backup", "empty"]).requires("partition")))]
 pub(crate) struct RecoverArgs {
     /// Name of the topic
     #[arg(required_unless_present = "all")]
@@ -32,8 +32,15 @@ pub(crate) struct RecoverArgs {
     /// Continue with the partition's newest backup, because no broker has a copy
     #[arg(long)]
     from_backup: bool,
+    /// Continue with an empty log, because all copies are gone for good and there is no backup
+    #[arg(long)]
+    empty: bool,
+    /// With --empty: begin at this offset or later, even if the groups or the archive cannot be asked for theirs
+    #[arg(long, value_name = "OFFSET", requires = "source", conflicts_with_all = ["from", "from_backup", "all"],
+          value_parser = clap::value_parser!(i64).range(0..))]
+    min_offset: Option<i64>,
     /// Recover every partition without a leader or with damaged records, each from its best copy or from a backup
-    #[arg(long, conflicts_with_all = ["topic", "partition", "from", "from_backup"])]
+    #[arg(long, conflicts_with_all = ["topic", "partition", "from", "from_backup", "empty"])]
     all: bool,
     /// Change nothing, and show which records would be kept
     #[arg(long)]
@@ -115,6 +122,7 @@ fn opening() -> String {
 
 pub(super) async fn run(admin: &Admin, args: &RecoverArgs, format: Format) -> Outcome {
     match args.topic.as_deref().zip(args.partition) {
+        Some(place) if args.empty => recover_empty(admin, place, args, format).await,
         Some(place) => recover_one(admin, place, args, format).await,
         None => recover_many(admin, args, format).await,
     }
@@ -147,6 +155,21 @@ async fn recover_one(admin: &Admin, (topic, partition): (&str, i32), args: &Reco
     }
     if !args.is_of_metadata() {
         warn_of_groups(admin, vec![(topic, partition, &recovered)]).await;
+    }
+    output::print_done(format, &recovered)
+}
+
+async fn recover_empty(admin: &Admin, (topic, partition): (&str, i32), args: &RecoverArgs, format: Format) -> Outcome {
+    let planned = waiting_for(reading, admin.plan_empty_recovery(topic, partition, args.min_offset)).await?;
+    say(format_args!("{topic}/{partition} would continue with an empty log: {}", planned.detail));
+    if args.dry_run {
+        return output::print(format, &planned);
+    }
+    confirm(&format!("Give up all records of {topic}/{partition} permanently?"), args.yes)?;
+    let recovered = waiting_for(opening, admin.recover_partition_empty(topic, partition, args.min_offset)).await?;
+    match recovered.detail == planned.detail {
+        true => say(format_args!("{topic}/{partition} was recovered at offset {}", or_unknown(recovered.end_offset))),
+        false => say(format_args!("{topic}/{partition} was recovered: {}", recovered.detail)),
     }
     output::print_done(format, &recovered)
 }

@@ -122,6 +122,8 @@ fn ordinary_topic_with_the_name_of_the_registry_is_named_to_operators_and_produc
     let health = broker.run(&["cluster", "health", "--wait", "30s"]).text();
     assert!(health.contains(remedy), "{health}");
     broker.feed(&["produce", "t"], b"\0\0\0\0\x01x").fails(1, &[remedy]);
+    broker.run(&remedy.trim_matches('`').split(' ').skip(1).collect::<Vec<_>>()).ok();
+    assert!(!broker.run(&["cluster", "health", "--wait", "30s"]).text().contains(remedy));
 }
 
 #[test]

@@ -371,7 +371,8 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
             .collect();
         let remedy = match others.is_empty() {
             true => format!(
-                "no other replica is left; delete the topic and create it again: flowstone topic delete {}",
+                "no other replica is left; let the partition start again with `--empty`, or delete the topic and \
+                 create it again: flowstone topic delete {}",
                 topic.name
             ),
             false => format!("name another one of brokers {}", others.join(", ")),
@@ -411,7 +412,7 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
         }
     }
     let recovery = Recovery { tp, survivor: survives, given_up: given_up.clone(), at: now, reason, backup: 0 };
-    let next = Assignment { is_pinned: entry.is_pinned(), ..Assignment::recovered(survives, survivor, others) };
+    let next = Assignment::recovered(survives, survivor, others).succeeding(entry);
     records.extend(super::lost_ranges::recovered(table, topic, tp.partition, &lost));
     records.push(show_recovered(&recovery, &next));
     if validate_only {
@@ -446,6 +447,20 @@ pub(super) fn check_majority_lost(
         alive.join(", ")
     );
     Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(topic.name.as_str()).with_partition(tp.partition))
+}
+
+/// Places the only voter of a partition that is recovered without a survivor, on one of its brokers if possible.
+pub(super) fn first_voter(
+    table: &MetadataTable,
+    entry: &PartitionEntry,
+    draws: &mut SeededRandom,
+) -> Option<ReplicaLocation> {
+    let mut former = entry.replicas().iter().filter_map(|place| table.broker(place.broker));
+    let host = match former.find(|broker| broker.takes_replicas()) {
+        Some(host) => host,
+        None => table.broker(Placement::of(table).choose(&[], &[], false, draws)?.broker)?,
+    };
+    Some(ReplicaLocation { broker: host.id, directory: host.directory, replica: draws.replica() })
 }
 
 /// Places the other replicas of a recovered partition whose only voter is on the broker `host`.

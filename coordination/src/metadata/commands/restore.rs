@@ -14,14 +14,14 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 use super::super::archive::{CutSource, Hold, HoldId, Origin};
 use super::super::change::{Assignment, PartitionEntry};
 use super::super::mirror::{Mirror, MirrorEnd};
-use super::super::placement::{Placement, SeededRandom};
+use super::super::placement::SeededRandom;
 use super::super::queues::QueueTable;
 use super::super::records::{show_configs, show_created, show_recovered};
 use super::super::table::{MetadataTable, Recovery, Topic};
 use super::super::upgrade::stored;
 use super::super::usage::Usage;
 use super::archive::check_enabled;
-use super::partitions::{check_majority_lost, companions};
+use super::partitions::{check_majority_lost, companions, first_voter};
 use super::schemas::{self, RestoreSchemas};
 use super::{
     CreateTopic, Decided, MetadataReply, being_restored, lost_ranges, queues, topics, unknown_partition,
@@ -235,19 +235,16 @@ fn recover(table: &MetadataTable, restore: RestorePartition, now: Timestamp) -> 
     }
     check_majority_lost(table, topic, tp, entry, &known_lost)?;
     let mut draws = SeededRandom::from_seed(seed);
-    let former = entry.replicas().iter().filter_map(|place| table.broker(place.broker));
-    let host = former.filter(|broker| broker.takes_replicas()).map(|broker| (broker.id, broker.directory)).next();
-    let other = || Placement::of(table).choose(&[], &[], false, &mut draws).map(|it| (it.broker, it.directory));
-    let (broker, directory) = host.or_else(other).ok_or_else(|| refuse("no broker can take a replica; start one"))?;
-    let first = super::ReplicaLocation { broker, directory, replica: draws.replica() };
-    let others = companions(table, entry, broker, &mut draws);
+    let first =
+        first_voter(table, entry, &mut draws).ok_or_else(|| refuse("no broker can take a replica; start one"))?;
+    let others = companions(table, entry, first.broker, &mut draws);
     cut.after = entry.leader().map_or(cut.after, |leader| leader.epoch.max(cut.after));
 
     let given_up: Vec<_> = entry.places().copied().collect();
     let backup = cut.backup.number;
     let reason = format!("an operator asked to recover the partition, and it continues from backup {backup}");
     let recovery = Recovery { tp, survivor: first, given_up: given_up.clone(), at: now, reason, backup };
-    let next = Assignment { is_pinned: entry.is_pinned(), ..Assignment::restored(first, cut, others) };
+    let next = Assignment::restored(first, cut, others).succeeding(entry);
     let lost = lost_ranges::recovered(table, topic, tp.partition, &[LostRange::end_at(end, LossCause::Recovery, now)]);
     let records = lost.into_iter().chain([held(table, hold)?, show_recovered(&recovery, &next)]).collect();
     Ok((records, MetadataReply::Recovered { given_up }))

@@ -1,6 +1,8 @@
 //! Fault tests in which real broker processes are killed, paused, cut off, wiped, damaged or misconfigured.
 //! `tests/faults.md` lists the test for each fault. Each test has its own cluster.
 
+mod advice;
+mod clocks;
 mod disks;
 mod joining;
 mod namespaces;

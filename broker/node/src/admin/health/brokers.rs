@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_coordination::metadata::table::BrokerEntry;
-use flowstone_protocol::{BrokerId, pb};
+use flowstone_protocol::{BrokerId, advice, pb};
 
-use crate::admin::causes::CHECK_NETWORK;
+use crate::admin::causes::check_network;
 use crate::health_notes::note;
 
 /// Returns the notes about the listeners and racks of the live `brokers`.
@@ -17,7 +17,14 @@ pub(super) fn setup_notes(brokers: &[&BrokerEntry]) -> Vec<pb::HealthNote> {
                 "broker {} has no rack, although others have one, so most replicas of a partition may be in one zone",
                 broker.id
             );
-            about(broker.id, note("no_rack", what, "set its `node.rack`, and restart it"))
+            about(
+                broker.id,
+                note(
+                    "no_rack",
+                    what,
+                    advice!(racks_listeners_and_replicas_are_evened_out, "set its `node.rack`, and restart it"),
+                ),
+            )
         }));
     }
     notes
@@ -38,7 +45,10 @@ fn listener_notes(brokers: &[&BrokerEntry]) -> Vec<pb::HealthNote> {
             } else {
                 format!("broker {id} has the Kafka listener `{name}`, whose clients cannot use most other brokers")
             };
-            let remedy = "give all brokers the same names in `listen.kafka`, and restart those that you change";
+            let remedy = advice!(
+                racks_listeners_and_replicas_are_evened_out,
+                "give all brokers the same names in `listen.kafka`, and restart those that you change"
+            );
             notes.push(about(id, note("listeners", what, remedy)));
         }
     }
@@ -54,7 +64,7 @@ pub(super) fn link_notes(links: impl Iterator<Item = (BrokerId, BrokerId)>) -> V
     let notes = by_target.into_iter().map(|(to, from)| {
         let what =
             format!("broker{} {} cannot reach broker {to}", if from.len() == 1 { "" } else { "s" }, from.join(", "));
-        about(to, note("network", what, CHECK_NETWORK))
+        about(to, note("network", what, check_network()))
     });
     notes.collect()
 }

@@ -4,12 +4,17 @@ use std::collections::BTreeMap;
 
 use flowstone_coordination::metadata::racks::Racks;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::{BrokerId, pb};
+use flowstone_protocol::{Advice, BrokerId, advice, pb};
 
 use crate::health_notes::Concerned;
 
-const REMEDY: &str = "move a replica of each to another rack with `flowstone partition move`, unless the autopilot \
-                      does; `flowstone cluster health -o wide` lists them";
+fn remedy() -> Advice {
+    advice!(
+        racks_listeners_and_replicas_are_evened_out,
+        "move a replica of each to another rack with `flowstone partition move`, unless the autopilot \
+                      does; `flowstone cluster health -o wide` lists them"
+    )
+}
 
 /// Returns one note for each rack that such partitions depend on.
 pub(super) fn notes(table: &MetadataTable) -> Vec<pb::HealthNote> {
@@ -24,7 +29,7 @@ pub(super) fn notes(table: &MetadataTable) -> Vec<pb::HealthNote> {
     }
     let notes = by_rack.into_iter().map(|(rack, concerned)| {
         let rack = if rack.is_empty() { "the brokers without a rack".to_owned() } else { format!("rack `{rack}`") };
-        concerned.note("racks", |named| format!("{named} would not survive the loss of {rack}"), REMEDY)
+        concerned.note("racks", |named| format!("{named} would not survive the loss of {rack}"), remedy())
     });
     notes.collect()
 }

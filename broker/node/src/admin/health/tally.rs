@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashSet};
 use std::mem::take;
 
 use flowstone_coordination::internal_topics::InternalTopic;
-use flowstone_coordination::metadata::change::PartitionEntry;
+use flowstone_coordination::metadata::change::{Assignment, PartitionEntry};
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::peer::ReplicaReport;
-use flowstone_protocol::{BrokerId, ErrorCode, TopicPartition, pb};
+use flowstone_protocol::{BrokerId, ErrorCode, TopicPartition, advice, pb};
 
 use super::partitions::{Problem, Survey, is_moving};
 use crate::admin::causes::{Cause, Causes};
@@ -33,8 +33,8 @@ pub(super) struct Tally {
     has_fault: bool,
     /// The partitions that only a second look has found unhealthy, and that may be changing their leaders.
     unconfirmed: Option<Concerned>,
-    /// The moves that wait for a faulty broker, by that broker and its fault.
-    stalled: BTreeMap<(BrokerId, Cause), (String, Concerned)>,
+    /// The moves that wait for a faulty broker, by that broker, its fault, and whether they can be cancelled.
+    stalled: BTreeMap<(BrokerId, Cause, bool), (String, Concerned)>,
     is_registry_leaderless: bool,
 }
 
@@ -56,7 +56,8 @@ impl Tally {
                 self.causes.concern([(Cause::DiskFull(broker), String::new())], false);
             }
             for (target, cause, why) in survey.stalled_targets((tp, entry), broker) {
-                let (_, concerned) = self.stalled.entry((target, cause)).or_insert((why, Concerned::default()));
+                let key = (target, cause, Assignment::cancelled(entry).is_ok());
+                let (_, concerned) = self.stalled.entry(key).or_insert((why, Concerned::default()));
                 concerned.add(&topic.name, tp.partition);
             }
         }
@@ -97,21 +98,40 @@ impl Tally {
     pub(super) fn take_notes(&mut self) -> Vec<pb::HealthNote> {
         let registry = self.is_registry_leaderless.then(|| {
             let what = "the schema registry does not answer, because `__schemas` has no leader";
-            note("schemas", what, "start its brokers, or see `flowstone partition recover __schemas --dry-run`")
+            note(
+                "schemas",
+                what,
+                advice!(
+                    coordinators_start_empty_and_groups_come_first,
+                    "start its brokers, or see `flowstone partition recover __schemas --dry-run`"
+                ),
+            )
         });
         let stalled = take(&mut self.stalled).into_iter();
-        let stalled = stalled.map(|((target, _), (why, concerned))| stalled_note(target, &why, concerned));
+        let stalled = stalled
+            .map(|((target, _, can_cancel), (why, concerned))| stalled_note(target, &why, can_cancel, concerned));
         let unconfirmed = self.unconfirmed.take().map(|concerned| {
             let what = |named: &str| format!("{named} lost a leader or a replica in sync just now, as in a hand-over");
-            concerned.note("unconfirmed", what, "ask again: it counts as a fault if it lasts")
+            concerned.note("unconfirmed", what, advice!(not_tested, "ask again: it counts as a fault if it lasts"))
         });
         registry.into_iter().chain(stalled).chain(unconfirmed).collect()
     }
 }
 
 /// Returns the note about moves that wait for the broker `target`, which has the fault `why`.
-fn stalled_note(target: BrokerId, why: &str, concerned: Concerned) -> pb::HealthNote {
-    let remedy = "repair that, or give the moves up with `flowstone partition cancel-move`";
+fn stalled_note(target: BrokerId, why: &str, can_cancel: bool, concerned: Concerned) -> pb::HealthNote {
+    let remedy = if can_cancel {
+        advice!(
+            move_to_a_dead_broker_is_cancelled,
+            "repair that, or give the moves up with `flowstone partition cancel-move --to {target}`"
+        )
+    } else {
+        advice!(
+            dead_broker_and_its_dead_successor_are_replaced,
+            "repair that, since the moves can no longer be cancelled; if broker {target} cannot be repaired, stop it, \
+             and give its replicas to another one: flowstone broker-admin replace {target} NEW"
+        )
+    };
     let note = concerned.note("moves", |named| format!("{named} cannot move to broker {target}: {why}"), remedy);
     pb::HealthNote { broker_id: target.get(), ..note }
 }

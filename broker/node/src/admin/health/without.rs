@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::peer::{DiskProbe, ReplicaReport};
-use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, pb};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, advice, pb};
 
 use crate::cluster::report::{Reports, Rows};
 use crate::health_notes::Concerned;
@@ -148,29 +148,58 @@ impl Need {
         let (kind, why, remedy) = match self {
             Self::Fault(fault, broker) => {
                 let (why, remedy) = match fault {
-                    Fault::DiskHangs => (format!("the disk of broker {broker} hangs"), "repair that disk first"),
-                    Fault::DiskFails => (format!("the disk of broker {broker} fails"), "repair that disk first"),
-                    Fault::DiskStalls => (format!("the disk of broker {broker} is slow or hangs"), "check that disk"),
-                    Fault::DiskFull => (format!("the disk of broker {broker} is full"), "free some space there first"),
-                    Fault::Absent => (format!("broker {broker} is down or does not answer"), "start it first"),
+                    Fault::DiskHangs => (
+                        format!("the disk of broker {broker} hangs"),
+                        advice!(frozen_volumes_are_thawed, "repair that disk first"),
+                    ),
+                    Fault::DiskFails => (
+                        format!("the disk of broker {broker} fails"),
+                        advice!(frozen_volumes_are_thawed, "repair that disk first"),
+                    ),
+                    Fault::DiskStalls => (
+                        format!("the disk of broker {broker} is slow or hangs"),
+                        advice!(slow_disk_gets_its_speed_back, "check that disk"),
+                    ),
+                    Fault::DiskFull => (
+                        format!("the disk of broker {broker} is full"),
+                        advice!(full_disk_is_freed_by_lower_retention, "free some space there first"),
+                    ),
+                    Fault::Absent => (
+                        format!("broker {broker} is down or does not answer"),
+                        advice!(stopped_broker_is_started, "start it first"),
+                    ),
                     Fault::NotInSync => (
                         format!("replicas of broker {broker} are not in sync"),
-                        "`flowstone cluster health` names the cause, and says whether waiting helps",
+                        advice!(
+                            broker_with_a_new_disk_catches_up,
+                            "`flowstone cluster health` names the cause, and says whether waiting helps"
+                        ),
                     ),
                 };
                 ("majority", why, remedy)
             }
-            Self::NoLeader => ("majority", "no leader has confirmed the other replicas".to_owned(), "wait for one"),
-            Self::Move => ("majority", "a move of replicas needs this broker".to_owned(), "wait until it is done"),
+            Self::NoLeader => (
+                "majority",
+                "no leader has confirmed the other replicas".to_owned(),
+                advice!(not_tested, "wait for one"),
+            ),
+            Self::Move => (
+                "majority",
+                "a move of replicas needs this broker".to_owned(),
+                advice!(broker_can_stop_once_its_move_is_done, "wait until it is done"),
+            ),
             Self::OlderRelease(broker) => (
                 "majority",
                 format!("broker {broker} runs an older release, which does not check its disk"),
-                "upgrade it",
+                advice!(not_tested, "upgrade it"),
             ),
             Self::FewReplicas => (
                 "few_replicas",
                 "a majority of one or two replicas is all of them".to_owned(),
-                "use three replicas (`flowstone topic alter TOPIC -r 3`), or accept the pause with `--allow-downtime`",
+                advice!(
+                    racks_listeners_and_replicas_are_evened_out,
+                    "use three replicas (`flowstone topic alter TOPIC -r 3`), or accept the pause with `--allow-downtime`"
+                ),
             ),
         };
         let verb = if matches!(self, Self::NoLeader | Self::OlderRelease(_)) { "might" } else { "would" };

@@ -11,7 +11,7 @@ use crate::access::Caller;
 use crate::cluster::broker_calls::{Runs, SurveyReplica, send};
 use crate::cluster::report::Reports;
 use crate::node::Node;
-use crate::partitions::losses::{best, has_no_files, is_damaged};
+use crate::partitions::losses::{best, has_no_files, is_damaged, readable_elsewhere};
 use crate::partitions::open::LocalReplica;
 
 /// Timeout for asking a broker about its replica. It answers after a second even if it is still reading.
@@ -43,6 +43,23 @@ pub(super) fn is_open(row: &ReplicaReport) -> bool {
 
 pub(super) fn is_quarantined(row: &ReplicaReport) -> bool {
     row.error.as_ref().is_some_and(|error| error.code() == ErrorCode::Quarantined)
+}
+
+/// Fails if a replica only waits for its data directory, or for its files to be saved. A recovery would give it up.
+pub(super) fn check_none_can_return(reports: &Reports, tp: TopicPartition) -> Result<(), Error> {
+    for (broker, _, row) in reports.replicas().filter(|(_, of, _)| *of == tp) {
+        if let Some(error) = &row.error
+            && flowstone_storage::vanished::advice::keeps_records(&error.message)
+        {
+            let text = format!(
+                "the replica on broker {broker} is not lost: {}; if that is impossible, stop the broker to give its \
+                 records up, and run this again",
+                error.message
+            );
+            return Err(Error::new(ErrorCode::InvalidRequest, text));
+        }
+    }
+    Ok(())
 }
 
 /// Checks the replica at `place`, which the operator has named.
@@ -113,7 +130,7 @@ pub(super) async fn chosen<'a>(
                 match has_no_files(&survey) {
                     true if row.role == "pulling" => {}
                     true => found.unusable.push(format!(
-                        "broker {broker} has no record left (`--from {broker}` lets the partition start empty)"
+                        "broker {broker} has no record left (`--from {broker}` lets the partition start empty at offset 0)"
                     )),
                     false => usable.push((place, row, survey)),
                 }
@@ -126,6 +143,14 @@ pub(super) async fn chosen<'a>(
     let best = best(&usable.iter().map(|(.., survey)| survey).collect::<Vec<_>>());
     found.survivor = best.map(|position| {
         let (place, row, survey) = usable.swap_remove(position);
+        found.unusable.extend(usable.iter().filter_map(|(other, _, of_other)| {
+            let offset = readable_elsewhere(&survey, of_other)?;
+            Some(format!(
+                "broker {} can still read skipped records, from offset {offset} on: to keep them, copy that segment to \
+                 broker {} before the recovery",
+                other.broker, place.broker
+            ))
+        }));
         Survivor { place, row, survey: Some(survey) }
     });
     Ok(found)

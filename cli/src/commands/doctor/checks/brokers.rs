@@ -4,6 +4,7 @@ use super::answering;
 use super::findings::{Findings, count, named, not_asked};
 use crate::commands::doctor::facts::Facts;
 use crate::values::moment;
+use flowstone_advice::advice;
 
 /// A broker whose uptime is below this many milliseconds is reported as recently restarted, since it may have crashed.
 /// The report is made only if another broker has been up for a long time ([`LONG`]).
@@ -20,13 +21,21 @@ pub(super) fn restores(facts: &Facts, findings: &mut Findings) {
                 CHECK,
                 Some(id),
                 format!("acknowledged records are lost: {replicas} replica(s) of broker {id} had records that their leaders lack"),
-                "its log names partitions and offsets; save what you need from `set-aside/*.diverged` in its data \
-                 directory, then delete these folders",
+                advice!(diverged_replicas_are_saved_and_deleted, "its log names partitions and offsets; save what you need from `set-aside/*.diverged` in its data \
+                 directory, then delete these folders"),
             );
         }
         if broker.metric("flowstone_directory_outdated").is_some_and(|is_outdated| is_outdated > 0.0) {
             let what = format!("the data directory of broker {id} is an older copy");
-            findings.warning(CHECK, Some(id), what, "start all brokers and wait: its replicas catch up by themselves");
+            findings.warning(
+                CHECK,
+                Some(id),
+                what,
+                advice!(
+                    older_copy_of_a_data_directory_catches_up,
+                    "start all brokers and wait: its replicas catch up by themselves"
+                ),
+            );
         }
     }
 }
@@ -43,18 +52,33 @@ pub(super) fn readiness(facts: &Facts, findings: &mut Findings) {
                     ready += 1;
                 } else {
                     let what = format!("broker {}: {}", broker.id, named(&lost));
-                    findings.warning(CHECK, Some(broker.id), what, "`flowstone cluster health` shows their state");
+                    findings.warning(
+                        CHECK,
+                        Some(broker.id),
+                        what,
+                        advice!(damaged_records_are_given_up, "`flowstone cluster health` shows their state"),
+                    );
                 }
             }
             // The broker serves clients, and the state ends by itself.
             Ok(answer) if is_only_catching_up(&answer.body) => {
                 let what = format!("broker {} is not ready: it is catching up after its start", broker.id);
-                findings.warning(CHECK, Some(broker.id), what, "wait before you stop another broker");
+                findings.warning(
+                    CHECK,
+                    Some(broker.id),
+                    what,
+                    advice!(lost_replica_is_copied_again, "wait before you stop another broker"),
+                );
             }
             Ok(answer) => {
                 let reasons: Vec<String> = answer.body.lines().skip(1).map(str::to_owned).collect();
                 let what = format!("broker {} is not ready: {}", broker.id, named(&reasons));
-                findings.problem(CHECK, Some(broker.id), what, "see its log for details");
+                findings.problem(
+                    CHECK,
+                    Some(broker.id),
+                    what,
+                    advice!(failing_disk_is_repaired, "see its log for details"),
+                );
             }
             Err(reason) => unknown.push(format!("broker {}: {reason}", broker.id)),
         }
@@ -74,7 +98,12 @@ pub(super) fn restarts(facts: &Facts, findings: &mut Findings) {
     let longest = answering(facts).map(|(_, told)| told.uptime_ms).max().unwrap_or(0);
     for (broker, told) in answering(facts).filter(|(_, told)| told.uptime_ms < RECENT_START_MS && longest > LONG) {
         let what = format!("broker {} started {} ago", broker.id, moment::span(told.uptime_ms));
-        findings.warning(CHECK, Some(broker.id), what, "if the restart was not planned, check its log for the cause");
+        findings.warning(
+            CHECK,
+            Some(broker.id),
+            what,
+            advice!(not_tested, "if the restart was not planned, check its log for the cause"),
+        );
     }
     findings.ok_unless_found(CHECK, format!("running for up to {}", moment::span(longest)));
 }

@@ -5,6 +5,7 @@ use super::findings::{Findings, count, named};
 use crate::commands::doctor::facts::{Facts, HANGING};
 use crate::output;
 use crate::values::moment;
+use flowstone_advice::{Advice, advice};
 use std::collections::BTreeMap;
 
 /// Checks whether the cluster has a controller, and whether the controller receives the brokers' heartbeats.
@@ -21,7 +22,15 @@ pub(super) fn controller(facts: &Facts, findings: &mut Findings) {
                 .collect();
             if silent.is_empty() {
                 let what = format!("the cluster has no controller: {reason}");
-                findings.problem(CHECK, None, what, "try again in a moment; the brokers' logs say why");
+                findings.problem(
+                    CHECK,
+                    None,
+                    what,
+                    advice!(
+                        brokers_that_cannot_elect_a_controller_are_connected,
+                        "try again in a moment; if it lasts, check the network between the brokers, whose logs say why"
+                    ),
+                );
             } else {
                 let what =
                     "the cluster has no controller: a majority of the metadata voters must be running".to_owned();
@@ -29,7 +38,13 @@ pub(super) fn controller(facts: &Facts, findings: &mut Findings) {
                     CHECK,
                     None,
                     what,
-                    &format!("start the brokers that do not answer ({})", named(&silent)),
+                    advice!(
+                        swapped_data_directories_are_swapped_back,
+                        "start the brokers that do not answer ({}); if one does not come up, its log says why, such as \
+                         swapped data directories; only if most voters are gone for good, run `flowstone partition \
+                         recover __cluster_metadata 0 --from BROKER`",
+                        named(&silent)
+                    ),
                 );
             }
             return;
@@ -42,7 +57,7 @@ pub(super) fn controller(facts: &Facts, findings: &mut Findings) {
                 CHECK,
                 Some(broker.id),
                 format!("broker {} answers here, but the controller gets no heartbeats from it", broker.id),
-                "allow connections between the brokers (`listen.peer`, `advertise.peer`); its log shows the attempts",
+                advice!(cut_links_are_mended, "allow connections between the brokers (`listen.peer`, `advertise.peer`); its log shows the attempts"),
             );
         }
         if !broker.detail.is_empty() {
@@ -50,7 +65,10 @@ pub(super) fn controller(facts: &Facts, findings: &mut Findings) {
                 CHECK,
                 Some(broker.id),
                 format!("broker {}: {}", broker.id, broker.detail),
-                "`flowstone cluster health` shows the cluster as the controller sees it",
+                advice!(
+                    dead_broker_and_its_dead_successor_are_replaced,
+                    "`flowstone cluster health` shows the cluster as the controller sees it"
+                ),
             );
         }
     }
@@ -60,23 +78,31 @@ pub(super) fn controller(facts: &Facts, findings: &mut Findings) {
 
 pub(super) fn partitions(facts: &Facts, findings: &mut Findings) {
     const CHECK: &str = "partitions";
-    const REMEDY: &str = "`flowstone cluster health` lists the partitions and the brokers they wait for";
+    let remedy = advice!(
+        stopped_broker_is_started,
+        "`flowstone cluster health` lists the partitions and the brokers they wait for"
+    );
     let Ok(health) = &facts.health else {
-        findings.unknown(CHECK, None, "the state of the partitions is unknown without a controller".to_owned(), "");
+        findings.unknown(
+            CHECK,
+            None,
+            "the state of the partitions is unknown without a controller".to_owned(),
+            Advice::NONE,
+        );
         return;
     };
     let of = |count: i32| format!("{count} of {} partitions", health.partitions);
     if health.leaderless > 0 {
         let what = format!("{} have no leader: nothing can be written to them", of(health.leaderless));
-        findings.problem(CHECK, None, what, REMEDY);
+        findings.problem(CHECK, None, what, remedy.clone());
     }
     if health.under_replicated > 0 {
         let what = format!("{} lack a replica: they tolerate fewer failures", of(health.under_replicated));
-        findings.warning(CHECK, None, what, REMEDY);
+        findings.warning(CHECK, None, what, remedy);
     }
     // Some causes, such as damaged records, take neither a leader nor a replica away.
     for (what, remedy) in health.causes.iter().filter(|_| health.leaderless == 0 && health.under_replicated == 0) {
-        findings.problem(CHECK, None, what.clone(), remedy);
+        findings.problem(CHECK, None, what.clone(), advice!(damaged_records_are_given_up, "{remedy}"));
     }
     findings.ok_unless_found(CHECK, format!("all {} have a leader and all replicas", health.partitions));
 }
@@ -86,7 +112,12 @@ pub(super) fn backups(facts: &Facts, findings: &mut Findings) {
     const CHECK: &str = "backups";
     let Some(problems) = facts.health.as_ref().ok().and_then(|health| health.archive_problems.as_ref()) else { return };
     for what in problems {
-        findings.warning(CHECK, None, what.clone(), "`flowstone archive status` says what to do");
+        findings.warning(
+            CHECK,
+            None,
+            what.clone(),
+            advice!(unmounted_archive_is_mounted, "`flowstone archive status` says what to do"),
+        );
     }
     findings.ok_unless_found(CHECK, "the archive has no known problem".to_owned());
 }
@@ -99,7 +130,10 @@ pub(super) fn replicas(facts: &Facts, findings: &mut Findings) {
             count(facts.two_replicas.len(), "topic has", "topics have"),
             named(&facts.two_replicas)
         );
-        let remedy = "use 3 replicas on 3 brokers: `flowstone topic alter TOPIC -r 3`";
+        let remedy = advice!(
+            racks_listeners_and_replicas_are_evened_out,
+            "use 3 replicas on 3 brokers: `flowstone topic alter TOPIC -r 3`"
+        );
         findings.warning("replicas", None, what, remedy);
     }
 }
@@ -108,7 +142,12 @@ pub(super) fn replicas(facts: &Facts, findings: &mut Findings) {
 pub(super) fn notes(facts: &Facts, findings: &mut Findings) {
     for note in facts.health.iter().flat_map(|health| &health.notes) {
         let check = if note.is_about_racks { "racks" } else { "notes" };
-        findings.warning(check, note.broker, note.what.clone(), &note.remedy);
+        findings.warning(
+            check,
+            note.broker,
+            note.what.clone(),
+            advice!(queues_get_their_topics_back, "{}", note.remedy),
+        );
     }
 }
 
@@ -127,7 +166,7 @@ pub(super) fn versions(facts: &Facts, findings: &mut Findings) {
             CHECK,
             None,
             format!("the brokers run different versions: {}", each.join("; ")),
-            "finish the upgrade, one broker at a time",
+            advice!(not_tested, "finish the upgrade, one broker at a time"),
         );
     }
     if levels.len() > 1 {
@@ -135,7 +174,7 @@ pub(super) fn versions(facts: &Facts, findings: &mut Findings) {
             CHECK,
             None,
             format!("the brokers know different feature levels: {}", output::numbers(&levels)),
-            "wait until all have caught up; if the difference remains, check the logs",
+            advice!(not_tested, "wait until all have caught up; if the difference remains, check the logs"),
         );
     }
     let version = versions.keys().next().copied().unwrap_or("an unknown version");
@@ -151,8 +190,8 @@ pub(super) fn transactions(facts: &Facts, findings: &mut Findings) {
             CHECK,
             None,
             format!("open for more than {long}: {}; readers of committed records wait for them", named(ids)),
-            "stop their producers, or `flowstone txn abort ID`",
+            advice!(hanging_transaction_is_aborted, "stop their producers, or `flowstone txn abort ID`"),
         ),
-        Err(reason) => findings.unknown(CHECK, None, reason.clone(), ""),
+        Err(reason) => findings.unknown(CHECK, None, reason.clone(), Advice::NONE),
     }
 }

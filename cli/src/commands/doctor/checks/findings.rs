@@ -2,6 +2,7 @@
 
 use crate::commands::doctor::facts::METRICS_REFUSED;
 use crate::commands::doctor::{Finding, Verdict};
+use flowstone_advice::{Advice, advice};
 
 /// Maximum number of names that `flowstone doctor` lists in one message. Longer lists end with "and N more".
 const NAMED_MAX: usize = 5;
@@ -15,20 +16,20 @@ impl Findings {
         result: Verdict,
         broker: Option<i32>,
         what: String,
-        remedy: &str,
+        remedy: Advice,
     ) {
-        self.0.push(Finding { check, result, broker, what, remedy: remedy.to_owned() });
+        self.0.push(Finding { check, result, broker, what, remedy: remedy.into() });
     }
 
-    pub(super) fn problem(&mut self, check: &'static str, broker: Option<i32>, what: String, remedy: &str) {
+    pub(super) fn problem(&mut self, check: &'static str, broker: Option<i32>, what: String, remedy: Advice) {
         self.add(check, Verdict::Problem, broker, what, remedy);
     }
 
-    pub(super) fn warning(&mut self, check: &'static str, broker: Option<i32>, what: String, remedy: &str) {
+    pub(super) fn warning(&mut self, check: &'static str, broker: Option<i32>, what: String, remedy: Advice) {
         self.add(check, Verdict::Warning, broker, what, remedy);
     }
 
-    pub(super) fn unknown(&mut self, check: &'static str, broker: Option<i32>, what: String, remedy: &str) {
+    pub(super) fn unknown(&mut self, check: &'static str, broker: Option<i32>, what: String, remedy: Advice) {
         self.add(check, Verdict::Unknown, broker, what, remedy);
     }
 
@@ -36,7 +37,7 @@ impl Findings {
     /// check already has a finding.
     pub(super) fn ok_unless_found(&mut self, check: &'static str, what: String) {
         if self.0.iter().all(|finding| finding.check != check) {
-            self.add(check, Verdict::Ok, None, what, "");
+            self.add(check, Verdict::Ok, None, what, Advice::NONE);
         }
     }
 }
@@ -57,9 +58,12 @@ pub(super) fn named(names: &[String]) -> String {
 pub(super) fn not_asked(check: &'static str, unknown: &[String], findings: &mut Findings) {
     if !unknown.is_empty() {
         let remedy = if unknown.iter().all(|reason| reason.ends_with(METRICS_REFUSED)) {
-            "use TLS (--ca) and a login that may describe the cluster"
+            advice!(
+                secured_brokers_are_examined_with_a_login,
+                "use TLS (--ca) and a login that may describe the cluster"
+            )
         } else {
-            "run this on the broker's machine, or open `listen.admin` to this one"
+            advice!(not_tested, "run this on the broker's machine, or open `listen.admin` to this one")
         };
         findings.unknown(check, None, named(unknown), remedy);
     }

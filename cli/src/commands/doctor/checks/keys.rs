@@ -3,6 +3,7 @@
 use super::findings::{Findings, count};
 use crate::commands::doctor::facts::Facts;
 use crate::commands::doctor::keys::{Sampled, Samples};
+use flowstone_advice::advice;
 use flowstone_client::placement::Verdict;
 
 const CHECK: &str = "keys";
@@ -16,10 +17,13 @@ pub(super) fn partitioners(facts: &Facts, findings: &mut Findings) {
         let follows_other = placement.verdict == Verdict::Other && placement.sampled >= KEYS_MIN;
         if follows_other || (*has_key_index && placement.misplaced > 0) {
             let remedy = match &placement.command {
-                Some(command) => format!("`{command}`"),
-                None => "copy its records into a new topic, which places them by its setting".to_owned(),
+                Some(command) => advice!(keys_get_their_partitioner, "`{command}`"),
+                None => advice!(
+                    keys_get_their_partitioner,
+                    "copy its records into a new topic, which places them by its setting"
+                ),
             };
-            findings.warning(CHECK, None, format!("topic {name}: {}", placement.message), &remedy);
+            findings.warning(CHECK, None, format!("topic {name}: {}", placement.message), remedy);
         }
     }
     let keyed = topics.iter().filter(|topic| topic.placement.sampled > 0).count();
@@ -35,7 +39,7 @@ pub(super) fn partitioners(facts: &Facts, findings: &mut Findings) {
             CHECK,
             None,
             format!("{which} not sampled: {why}"),
-            "`flowstone topic describe TOPIC` samples one",
+            advice!(topic_that_doctor_leaves_out_is_sampled, "`flowstone topic describe TOPIC` samples one"),
         );
     }
 }

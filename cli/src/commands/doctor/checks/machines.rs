@@ -5,6 +5,7 @@ use super::findings::{Findings, named, not_asked};
 use crate::commands::doctor::facts::Facts;
 use crate::output;
 use crate::values::moment;
+use flowstone_advice::{Advice, advice};
 
 /// Tolerated difference between a broker's clock and this machine's clock, in milliseconds. Clocks must agree because
 /// retention, lookups by time and transaction timeouts depend on them.
@@ -16,8 +17,10 @@ const FILES_MAX: f64 = 0.8;
 
 pub(super) fn clocks(facts: &Facts, findings: &mut Findings) {
     const CHECK: &str = "clocks";
-    const REMEDY: &str =
-        "synchronize it by NTP (`timedatectl` shows whether it is): retention and timeouts depend on it";
+    let remedy = advice!(
+        clock_and_limit_on_files_are_corrected,
+        "synchronize it by NTP (`timedatectl` shows whether it is): retention and timeouts depend on it"
+    );
     let clocks: Vec<(i32, i64, i64)> = answering(facts)
         .filter_map(|(broker, told)| told.clock_ahead.map(|(ahead, exact)| (broker.id, ahead, exact)))
         .collect();
@@ -29,11 +32,11 @@ pub(super) fn clocks(facts: &Facts, findings: &mut Findings) {
     if off.len() == clocks.len() && clocks.len() > 1 && most.saturating_sub(least) <= CLOCK_AHEAD_MAX {
         let (_, ahead, _) = clocks[0];
         let what = format!("this machine's clock is {} all brokers", apart(-ahead, "ahead of", "behind"));
-        findings.warning(CHECK, None, what, REMEDY);
+        findings.warning(CHECK, None, what, remedy);
     } else {
         for (id, ahead, _) in off {
             let what = format!("the clock of broker {id} is {} the one here", apart(*ahead, "ahead of", "behind"));
-            findings.warning(CHECK, Some(*id), what, REMEDY);
+            findings.warning(CHECK, Some(*id), what, remedy.clone());
         }
     }
     let untold: Vec<String> = answering(facts)
@@ -41,7 +44,7 @@ pub(super) fn clocks(facts: &Facts, findings: &mut Findings) {
         .map(|(broker, _)| format!("broker {} does not report its time", broker.id))
         .collect();
     if !untold.is_empty() {
-        findings.unknown(CHECK, None, named(&untold), "newer versions do");
+        findings.unknown(CHECK, None, named(&untold), advice!(not_tested, "newer versions do"));
     }
     let widest = clocks.iter().map(|(_, ahead, _)| ahead.abs()).max().unwrap_or(0);
     findings.ok_unless_found(CHECK, format!("within {widest} ms of the one here"));
@@ -49,6 +52,14 @@ pub(super) fn clocks(facts: &Facts, findings: &mut Findings) {
 
 fn apart(ahead: i64, ahead_of: &str, behind: &str) -> String {
     format!("{} {}", moment::span(ahead.saturating_abs()), if ahead > 0 { ahead_of } else { behind })
+}
+
+fn free_space() -> Advice {
+    advice!(
+        full_disk_is_freed_by_lower_retention,
+        "free disk space, or lower retention (`retention.ms`, `retention.bytes`); that keeps the jobs under a queue's \
+         hold, so run its workers (`flowstone queue list`)"
+    )
 }
 
 pub(super) fn disks(facts: &Facts, findings: &mut Findings) {
@@ -71,12 +82,7 @@ pub(super) fn disks(facts: &Facts, findings: &mut Findings) {
                 broker.id,
                 output::bytes(free as u64)
             );
-            findings.problem(
-                CHECK,
-                Some(broker.id),
-                what,
-                "free disk space, or lower retention (`retention.ms`, `retention.bytes`)",
-            );
+            findings.problem(CHECK, Some(broker.id), what, free_space());
         } else if share < DISK_FREE_MIN {
             let what = format!(
                 "the disk of broker {} has {} free of {}",
@@ -84,17 +90,12 @@ pub(super) fn disks(facts: &Facts, findings: &mut Findings) {
                 output::bytes(free as u64),
                 output::bytes(total as u64)
             );
-            findings.warning(
-                CHECK,
-                Some(broker.id),
-                what,
-                "free disk space, or lower retention (`retention.ms`, `retention.bytes`)",
-            );
+            findings.warning(CHECK, Some(broker.id), what, free_space());
         }
     }
     match least {
         Some(least) => findings.ok_unless_found(CHECK, format!("{:.0} % free or more", (least * 100.0).floor())),
-        None => findings.unknown(CHECK, None, "no broker reports its disk space".to_owned(), ""),
+        None => findings.unknown(CHECK, None, "no broker reports its disk space".to_owned(), Advice::NONE),
     }
 }
 
@@ -117,7 +118,10 @@ pub(super) fn files(facts: &Facts, findings: &mut Findings) {
                 CHECK,
                 Some(broker.id),
                 format!("broker {} has {open} files open, and its limit is {limit}", broker.id),
-                "raise its hard limit (`LimitNOFILE=` of the service, `ulimit -Hn`), and restart it",
+                advice!(
+                    clock_and_limit_on_files_are_corrected,
+                    "raise its hard limit (`LimitNOFILE=` of the service, `ulimit -Hn`), and restart it"
+                ),
             );
         }
     }

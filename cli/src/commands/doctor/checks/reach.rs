@@ -5,13 +5,15 @@ use crate::commands::doctor::Verdict;
 use crate::commands::doctor::facts::{Broker, BrokerInfo, Facts, Locality, Probe, ProbeFailure};
 use crate::connect::IF_FULL;
 use crate::values::moment;
+use flowstone_advice::{Advice, advice};
 
 /// A certificate that expires within this many milliseconds is reported.
 const CERTIFICATE_LEFT_MIN: i64 = 30 * 24 * 60 * 60 * 1_000;
-/// Advice that `flowstone doctor` prints if an address has a port other than that of the broker's client listener.
-const CLIENT_PORT: &str = "name the port of `listen.client`, 7070 unless set";
-/// Advice for a broker that accepts connections but does not answer.
-const HANGS: &str = "check its log, disk and load; restart it if it is stuck";
+
+/// Returns the advice for a broker that accepts connections but does not answer.
+fn if_stuck() -> Advice {
+    advice!(stuck_broker_is_restarted, "check its log, disk and load; restart it if it is stuck")
+}
 
 /// Checks that a broker answers at each bootstrap address, and that all these brokers belong to the same cluster.
 pub(super) fn servers(facts: &Facts, findings: &mut Findings) {
@@ -26,22 +28,27 @@ pub(super) fn servers(facts: &Facts, findings: &mut Findings) {
                     "{address} is a broker of another cluster ({}) than the first broker that answered",
                     told.cluster
                 ),
-                &format!("give addresses of one cluster; they came from {}", facts.origin),
+                advice!(wrong_servers_are_corrected, "give addresses of one cluster; they came from {}", facts.origin),
             ),
             Ok(_) => {}
             Err(silence) => {
                 let from = format!("the addresses came from {}", facts.origin);
                 let remedy = match silence {
-                    ProbeFailure::NoName(_) => format!("correct the name; {from}"),
-                    ProbeFailure::NoBroker(_) => format!("{CLIENT_PORT}; {from}; {IF_FULL}"),
-                    ProbeFailure::Unreachable(_) => format!("start the broker, or name another one; {from}"),
-                    ProbeFailure::Hangs => HANGS.to_owned(),
+                    ProbeFailure::NoName(_) => advice!(wrong_servers_are_corrected, "correct the name; {from}"),
+                    ProbeFailure::NoBroker(_) => advice!(
+                        wrong_servers_are_corrected,
+                        "name the port of `listen.client`, 7070 unless set; {from}; {IF_FULL}"
+                    ),
+                    ProbeFailure::Unreachable(_) => {
+                        advice!(stopped_broker_is_started, "start the broker, or name another one; {from}")
+                    }
+                    ProbeFailure::Hangs => if_stuck(),
                     // The broker's answer already says what to do.
-                    ProbeFailure::Refused(_) | ProbeFailure::Denied(_) => String::new(),
+                    ProbeFailure::Refused(_) | ProbeFailure::Denied(_) => Advice::NONE,
                 };
                 let what = unanswered(address, silence);
                 let result = if facts.is_reached() { Verdict::Warning } else { Verdict::Problem };
-                findings.add(CHECK, result, None, what, &remedy);
+                findings.add(CHECK, result, None, what, remedy);
             }
         }
     }
@@ -61,8 +68,11 @@ pub(super) fn certificates(facts: &Facts, findings: &mut Findings) {
     for expiry in facts.certificates.iter().filter(|expiry| expiry.left_ms < CERTIFICATE_LEFT_MIN) {
         let (what, span) = (&expiry.what, moment::span(expiry.left_ms.saturating_abs()));
         let remedy = match expiry.broker {
-            Some(_) => "replace the files of `tls.certificate` and `tls.key`; the broker loads them without a restart",
-            None => "replace it",
+            Some(_) => advice!(
+                expiring_certificates_are_replaced,
+                "replace the files of `tls.certificate` and `tls.key`; the broker loads them without a restart"
+            ),
+            None => advice!(expiring_certificates_are_replaced, "replace it with a new one"),
         };
         if expiry.left_ms < 0 {
             findings.problem(CHECK, expiry.broker, format!("{what} expired {span} ago"), remedy);
@@ -97,20 +107,23 @@ pub(super) fn addresses(facts: &Facts, findings: &mut Findings) {
         facts.servers.iter().any(|server| server.told.is_ok() && server.place != Locality::Loopback);
     for broker in &facts.brokers {
         let Broker { id, asked: Probe { address, place, told }, .. } = broker;
-        let advertise = format!("set `advertise.client` of broker {id} to an address by which clients reach it");
+        let advertise = advice!(
+            wrong_advertised_addresses_are_corrected,
+            "set `advertise.client` of broker {id} to an address by which clients reach it"
+        );
         let is_it = |told: &BrokerInfo| told.id == *id && Some(told.cluster.as_str()) == facts.cluster();
-        let mut problem = |what: String, remedy: &str| findings.problem(CHECK, Some(*id), what, remedy);
+        let mut problem = |what: String, remedy: Advice| findings.problem(CHECK, Some(*id), what, remedy);
         match told {
             Ok(told) if is_it(told) => {
                 if *place == Locality::Loopback && is_remote_or_here && !is_remote {
                     let what = format!("broker {id} advertises {address}, which only this machine can use");
-                    findings.warning(CHECK, Some(*id), what, &advertise);
+                    findings.warning(CHECK, Some(*id), what, advertise);
                 }
             }
             _ if *place == Locality::Loopback && is_remote => {
                 problem(
                     format!("broker {id} advertises {address}, which points to this machine instead of the broker"),
-                    &advertise,
+                    advertise,
                 );
             }
             Ok(told) if Some(told.cluster.as_str()) != facts.cluster() => problem(
@@ -118,10 +131,10 @@ pub(super) fn addresses(facts: &Facts, findings: &mut Findings) {
                     "broker {id} should be at {address}, where a broker of another cluster answers ({})",
                     told.cluster
                 ),
-                &advertise,
+                advertise,
             ),
             Ok(told) => {
-                problem(format!("broker {id} should be at {address}, where broker {} answers", told.id), &advertise);
+                problem(format!("broker {id} should be at {address}, where broker {} answers", told.id), advertise);
             }
             Err(silence @ (ProbeFailure::Refused(_) | ProbeFailure::Denied(_))) if facts.is_local() => {
                 let what = format!("broker {id}: {}", unanswered(address, silence));
@@ -129,29 +142,42 @@ pub(super) fn addresses(facts: &Facts, findings: &mut Findings) {
                     CHECK,
                     Some(*id),
                     what,
-                    "the socket leads to one broker; add --ca and a login for the others",
+                    advice!(
+                        secured_brokers_are_examined_with_a_login,
+                        "the socket leads to one broker; add --ca and a login for the others"
+                    ),
                 );
             }
             Err(silence @ ProbeFailure::NoName(_)) => problem(
                 format!("broker {id} at {}", unanswered(address, silence)),
-                &format!("make the name resolvable here (DNS, /etc/hosts), or {advertise}"),
+                advice!(
+                    wrong_advertised_addresses_are_corrected,
+                    "make the name resolvable here (DNS, /etc/hosts), or {advertise}"
+                ),
             ),
             Err(silence) => {
                 let remedy = match (silence, facts.is_heard(*id)) {
                     // The broker's answer already says what to do.
-                    (ProbeFailure::Refused(_) | ProbeFailure::Denied(_), _) => String::new(),
-                    (ProbeFailure::Hangs, _) => HANGS.to_owned(),
-                    (ProbeFailure::NoBroker(_), _) => format!("{advertise}; {IF_FULL}"),
+                    (ProbeFailure::Refused(_) | ProbeFailure::Denied(_), _) => Advice::NONE,
+                    (ProbeFailure::Hangs, _) => if_stuck(),
+                    (ProbeFailure::NoBroker(_), _) => {
+                        advice!(wrong_advertised_addresses_are_corrected, "{advertise}; {IF_FULL}")
+                    }
                     (_, Some(true)) => {
-                        format!(
+                        advice!(
+                            wrong_advertised_addresses_are_corrected,
                             "the controller receives its heartbeats: allow connections from here (firewall, \
                                  port), or {advertise}"
                         )
                     }
-                    (_, Some(false)) => "the controller gets no heartbeats from it either: start it".to_owned(),
-                    (_, None) => "start it, or allow connections from here".to_owned(),
+                    (_, Some(false)) => {
+                        advice!(stopped_broker_is_started, "the controller gets no heartbeats from it either: start it")
+                    }
+                    (_, None) => {
+                        advice!(swapped_data_directories_are_swapped_back, "start it, or allow connections from here")
+                    }
                 };
-                problem(format!("broker {id}: {}", unanswered(address, silence)), &remedy);
+                problem(format!("broker {id}: {}", unanswered(address, silence)), remedy);
             }
         }
     }

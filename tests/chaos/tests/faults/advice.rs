@@ -1,0 +1,13 @@
+//! Tests that make a bad state, do what `cluster health` or `doctor` prints, and reach a healthy cluster.
+//! `tests/advice.md` lists the test of each piece of advice.
+
+mod brokers;
+mod copies;
+mod disks;
+mod empty;
+mod files;
+mod links;
+mod operator;
+mod queues;
+mod reach;
+mod settings;

@@ -1,0 +1,41 @@
+//! Advice about queues.
+
+use super::operator::{DOCTOR, HEALTH, Operator};
+
+#[test]
+fn queues_get_their_topics_back() {
+    let mut operator = Operator::of(1);
+    operator.ok("topic create jobs -p 1");
+    for number in 0..21 {
+        operator.ok(&format!("queue create q{number} --topic jobs"));
+    }
+    operator.ok("topic delete jobs --yes");
+    operator.is_told(DOCTOR, "restore or create the topic");
+    let advice = operator.is_told(HEALTH, "shows all queues");
+    assert!(operator.follows(&advice, "queue list").contains("q9"));
+    operator.ok("topic create jobs -p 1");
+    operator.ok("queue alter q0 --remove-topic jobs");
+    let advice = operator.is_told(HEALTH, "or delete the queue");
+    operator.follows(&advice.replace("TOPIC", "jobs"), "queue alter");
+    operator.is_mended();
+}
+
+#[test]
+#[ignore = "long: waits for several reports about a queue"]
+fn stalled_and_full_queue_goes_on() {
+    let mut operator = Operator::of(1);
+    operator.create_on("jobs", "1");
+    operator.ok("queue create mail --topic jobs --dead-letters dead --attempts 1 --hold 1MiB");
+    operator.ok("topic delete dead --yes");
+    operator.ok("queue work mail -n 1 -- false");
+    let advice = operator.is_told(HEALTH, "shows the cause in each partition");
+    assert!(operator.follows(&advice, "queue describe").contains("dead letters cannot be written"));
+    operator.is_told(HEALTH, "create the topic, or name another one");
+    operator.ok("topic create dead");
+    operator.is_mended();
+
+    operator.ok("bench produce --topic jobs --records 800 --size 1000");
+    let advice = operator.is_told(HEALTH, "or raise the bound with");
+    operator.follows(&advice.replace("SIZE", "1GiB"), "queue alter");
+    operator.is_mended();
+}
