@@ -138,8 +138,9 @@ impl Queue {
     ///
     /// The call returns as soon as it has jobs, and otherwise waits for `wait`. Even without a wait it asks every
     /// leader, which takes some tens of milliseconds. It looks for up to two seconds if the queue has records that a
-    /// leader is slow to deliver. If the future is dropped, its records are given back, and their deliveries do not
-    /// count.
+    /// leader is slow to deliver. Without a job, it also waits up to 15 seconds for a leader to connect, and as long
+    /// for a lock that is being stored. If the future is dropped, its records are given back, and their deliveries do
+    /// not count.
     ///
     /// # Errors
     /// As [`start`](Self::start); `INVALID_REQUEST` unless `count` is 1 to [`JOBS_MAX`]. If no leader can be asked, the

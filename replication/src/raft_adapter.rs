@@ -2,6 +2,9 @@
 //!
 //! - The crate draws election timeouts from the thread's random numbers. The adapter instead derives the timeout from a
 //!   seed, the replica id and the term. It sets the timeout again after every call that may have reset it.
+//! - The crate's election timeout also runs while votes are flushed. The adapter holds it ([`ElectionRound`]).
+//! - With one voter, the crate confirms a read at once, even on a leader that is not that voter. The replica checks
+//!   that first ([`RaftAdapter::can_confirm_reads`]).
 //! - The crate logs through `slog`. The adapter passes the messages to `tracing` and lowers the severity of all but
 //!   errors, because thousands of groups share one process and its log output.
 //! - The crate panics on states that it considers impossible. The panic is caught here, and the replica is reopened.
@@ -18,6 +21,7 @@
 
 mod bridge;
 mod delay;
+mod election_round;
 mod messages;
 mod quiescence;
 mod ticks;
@@ -33,6 +37,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, Ready, SnapshotStatus, StateRole};
 
 use self::delay::Delay;
+use self::election_round::ElectionRound;
 use self::messages::{from_raft_message, to_raft_message};
 use self::ticks::ELECTION_TICKS_MAX;
 use crate::effects::{FetchOrder, Fetched};
@@ -43,7 +48,7 @@ use crate::request::MemberStatus;
 
 pub(crate) use self::messages::request_of;
 pub(crate) use self::quiescence::{QUIESCED_FOLLOWERS_MAX, Quick, QuiescedGroup};
-pub(crate) use self::ticks::{ELECTION_TICKS, HEARTBEAT_TICKS, Ticked};
+pub(crate) use self::ticks::{ELECTION_TICKS, HEARTBEAT_TICKS, ROUND_TRIP_TICKS_MAX, Ticked};
 
 /// Ticks after which a leader again tells a lagging follower to copy a snapshot.
 const SNAPSHOT_RETRY_TICKS: u64 = 10;
@@ -53,6 +58,11 @@ const ACTIVE_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 /// Maximum number of entries by which a replica may lag behind the leader and still be in sync. The lag is measured
 /// from the last entry that the replica has acknowledged. [`Delay`] limits the lag in time.
 const IN_SYNC_ENTRIES: u64 = 4_096;
+/// Steps of a leadership transfer that each take about as long as an acknowledgement: the successor's flush of the last
+/// entries, the flush of its vote, and that of another vote.
+const TRANSFER_STEPS: u64 = 3;
+/// Most ticks that a transfer gets for a slow successor. The leader refuses writes meanwhile.
+const SLOW_TRANSFER_TICKS_MAX: u64 = 150;
 /// Maximum number of members whose last-contact time a leader tracks. No Raft group has that many members.
 const HEARD_MAX: usize = 64;
 /// Maximum bytes of entries in one message to a follower.
@@ -96,6 +106,13 @@ pub(crate) struct RaftAdapter {
     heard: Vec<Contact>,
     /// Term in which the group began, if this replica starts the group's first election at once.
     campaigns_in: Option<u64>,
+    round: ElectionRound,
+    /// Last term in which this replica gave up a pre-vote for a rival.
+    stood_back_in: u64,
+    /// Tick before which this leader cannot expect answers to its heartbeats.
+    answers_due_at: u64,
+    /// Tick before which this leader does not cancel its transfer.
+    transfer_due_at: u64,
 }
 
 impl std::fmt::Debug for RaftAdapter {
@@ -150,6 +167,10 @@ impl RaftAdapter {
             gone: None,
             heard: Vec::new(),
             campaigns_in: campaigns_first.then_some(first_term.get()),
+            round: ElectionRound::over(hard_state.term.get()),
+            stood_back_in: 0,
+            answers_due_at: 0,
+            transfer_due_at: 0,
         };
         caught(|| adapter.set_election_timeout())?;
         Ok(adapter)
@@ -228,13 +249,21 @@ impl RaftAdapter {
         self.is_leader() && self.node.raft.lead_transferee.is_none() && self.is_member()
     }
 
+    /// Returns whether a ReadIndex round proves that this replica leads. It does not if another replica is the only
+    /// voter: the crate then asks no one, and that voter can elect itself at any time.
+    pub(crate) fn can_confirm_reads(&self) -> bool {
+        !self.node.raft.prs().is_singleton() || self.voters.contains(&self.id)
+    }
+
     fn is_member(&self) -> bool {
         self.node.raft.prs().get(self.id).is_some()
     }
 
     fn call<T>(&mut self, f: impl FnOnce(&mut RawNode<RaftLog>) -> T) -> Result<T, Panicked> {
+        let was_leader = self.is_leader();
         let node = &mut self.node;
         let result = caught(|| f(node))?;
+        self.follow_election(was_leader);
         self.set_election_timeout();
         Ok(result)
     }
@@ -313,9 +342,11 @@ impl RaftAdapter {
             // The leader is alive after all, or there is another one.
             self.gone = None;
         }
+        let rival = matches!(message.body, PeerBody::Vote { pre: true, .. }).then_some(message.from);
         let message = to_raft_message(message);
         // Raft drops messages that do not fit, such as an answer from an unknown replica, and repeats what matters.
-        self.call(|node| drop(node.step(message)))
+        self.call(|node| drop(node.step(message)))?;
+        rival.map_or(Ok(()), |rival| self.stand_back_for(rival.get()))
     }
 
     /// Appends committed entries from a snapshot transfer as if the leader had sent them. Does not reset the election
@@ -344,7 +375,24 @@ impl RaftAdapter {
 
     /// Begins to transfer leadership to the replica `to`.
     pub(crate) fn transfer_leader(&mut self, to: ReplicaId) -> Result<(), Panicked> {
+        self.transfer_due_at = self.ticks + self.slow_transfer_ticks(to);
         self.call(|node| node.transfer_leader(to.get()))
+    }
+
+    /// Returns the extra ticks that a transfer to `to` needs because that replica is slow. One that has stopped
+    /// acknowledging gets none, since waiting for it would only keep writes out.
+    pub(crate) fn slow_transfer_ticks(&self, to: ReplicaId) -> u64 {
+        if !self.members().iter().any(|member| member.replica == to && member.in_sync) {
+            return 0;
+        }
+        // Delays are measured at heartbeats, so even a fast follower may show one interval.
+        let delay = self.delay_of(to).saturating_sub(HEARTBEAT_TICKS);
+        (TRANSFER_STEPS * delay).min(SLOW_TRANSFER_TICKS_MAX)
+    }
+
+    /// Returns the ticks that a follower takes to acknowledge an entry of this leader.
+    pub(crate) fn delay_of(&self, follower: ReplicaId) -> u64 {
+        self.heard.iter().find(|contact| contact.id == follower.get()).map_or(0, |contact| contact.delay.ticks)
     }
 
     /// Returns the target of the current leadership transfer.

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use flowstone_storage::data_dir::{Occasion, RUNNING_NAME};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
+use flowstone_storage::vanished::advice::KEEP_RUNNING;
 use flowstone_storage::vanished::{HeldFiles, Listing, Look, Saved};
 use flowstone_storage::{DataDir, DiskFile, Log};
 
@@ -122,10 +123,7 @@ impl Rescue {
         let tp = files.identity().topic_partition;
         let aside = self.data_dir.damaged_dir(tp, files.identity().replica);
         let saved = files.save(&aside).map_err(|error| {
-            format!(
-                "the replica's files were deleted or moved, and are not saved yet ({error}): mend that, and do not stop \
-                 the broker, whose open files still have the records"
-            )
+            format!("the replica's files were deleted or moved, and are not saved yet ({error}): {KEEP_RUNNING}")
         })?;
         self.is_pending.store(false, Ordering::Relaxed);
         self.data_dir.note_vanished(&self.data_dir.replica_dir(tp), now);

@@ -13,8 +13,10 @@ use flowstone_storage::{FlushPool, OVERLAPPING_FLUSHES_MAX};
 /// Kind of a background job. A job must never be delayed by jobs of another kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum JobKind {
-    /// Flushes of logs and hard-state files. Acknowledgements that require durability wait for these jobs.
+    /// Flushes of logs. Acknowledgements that require durability wait for these jobs.
     Flush,
+    /// Flushes of hard-state files. Each may carry the votes of a thousand elections.
+    HardState,
     /// Flushes of logs that have much to write. They may have to wait for their turn at the disk.
     LargeFlush,
     /// Flushes of the journal. Each stands for the flushes of many logs.
@@ -59,6 +61,7 @@ pub trait Workers: Debug + Send + Sync + 'static {
 #[derive(Debug)]
 pub(crate) struct ThreadPools {
     flush: FlushPool,
+    hard_state: FlushPool,
     large_flush: FlushPool,
     journal: FlushPool,
     read: FlushPool,
@@ -70,6 +73,7 @@ impl ThreadPools {
     pub(crate) fn start(flush: usize, read: usize, work: usize) -> std::io::Result<Self> {
         Ok(Self {
             flush: FlushPool::new("flush", flush)?,
+            hard_state: FlushPool::new("votes", flush)?,
             large_flush: FlushPool::new("bulk", flush)?,
             // One more thread waits for the time of the next flush.
             journal: FlushPool::new("journal", OVERLAPPING_FLUSHES_MAX + 1)?,
@@ -84,6 +88,7 @@ impl Workers for ThreadPools {
     fn submit(&self, kind: JobKind, job: Job) {
         let pool = match kind {
             JobKind::Flush => &self.flush,
+            JobKind::HardState => &self.hard_state,
             JobKind::LargeFlush => &self.large_flush,
             JobKind::Journal => &self.journal,
             JobKind::Read => &self.read,

@@ -393,6 +393,7 @@ impl Disk for RealDisk {
                 Err(error)
                     if left > 0 && matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) =>
                 {
+                    self.locked_dirs.create_deleted_target(path)?;
                     left -= 1
                 }
                 made => return made,
@@ -501,11 +502,7 @@ impl Disk for RealDisk {
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
         match file.try_lock() {
-            Ok(()) => {
-                let file = Arc::new(file);
-                self.locked_dirs.add(path, &file);
-                Ok(Some(Box::new(file)))
-            }
+            Ok(()) => Ok(Some(Box::new(self.locked_dirs.add(path, file)?))),
             Err(fs::TryLockError::WouldBlock) => Ok(None),
             Err(fs::TryLockError::Error(error)) => Err(error),
         }

@@ -145,6 +145,7 @@ impl Log {
     /// when the log is reopened.
     pub fn close(mut self) -> Result<RaftIndex, StorageError> {
         self.check_writable()?;
+        self.flush_cut()?;
         let path = self.active.name.log_path(&self.dir);
         let is_long = self.active.zeroed_to > self.active.end || self.active.allocated_to > self.active.end;
         if is_long {

@@ -3,6 +3,7 @@
 //! The log itself does not notice the loss, because writes and flushes of a deleted file succeed. See
 //! `docs/internals/vanished-files.md`.
 
+pub mod advice;
 mod look;
 mod saving;
 

@@ -140,7 +140,8 @@ pub(crate) async fn watch(archive: Arc<Archive>, shards: Weak<Shards<PartitionMa
             let is_found = result.is_ok();
             let allowed = archive.marker.note(result, began, archive.env.now());
             // A broker that has restarted or is cut off may not know of a loss.
-            let is_informed = is_found && matches!(timeout(RETRY_AFTER, node.control.caught_up()).await, Ok(Ok(())));
+            let is_informed = is_found
+                && matches!(timeout(node.control.prolonged(RETRY_AFTER), node.control.caught_up()).await, Ok(Ok(())));
             tell_losses();
             if let Some(shards) = shards.upgrade().filter(|_| is_informed || allowed.is_zero()) {
                 shards.allow_offloading(allowed);

@@ -37,9 +37,9 @@ fn led_here(node: &Node, tp: TopicPartition) -> Option<Arc<OpenPartition>> {
 }
 
 /// Returns whether the log of `partition` has committed the latest change of writers of its `topic`, or a later one.
-async fn write(topic: &Topic, partition: &OpenPartition) -> bool {
+async fn write(node: &Node, topic: &Topic, partition: &OpenPartition) -> bool {
     let Some((writers, version)) = topic.wanted_writers() else { return true };
-    matches!(timeout(WRITE_MAX, set_writers(partition, writers, version)).await, Ok(Ok(())))
+    matches!(timeout(node.control.prolonged(WRITE_MAX), set_writers(partition, writers, version)).await, Ok(Ok(())))
 }
 
 /// The topics that were ever promoted or frozen.
@@ -78,7 +78,8 @@ pub(crate) async fn follow(node: Arc<Node>) {
                 if before.get(&partition.tp) == Some(&wanted) {
                     written.insert(partition.tp, wanted);
                 } else {
-                    due.push(async move { write(topic, &partition).await.then_some((partition.tp, wanted)) });
+                    let node = &*node;
+                    due.push(async move { write(node, topic, &partition).await.then_some((partition.tp, wanted)) });
                 }
             }
         }
@@ -107,7 +108,7 @@ pub(crate) async fn settle(node: &Node, topics: &[String]) -> Result<(), Error> 
         let changed = topics.filter(|topic| topic.wanted_writers().is_some());
         changed.flat_map(|topic| topic.entries().map(|(tp, _)| tp)).collect()
     });
-    let mut deadline = Instant::now() + SETTLE_MAX;
+    let mut deadline = Instant::now() + node.control.prolonged(SETTLE_MAX);
     loop {
         let mut by_leader = BTreeMap::<BrokerId, Vec<TopicPartition>>::new();
         for (tp, leader) in open.iter().filter_map(|tp| Some((*tp, node.leader(*tp).by?))) {
@@ -128,7 +129,7 @@ pub(crate) async fn settle(node: &Node, topics: &[String]) -> Result<(), Error> 
         if open.is_empty() {
             return Ok(());
         } else if open.len() < before {
-            deadline = Instant::now() + SETTLE_MAX;
+            deadline = Instant::now() + node.control.prolonged(SETTLE_MAX);
         } else if Instant::now() >= deadline {
             return Err(node.table.with(|table| unsettled(table, &open)));
         } else {
@@ -150,7 +151,7 @@ impl Runs<SettleWriters> for Mirrors {
 
 async fn settle_here(node: &Node, tp: TopicPartition) -> Option<TopicPartition> {
     let (topic, partition) = (node.table.with(|table| table.topic(tp.topic).cloned())?, led_here(node, tp)?);
-    write(&topic, &partition).await.then_some(tp)
+    write(node, &topic, &partition).await.then_some(tp)
 }
 
 fn unsettled(table: &MetadataTable, open: &BTreeSet<TopicPartition>) -> Error {

@@ -47,7 +47,7 @@ pub(crate) async fn create_internal(node: &Node, name: &str) -> Result<(), Error
     let id = made.topic.as_ref().and_then(|topic| TopicId::from_slice(&topic.topic_id)).ok_or_else(odd_answer)?;
     let partitions = made.topic.map_or(0, |topic| topic.partitions.len());
     // If the topic is not available here in time, the caller has to try again. The topic exists nevertheless.
-    drop(tokio::time::timeout(FIRST_USE_MAX, reached(node, id, partitions)).await);
+    drop(tokio::time::timeout(node.control.prolonged(FIRST_USE_MAX), reached(node, id, partitions)).await);
     Ok(())
 }
 

@@ -10,10 +10,11 @@ use std::collections::BTreeSet;
 /// environment variables.
 const NO_CODES: [&str; 5] = ["DATA_DIR", "RWF_NOWAIT", "HTTPS_PROXY", "NO_PROXY", "READONLY_OVERRIDE"];
 /// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
-const KAFKA_KEYS: [&str; 24] = [
+const KAFKA_KEYS: [&str; 25] = [
     "__connect.errors.topic",
     "__dlq.errors.topic",
     "advertised.listeners",
+    "auto.offset.reset",
     "auto.register.schemas",
     "normalize.schemas",
     "client.rack",
@@ -57,7 +58,9 @@ const TABLE_PROPERTIES: [&str; 3] = ["flowstone.columns", "flowstone.generation"
 const FILE_ENDINGS: [&str; 12] =
     [".js", ".json", ".rs", ".toml", ".md", ".sock", "ca.crt", "ca.key", ".password", ".mjs", ".properties", ".proto"];
 /// Configuration keys that exist only in the cluster-wide configuration, not in a broker's own configuration.
-const CLUSTER_KEYS: [&str; 14] = [
+const CLUSTER_KEYS: [&str; 16] = [
+    "clock.confirmation",
+    "clock.ignored_brokers",
     "limits.share_sessions",
     "limits.share_session_partitions",
     "limits.share_member_bytes",

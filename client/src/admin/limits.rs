@@ -65,7 +65,10 @@ impl Admin {
             let text = "the controller or the broker that answers has a release that reports no limits; upgrade it";
             return Err(Error::new(ErrorCode::Unsupported, text));
         }
-        Ok(Gathered { items: health.limits.into_iter().map(LimitUse::from_pb).collect(), missing: health.limits_missing })
+        Ok(Gathered {
+            items: health.limits.into_iter().map(LimitUse::from_pb).collect(),
+            missing: health.limits_missing,
+        })
     }
 
     /// Lets the transactional ids expire now that begin with `prefix` and were `unused_for` that long. An id with an

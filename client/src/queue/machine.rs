@@ -412,6 +412,11 @@ impl Machine {
         self.demand() == 0 || self.credits.are_all_dry()
     }
 
+    /// Returns whether the stream to each leader has joined or has failed.
+    pub(super) fn has_tried_all_leaders(&self) -> bool {
+        self.routes.is_some() && self.credits.has_tried_all()
+    }
+
     /// Returns whether no delivery can be under way.
     pub(super) fn is_quiet(&self) -> bool {
         self.credits.is_quiet()

@@ -16,6 +16,9 @@ use crate::error::{Error, Result};
 
 /// Time for which a take looks for records that exist, however short its wait is.
 const LOOK_MAX: Duration = Duration::from_secs(2);
+/// Time for which a take without a job waits for the leaders' streams, and again for deliveries that are under way.
+/// Each take has a new session. If it gave up sooner than slow links or disks answer, no take would ever get a job.
+const SLOW_LEADER_MAX: Duration = Duration::from_secs(15);
 /// Time between two questions whether records exist.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// Time for which a take that has jobs waits for further ones.
@@ -59,11 +62,16 @@ pub(super) fn take(queue: &Queue, count: usize, wait: Duration) -> BoxFuture<'_,
         let session = queue.open(Purpose::Take, count)?;
         let shared = &session.0;
         shared.joined(queue.cluster.request_timeout()).await?;
+        let has_asked = |machine: &Machine| machine.has_prefetched() || machine.has_tried_all_leaders();
+        shared.until(Instant::now() + SLOW_LEADER_MAX, has_asked).await?;
         let look_until = Instant::now() + LOOK_MAX;
         if shared.until(deadline, Machine::has_prefetched).await? || look(queue, shared, look_until).await? {
             shared.until(Instant::now() + FILL_MAX, Machine::has_all).await?;
         }
         shared.with(|state, _| state.machine.pause());
+        // A leader confirms the revocation only after the deliveries whose locks it is committing.
+        let is_answered = |machine: &Machine| machine.has_prefetched() || machine.is_quiet();
+        shared.until(Instant::now() + SLOW_LEADER_MAX, is_answered).await?;
         shared.until(Instant::now() + ANSWER_MAX, Machine::is_quiet).await?;
         shared.with(|state, now| state.machine.give_back_surplus(now));
         shared.until(Instant::now() + ANSWER_MAX, Machine::is_confirmed).await?;

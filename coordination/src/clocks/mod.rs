@@ -243,7 +243,17 @@ impl Clocks {
             return Some(self.own.at);
         }
         let own = (!self.comparison.ignored.contains(&self.me)).then_some(self.own.at);
-        self.others().map(|report| report.wall).chain(own).min()
+        self.others().map(|report| report.wall).chain(own).min().filter(|time| !self.shares_doubt_about(*time))
+    }
+
+    /// Returns whether a live broker doubts `time`, and this one has too short a past to know better. Otherwise one new
+    /// disk would end the protection of a cluster whose clocks have all leapt.
+    fn shares_doubt_about(&self, time: Timestamp) -> bool {
+        let is_new = self.own.leap.is_none() && self.own.at < self.own.steady_since.after(WAIT);
+        let counted = self.peers.iter().filter(|(broker, _)| !self.comparison.ignored.contains(*broker));
+        let doubting = counted.filter(|(_, peer)| peer.is_live && peer.was_always_doubted);
+        let mut doubted = doubting.filter_map(|(_, peer)| peer.report(self.now));
+        is_new && doubted.any(|report| distance(report.wall, time) <= LEAP_MIN)
     }
 
     /// Returns the time for new timestamps, if the own clock is behind. Its timestamps would look old later.

@@ -35,6 +35,8 @@ pub(super) struct Peer {
     pub(super) is_live: bool,
     /// When this broker learned of the other one, or last saw it fenced.
     pub(super) live_since: Instant,
+    /// Whether each of its answers so far has doubted its clock. The leap then came before this broker knew it.
+    pub(super) was_always_doubted: bool,
     /// The latest answer, with the moment of its arrival.
     answer: Option<(Instant, Report)>,
     /// When the question that is under way was sent.
@@ -45,7 +47,7 @@ pub(super) struct Peer {
 
 impl Peer {
     pub(super) fn new(now: Instant) -> Self {
-        Self { is_live: true, live_since: now, answer: None, asked_at: None, ended_at: None }
+        Self { is_live: true, live_since: now, was_always_doubted: true, answer: None, asked_at: None, ended_at: None }
     }
 
     /// Begins a question, if one is due.
@@ -64,6 +66,7 @@ impl Peer {
         // An answer that has waited for a paused process would make a right clock look behind.
         if let Some(report) = report.filter(|_| now <= asked_at + ANSWER_MAX) {
             self.answer = Some((now, report));
+            self.was_always_doubted &= report.standing == Standing::Doubted;
         }
     }
 

@@ -258,3 +258,21 @@ fn clocks_of_an_older_release_count_but_get_no_leaderships() {
     assert_eq!(cluster.deletes_by()[0], Some(0));
     assert!(cluster.outvoted(0).is_empty());
 }
+
+#[test]
+fn broker_without_a_last_run_waits_with_those_that_doubt_its_time() {
+    for (error, deletes_by) in [(MONTH, None), (0, Some(0))] {
+        let mut cluster = Cluster::new(&[0, 0, 0]);
+        (0..3).for_each(|broker| cluster.restart(broker, MONTH));
+        cluster.errors[0] = error;
+        cluster.brokers[0] = Clocks::start(id(0), None, &cluster.members, cluster.now, cluster.wall(0));
+        for _ in 0..2 {
+            cluster.run(2);
+            assert_eq!(cluster.deletes_by(), [deletes_by, None, None]);
+            cluster.restart(0, error);
+        }
+        cluster.members.confirmation = Some(7);
+        cluster.run(1);
+        assert_eq!(cluster.deletes_by(), [Some(error); 3]);
+    }
+}

@@ -159,8 +159,10 @@ pub struct Summary {
 
 /// Describes an unfinished upgrade, or a hold that waits for the next one. Returns `None` if there is neither.
 pub fn summary(table: &MetadataTable, hung: &[BrokerId]) -> Option<Summary> {
-    let end_hold =
-        advice!(upgrade_is_finished_by_following_the_notes, "`flowstone cluster upgrade finish` ends the upgrade, and `flowstone cluster upgrade resume` the hold");
+    let end_hold = advice!(
+        upgrade_is_finished_by_following_the_notes,
+        "`flowstone cluster upgrade finish` ends the upgrade, and `flowstone cluster upgrade resume` the hold"
+    );
     let (level, newest, is_held) = (table.feature_level(), newest_level(table), stored::held_since(table).is_some());
     let (what, remedy) = match phase_with(table, hung) {
         Phase::Finished if !is_held => return None,
@@ -195,7 +197,10 @@ pub fn summary(table: &MetadataTable, hung: &[BrokerId]) -> Option<Summary> {
         ),
         Phase::Waiting { left } => (
             format!("the feature level rises to {newest} in {}; until then each broker can go back", roughly(left)),
-            advice!(upgrade_is_finished_by_following_the_notes, "`flowstone cluster upgrade finish` raises it now, and `flowstone cluster upgrade hold` stops the clock"),
+            advice!(
+                upgrade_is_finished_by_following_the_notes,
+                "`flowstone cluster upgrade finish` raises it now, and `flowstone cluster upgrade hold` stops the clock"
+            ),
         ),
     };
     Some(Summary { what, remedy })

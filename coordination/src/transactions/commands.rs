@@ -178,7 +178,8 @@ pub(super) fn decide(table: &TransactionTable, command: TransactionCommand, now:
             Ok((states.into_iter().map(|state| (Arc::clone(&id), Some(state))).collect(), TransactionReply::Done))
         }
         TransactionCommand::Release { mut ids, unused_for } => {
-            let is_free = |known: &Arc<Transaction>| known.has_rested(unused_for, now) || is_injected(Bug::FreeIdsInUse);
+            let is_free =
+                |known: &Arc<Transaction>| known.has_rested(unused_for, now) || is_injected(Bug::FreeIdsInUse);
             ids.retain(|id| table.get(id).is_some_and(is_free));
             let reply = TransactionReply::Released(ids.len());
             Ok((ids.into_iter().map(|id| (id, None)).collect(), reply))

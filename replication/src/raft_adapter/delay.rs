@@ -15,6 +15,10 @@ pub(super) struct Delay {
     term: u64,
     /// Index of the entry that is being timed, and the tick since which the leader has it.
     timed: Option<(u64, u64)>,
+    /// The leader's last entry, and the tick since which the leader has it. That entry is timed next.
+    newest: (u64, u64),
+    /// Ticks that the last acknowledgement took, or that the awaited one has taken so far if that is more.
+    pub(super) ticks: u64,
     pub(super) is_late: bool,
 }
 
@@ -22,16 +26,22 @@ impl Delay {
     /// Returns the state at the tick `now`, at which the follower has acknowledged `matched` of `last` entries.
     #[must_use]
     pub(super) fn at(self, now: u64, term: u64, matched: u64, last: u64) -> Self {
-        if matched >= last {
-            return Self::default();
+        let is_behind = matched < last;
+        let has_grown = self.term != term || self.newest.0 != last;
+        let newest = if has_grown { (last, now) } else { self.newest };
+        let next = Self { term, timed: is_behind.then_some(newest), newest, ticks: 0, is_late: false };
+        if self.term != term {
+            return next;
         }
-        let next = Self { term, timed: Some((last, now)), is_late: false };
-        let Some((index, since)) = self.timed.filter(|_| self.term == term) else { return next };
+        let Some((index, since)) = self.timed else {
+            // An entry that was appended and acknowledged between two ticks took no measurable time.
+            return Self { ticks: if matched > self.newest.0 { 0 } else { self.ticks }, ..next };
+        };
         let waited = now.saturating_sub(since);
         if matched < index {
-            Self { is_late: self.is_late || waited > DELAY_TICKS_MAX, ..self }
+            Self { newest, ticks: self.ticks.max(waited), is_late: self.is_late || waited > DELAY_TICKS_MAX, ..self }
         } else {
-            Self { is_late: self.is_late && waited > RETURN_TICKS_MAX, ..next }
+            Self { ticks: waited, is_late: is_behind && self.is_late && waited > RETURN_TICKS_MAX, ..next }
         }
     }
 }
@@ -60,6 +70,21 @@ mod tests {
         assert_eq!(changes(|now| now.min(500)), [602], "its disk hangs");
         assert_eq!(changes(|now| if now < 500 { 0 } else { now - 90 }), [102], "it stays near the limit");
         assert_eq!(changes(|now| if now < 500 { 0 } else { now - 1 }), [102, 501]);
+    }
+
+    #[test]
+    fn slow_acknowledgement_is_remembered_until_the_next_one() {
+        let waiting = Delay::default().at(0, 1, 6, 7).at(12, 1, 6, 7);
+        let idle = waiting.at(30, 1, 7, 7).at(500, 1, 7, 7);
+        assert_eq!((waiting.ticks, idle.ticks), (12, 30));
+        assert_eq!(idle.at(503, 1, 7, 8).ticks, 30);
+        assert_eq!(idle.at(503, 1, 8, 8).ticks, 0);
+    }
+
+    #[test]
+    fn entry_behind_the_timed_one_counts_from_its_append() {
+        let second_appended = Delay::default().at(0, 1, 6, 7).at(3, 1, 6, 8);
+        assert_eq!(second_appended.at(30, 1, 7, 8).at(33, 1, 8, 8).ticks, 30);
     }
 
     #[test]

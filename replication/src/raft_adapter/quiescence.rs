@@ -178,11 +178,13 @@ impl RaftAdapter {
     /// were caught up, and the shard thread exchanged heartbeats on the leader's behalf.
     ///
     /// `heard` lists each follower with the tick of its last heartbeat response. The oldest of these ticks counts as
-    /// the leader's last contact with a majority.
+    /// the leader's last contact with a majority. On a slow link the ticks include the round trip, which the group's own
+    /// heartbeats now have to make first. They may then lie ahead.
     pub(crate) fn rested(&mut self, until: u64, heard: &[(ReplicaId, u64)]) {
         self.pass(until.saturating_sub(self.ticks));
         self.time_followers();
         let oldest = heard.iter().map(|&(_, at)| at).min().unwrap_or(self.ticks);
+        self.answers_due_at = oldest;
         let since = self.ticks.saturating_sub(oldest);
         self.node.raft.election_elapsed = usize::try_from(since).unwrap_or(usize::MAX);
         for &(replica, at) in heard {

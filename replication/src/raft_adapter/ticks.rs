@@ -1,8 +1,10 @@
 //! The replica's logical clock: when a leader sends heartbeats or steps down, and when a voter starts an election.
 
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, StateRole};
 
+use super::election_round::ElectionRound;
 use super::{Panicked, RaftAdapter, mix};
 
 /// Ticks between a leader's heartbeats.
@@ -10,6 +12,9 @@ pub(crate) const HEARTBEAT_TICKS: u64 = 3;
 /// Election timeout in ticks: a follower forgets a leader that is silent for this long. A leader steps down if it has
 /// not heard from a majority within the same time.
 pub(crate) const ELECTION_TICKS: usize = 7;
+/// Most ticks that a leader allows for the round trip of its first heartbeats, on top of [`ELECTION_TICKS`]. Later
+/// answers follow each other as closely as the heartbeats do, however long the way is.
+pub(crate) const ROUND_TRIP_TICKS_MAX: u64 = 20;
 /// Extra ticks in every election timeout, to allow for replicas' clocks that differ by a tick. Without this margin, a
 /// candidate could request votes too early. Voters that still consider the old leader alive would reject the request.
 const ELECTION_TICKS_MORE: usize = 1;
@@ -48,8 +53,7 @@ impl RaftAdapter {
         let raft = &self.node.raft;
         let of = (raft.term, raft.leader_id, self.gone == Some(raft.term));
         if self.timeout_of != Some(of) {
-            // All replicas must compute the same order, so it does not depend on a broker's own seed.
-            let order = |id: u64| mix(mix(id) ^ mix(raft.term).rotate_left(17));
+            let order = |id: u64| rank(id, raft.term);
             let own = order(self.id);
             let before = self.voters.iter().filter(|&&id| id != self.id && id != raft.leader_id && order(id) < own);
             let place = before.count().min(ELECTION_TICKS);
@@ -66,6 +70,57 @@ impl RaftAdapter {
         let raft = &mut self.node.raft;
         if self.campaigns_in.is_some_and(|term| raft.term <= term) && raft.leader_id == raft::INVALID_ID {
             raft.election_elapsed = raft.election_elapsed.max(self.timeout - 1);
+        }
+    }
+
+    /// Notes a vote or a victory that the last call of the Raft crate has brought.
+    pub(super) fn follow_election(&mut self, was_leader: bool) {
+        let raft = &self.node.raft;
+        if raft.term != self.round.term && raft.vote != raft::INVALID_ID {
+            self.round = ElectionRound::begin(raft.term, self.ticks);
+        }
+        if raft.leader_id != raft::INVALID_ID {
+            self.round.waits_until = 0;
+        }
+        if self.is_leader() && !was_leader {
+            self.answers_due_at = self.ticks + self.round.ticks_since_sent(self.ticks).min(ROUND_TRIP_TICKS_MAX);
+        }
+    }
+
+    /// Notes that this replica's vote in the current term is durable, and leaves now.
+    pub(crate) fn vote_sent(&mut self) {
+        let raft = &self.node.raft;
+        if raft.leader_id == raft::INVALID_ID {
+            // Each leader begins its term with an entry, so the terms between the log's last and this one had none.
+            let failed_rounds = raft.term.saturating_sub(raft.raft_log.last_term() + 1);
+            self.round.sent(self.ticks, failed_rounds);
+        }
+    }
+
+    /// Gives up this replica's pre-vote if it has just granted one to `rival`, which comes first in this term.
+    ///
+    /// On a slow link the two requests cross. Both replicas would become candidates, and split the vote. A replica
+    /// stands back only once in a term, because the rival may be unable to hear the answers.
+    pub(super) fn stand_back_for(&mut self, rival: u64) -> Result<(), Panicked> {
+        let raft = &self.node.raft;
+        let term = raft.term;
+        let has_granted = raft.msgs.last().is_some_and(|answer| {
+            answer.get_msg_type() == MessageType::MsgRequestPreVoteResponse && answer.to == rival && !answer.reject
+        });
+        let is_preferred = self.campaigns_in.is_some_and(|first| term <= first);
+        let comes_later = !is_preferred && rank(rival, term) < rank(self.id, term);
+        if raft.state == StateRole::PreCandidate && has_granted && comes_later && self.stood_back_in != term {
+            self.stood_back_in = term;
+            self.call(|node| node.raft.become_follower(term, raft::INVALID_ID))?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the election clock from counting the ticks before `start`.
+    fn count_from(&mut self, start: u64) {
+        if start > 0 && !is_injected(Bug::FixedElectionTimeout) {
+            let counted = usize::try_from(self.ticks.saturating_sub(start)).unwrap_or(usize::MAX);
+            self.node.raft.election_elapsed = self.node.raft.election_elapsed.min(counted);
         }
     }
 
@@ -124,6 +179,7 @@ impl RaftAdapter {
     pub(crate) fn tick(&mut self) -> Result<Ticked, Panicked> {
         self.ticks += 1;
         if !self.is_leader() {
+            self.count_from(self.round.waits_until);
             let due = self.call(RawNode::tick)?;
             return Ok(if due { Ticked::Step } else { Ticked::Done });
         }
@@ -143,23 +199,31 @@ impl RaftAdapter {
     /// Handles one tick of a leader's election clock. The leader steps down if it has not heard from a majority, and
     /// cancels a leadership transfer that took too long.
     pub(super) fn check_quorum(&mut self) -> Result<Ticked, Panicked> {
+        self.count_from(self.answers_due_at);
         self.node.raft.election_elapsed += 1;
         if self.node.raft.election_elapsed < ELECTION_TICKS {
             return Ok(Ticked::Done);
         }
         self.node.raft.election_elapsed = 0;
         let id = self.id;
+        let is_transfer_late = self.ticks >= self.transfer_due_at;
         self.call(|node| {
             let mut message = Message::default();
             message.set_msg_type(MessageType::MsgCheckQuorum);
             message.from = id;
             // This message has no error.
             drop(node.raft.step(message));
-            if node.raft.state == StateRole::Leader && node.raft.lead_transferee.is_some() {
+            if node.raft.state == StateRole::Leader && node.raft.lead_transferee.is_some() && is_transfer_late {
                 node.raft.abort_leader_transfer();
                 return Ticked::Step;
             }
             if node.raft.state == StateRole::Leader { Ticked::Done } else { Ticked::Step }
         })
     }
+}
+
+/// Returns the number by which the voters of `term` are ordered. All replicas must compute the same order, so it does
+/// not depend on a broker's own seed.
+fn rank(voter: u64, term: u64) -> u64 {
+    mix(mix(voter) ^ mix(term).rotate_left(17))
 }

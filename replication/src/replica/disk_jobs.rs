@@ -14,7 +14,10 @@ impl<M: Machine> Replica<M> {
     /// Requests a log flush if a response, a message or a checkpoint is waiting for a flush. Also requests the write of
     /// a pending checkpoint once all its log entries are flushed.
     pub(super) fn order_disk_jobs(&mut self, fx: &mut Effects<M>) {
-        let is_wanted = self.flushes.is_wanted() || self.checkpoints.wait_for_flush() || self.is_flush_waited_for();
+        let is_wanted = self.flushes.is_wanted()
+            || self.checkpoints.wait_for_flush()
+            || self.truncation.is_waiting()
+            || self.is_flush_waited_for();
         if is_wanted && let Some(job) = self.raft.log_mut().flush_job() {
             fx.flush = Some(FlushOrder { job, bytes: self.flushes.begin(self.raft.ticks()) });
         }

@@ -9,7 +9,10 @@ use crate::peer::PeerMessage;
 use crate::reply::Reply;
 use crate::state_machine::Machine;
 
-/// Timeout of a leadership transfer, in ticks.
+/// Factor by which a leader's flush must be slower than a follower's acknowledgement for that follower to take over.
+/// On equal disks it stays below that, even if it waits for another flush and includes the folder.
+const TIMES_SLOWER: u64 = 5;
+/// Timeout of a leadership transfer to a fast replica, in ticks.
 const TRANSFER_TICKS: u64 = 20;
 /// Ticks for which a replica keeps an order to take over. The leader waits longer than that for its election.
 const TAKE_OVER_TICKS: u64 = 3;
@@ -45,7 +48,7 @@ impl<M: Machine> Replica<M> {
             .with_partition(partition)),
             (None, Some(to)) => {
                 self.raft.transfer_leader(to)?;
-                let until = self.raft.ticks() + TRANSFER_TICKS;
+                let until = self.raft.ticks() + TRANSFER_TICKS + self.raft.slow_transfer_ticks(to);
                 self.transfer = Some(Box::new(LeadershipTransfer { reply, to, until }));
                 return Ok(());
             }
@@ -58,8 +61,8 @@ impl<M: Machine> Replica<M> {
     ///
     /// A slow leader stalls the partition, because a leader acknowledges writes only after its own flush, even if a
     /// majority has flushed. No election replaces such a leader, as it still sends heartbeats. The successor is the
-    /// replica that has flushed the most entries. The successor must have flushed more than the current leader: if all
-    /// disks are slow, a transfer gains nothing.
+    /// replica that has flushed the most entries. It must be ahead of the leader, and much faster. If all disks are
+    /// slow, a follower is often ahead by chance, and a transfer gains nothing.
     pub(super) fn leave_slow_disk(&mut self, fx: &mut Effects<M>) -> Result<(), Ended> {
         if !self.flushes.is_slow(self.raft.ticks())
             || !self.raft.takes_proposals()
@@ -72,6 +75,9 @@ impl<M: Machine> Replica<M> {
         }
         let persisted = self.raft.persisted();
         let Some(to) = self.raft.best_successor_beyond(persisted) else { return Ok(()) };
+        if self.flushes.running_for(self.raft.ticks()) < TIMES_SLOWER * self.raft.delay_of(to) {
+            return Ok(());
+        }
         tracing::warn!(tp = %self.config.tp, %to, "a flush takes too long on this broker: transferring leadership");
         fx.is_disk_slow = true;
         self.flushes.defer_slow(self.raft.ticks());

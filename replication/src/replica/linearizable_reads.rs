@@ -32,7 +32,11 @@ impl<M: Machine> Replica<M> {
         }
         let high_watermark = self.log().high_watermark();
         self.linearizable.answer(self.applied, high_watermark, &mut fx.answers);
-        if self.leadership.is_serving()
+        if !self.raft.can_confirm_reads() {
+            let text = "this replica was removed from the partition; look up the leader and try again";
+            let error = Error::new(ErrorCode::NotLeader, text).with_partition(self.config.tp.partition);
+            self.linearizable.fail_all(&error, &mut fx.answers);
+        } else if self.leadership.is_serving()
             && let Some(request) = self.linearizable.next_request()
         {
             self.raft.read_index(request)?;

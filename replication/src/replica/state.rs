@@ -27,5 +27,5 @@ pub(super) use self::members::Members;
 pub(super) use self::readable_records::ReadableRecords;
 pub(super) use self::recent_keys::RecentKeys;
 pub(super) use self::rollback_guard::{LogEnd, RollbackGuard};
-pub(super) use self::truncation::Truncation;
+pub(super) use self::truncation::{Truncation, TruncationStep};
 pub(super) use self::unflushed_readies::{UnflushedReadies, UnflushedReady};

@@ -75,10 +75,12 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Returns whether a single small flush is all that the shard has to do, on a fast disk.
+    /// Returns whether a single small flush is all that the shard has to do, on a fast disk. A shard whose clock
+    /// ticks has replicas with peers, and their heartbeats must never wait for a disk.
     fn is_flush_alone(&self) -> bool {
         let bytes_max = self.shared.config.inline_flush_bytes_max;
         matches!(&self.flushes.requested[..], [(_, order)] if order.bytes <= bytes_max && bytes_max > 0)
+            && self.timers.tick_at.is_none()
             && self.flushes.in_flight == 0
             && self.flushes.average_time < SLOW_FLUSH
             && self.port.inbox.is_empty()
@@ -100,8 +102,7 @@ impl<M: Machine> Shard<M> {
     /// Runs a log flush on the shard's own thread. Used if a single replica needs a flush, no message is waiting and
     /// the disk is fast: passing the flush to a pool would take longer than the flush.
     ///
-    /// If the disk suddenly hangs, this flush blocks the whole shard. The shard then sends no heartbeats, so other
-    /// brokers take over its partitions after an election timeout. Later flushes run on the pool, because one hung
+    /// If the disk suddenly hangs, this flush blocks the whole shard. Later flushes run on the pool, because one hung
     /// flush keeps the average flush time far above [`SLOW_FLUSH`] even after dozens of fast flushes.
     fn flush_inline(&mut self) {
         let Some((key, order)) = self.flushes.requested.pop() else { return };

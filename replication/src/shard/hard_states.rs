@@ -38,7 +38,7 @@ impl<M: Machine> Shard<M> {
                     if let Some(job) = flush {
                         let port = Arc::clone(&self.port);
                         self.shared.workers.submit(
-                            JobKind::Flush,
+                            JobKind::HardState,
                             Box::new(move || {
                                 drop(port.inbox.report(Message::HardStatesFlushed { file: number, done: job.run() }));
                             }),

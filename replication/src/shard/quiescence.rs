@@ -25,7 +25,8 @@
 //! - the checksums differ,
 //! - a group heartbeat is missing,
 //! - the follower does not know the session, because either side has restarted,
-//! - either side received nothing for [`ELECTION_TICKS`], or the stream between the two brokers broke.
+//! - either side received nothing for [`ELECTION_TICKS`], to which the leader's side adds the round trip,
+//! - the stream between the two brokers broke.
 //!
 //! The clock of each replica then continues from the last group heartbeat. Followers start elections one after the
 //! other as usual, and a leader that does not hear from a majority steps down.
@@ -41,7 +42,7 @@ use super::Shard;
 use super::state::quiescence::{Heard, HeartbeatSender, Lane, QuiescedState, sum_of};
 use super::state::slot::State;
 use crate::peer::{GroupHeartbeat, GroupHeartbeatAnswer, HeartbeatEntry, PeerBody, PeerMessage};
-use crate::raft_adapter::{ELECTION_TICKS, HEARTBEAT_TICKS, QUIESCED_FOLLOWERS_MAX};
+use crate::raft_adapter::{ELECTION_TICKS, HEARTBEAT_TICKS, QUIESCED_FOLLOWERS_MAX, ROUND_TRIP_TICKS_MAX};
 use crate::state_machine::Machine;
 use crate::transport::GroupMessage;
 
@@ -136,7 +137,7 @@ impl<M: Machine> Shard<M> {
         let until = self.ticks.saturating_sub(1);
         let lanes = quiet.others().map(|(at, other)| {
             let told = quiet.lanes[at].and_then(|lane| self.sessions.told.get(&lane));
-            Some((other, told?.answered_at))
+            told.map(|told| (other, told.answered_at + told.round_trip))
         });
         if let Some(together) = lanes.collect::<Option<Vec<_>>>().filter(|together| !together.is_empty()) {
             replica.rested(until, &together);
@@ -238,6 +239,7 @@ impl<M: Machine> Shard<M> {
                 number: 0,
                 answered: 0,
                 answered_at: self.ticks,
+                round_trip: ROUND_TRIP_TICKS_MAX,
                 is_awaited: false,
                 groups: 0,
                 sum: 0,
@@ -349,6 +351,10 @@ impl<M: Machine> Shard<M> {
         }
         told.answered = answer.number;
         told.answered_at = self.ticks;
+        told.round_trip = match told.number - answer.number {
+            0 => 0,
+            sent_since => ((sent_since + 1) * HEARTBEAT_TICKS).min(ROUND_TRIP_TICKS_MAX),
+        };
         for row in answer.left {
             let Some((index, at)) = self.find(&row, lane, true) else { continue };
             self.apply_skipped_heartbeats(index);
@@ -516,8 +522,8 @@ impl<M: Machine> Shard<M> {
     pub(super) fn end_silent(&mut self) {
         let is_silent = |at: u64| self.ticks >= at + SILENCE_TICKS;
         let sessions = &self.sessions;
-        let told: Vec<_> =
-            sessions.told.iter().filter(|(_, told)| is_silent(told.answered_at)).map(|(lane, _)| *lane).collect();
+        let unanswered = sessions.told.iter().filter(|(_, told)| is_silent(told.answered_at + told.round_trip));
+        let told: Vec<_> = unanswered.map(|(lane, _)| *lane).collect();
         let heard: Vec<_> =
             sessions.heard.iter().filter(|(_, heard)| is_silent(heard.heard_at)).map(|(lane, _)| *lane).collect();
         for lane in told {

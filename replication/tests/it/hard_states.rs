@@ -115,6 +115,58 @@ fn flushed_index_excludes_entries_about_to_be_truncated() {
     assert_eq!(says.flushed, RaftIndex::new(3), "entry 4 is about to be replaced");
 }
 
+/// Checks that the follower answers both kinds of heartbeat of the leader of term 3, and sends nothing else.
+#[track_caller]
+fn assert_only_heartbeats_are_answered(shell: &mut Shell<Ledger>) {
+    shell.sent.retain(|message| message.term == Term::new(3));
+    shell.step([
+        message(CANDIDATE, 3, PeerBody::Heartbeat { commit: RaftIndex::new(0) }),
+        message(CANDIDATE, 3, PeerBody::ReadIndex { request: 7 }),
+    ]);
+    let sent: Vec<PeerBody> = shell.sent.drain(..).map(|message| message.body).collect();
+    let are_answers =
+        matches!(sent[..], [PeerBody::HeartbeatResponse { .. }, PeerBody::ReadIndexAnswer { request: 7, .. }]);
+    assert!(are_answers, "{sent:?}");
+}
+
+#[test]
+fn heartbeats_are_answered_while_term_and_entries_are_flushed() {
+    let mut shell = follower();
+    shell.holds_hard_states = true;
+    shell.step([append(5, 3, 2)]);
+    assert_only_heartbeats_are_answered(&mut shell);
+}
+
+#[test]
+fn heartbeats_are_answered_at_each_step_of_a_truncation() {
+    let mut shell = follower();
+    shell.step([append(4, 3, 2)]);
+    // The flushes of the old entries, of the cut, and of the new entry.
+    for term_of_entry in [Some(2), None, Some(3)] {
+        assert_eq!(shell.replica.log().term_at(RaftIndex::new(4)), term_of_entry.map(Term::new));
+        assert_only_heartbeats_are_answered(&mut shell);
+        let flushed = shell.run_flush().expect("the flush is left to the pool");
+        shell.step([flushed]);
+    }
+    assert_eq!(shell.replica.persisted(), RaftIndex::new(4));
+}
+
+#[test]
+fn voter_starts_no_election_while_its_vote_is_flushed_and_does_later() {
+    let mut shell = follower();
+    shell.holds_flushes = false;
+    shell.holds_hard_states = true;
+    shell.step([vote(3)]);
+    let has_campaigned_after = |shell: &mut Shell<Ledger>, ticks: usize| {
+        (0..ticks).for_each(|_| shell.step([Event::Tick]));
+        shell.sent.iter().any(|message| matches!(message.body, PeerBody::Vote { .. }))
+    };
+    has_campaigned_after(&mut shell, 30);
+    shell.holds_hard_states = false;
+    assert!(!has_campaigned_after(&mut shell, 60), "the other voters may be as slow");
+    assert!(has_campaigned_after(&mut shell, 30), "the candidate has died");
+}
+
 /// A broker with one shard and one replica.
 struct Broker {
     dir: Arc<DataDir>,
@@ -274,7 +326,7 @@ fn opening_records_entries_above_flushed_index() {
 fn replica_is_not_reopened_during_flush_of_its_vote() {
     let sim = SimDisk::new(1);
     let mut broker = Broker::start(&sim);
-    broker.jobs.hold(Some(JobKind::Flush));
+    broker.jobs.hold(Some(JobKind::HardState));
     broker.deliver(LEADER, 7, call(7));
     broker.until("its vote is being flushed", |it| it.jobs.held() > 0);
     // The replica ends before its vote is durable, as a write to its log fails.
@@ -292,7 +344,7 @@ fn replica_is_not_reopened_during_flush_of_its_vote() {
     broker.jobs.hold(None);
     broker.until("the replica is reopened", |it| it.shards.replicas().count() == 1);
     // After the reopening, a vote must wait for its own flush.
-    broker.jobs.hold(Some(JobKind::Flush));
+    broker.jobs.hold(Some(JobKind::HardState));
     broker.deliver(CANDIDATE, 10_000, call(10_000));
     broker.until("that is being flushed", |it| it.jobs.held() > 0);
     for _ in 0..10 {

@@ -213,6 +213,17 @@ fn removed_leader_does_not_act_as_only_member() {
 }
 
 #[test]
+fn removed_leader_beside_one_voter_confirms_no_read() {
+    let mut place = one_of(&[US, LEADER], LogConfig::default());
+    about_to_go(&mut place);
+    elected(&mut place, 3, 4, message(LEADER, 2, PeerBody::TimeoutNow));
+    assert_eq!(place.shell.replica.status().role, Role::Leader);
+    let (reply, answer) = reply();
+    place.shell.step([Event::ReadIndex { reply }]);
+    assert_eq!(answered(answer).unwrap_err().code, ErrorCode::NotLeader);
+}
+
+#[test]
 fn leader_removed_during_flush_leads_until_successor_does() {
     let mut place = one_of_three();
     about_to_go(&mut place);

@@ -20,6 +20,7 @@ use super::layout::{LOCK_NAME, MANIFEST_NAME, TOPICS_NAME};
 use super::manifest::Manifest;
 use super::{DataDir, HISTORY_NAME};
 use crate::disk::{DirLock, Whereabouts, small_file};
+use crate::vanished::advice::{KEEP_RUNNING, PUT_BACK};
 
 /// Whether the broker can still wait for a data directory that was moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,13 +166,11 @@ impl DataDir {
         let path = self.path.display();
         if self.whereabouts() == Whereabouts::Moved {
             return format!(
-                "the data directory {path} was moved or unmounted, and has taken the records with it: put it back, and \
-                 the broker goes on by itself; do not restart the broker before that"
+                "the data directory {path} was moved or unmounted, and has taken the records with it: {PUT_BACK}"
             );
         }
         format!(
-            "files of the data directory {path} were deleted, and cannot be written again ({error}): mend that, and do \
-             not stop the broker, whose open files still have the records"
+            "files of the data directory {path} were deleted, and cannot be written again ({error}): {KEEP_RUNNING}"
         )
     }
 }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use flowstone_protocol::RaftIndex;
 
 use super::Log;
-use super::journaled::SegmentFlush;
+use super::journaled::{JournaledSegments, SegmentFlush};
 use super::running_flushes::RunningFlushes;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::StorageError;
 use crate::journal::{Append, ENTRY_BYTES_MAX};
 use crate::segment::segment_name::SegmentName;
@@ -25,8 +25,18 @@ pub struct FlushJob {
     sync_dir: bool,
     /// What the journal can store in place of this flush.
     append: Option<Append>,
+    around_cut: Option<Box<CutFiles>>,
     is_large: bool,
     covers: RaftIndex,
+}
+
+/// The further files that the flushes before and after a cut of the log cover.
+#[derive(Debug)]
+struct CutFiles {
+    /// A cut makes the journal's entries invalid, so the segments must do without them first.
+    journaled: JournaledSegments,
+    /// The segment whose index file was cut.
+    index_of: Option<SegmentName>,
 }
 
 impl FlushJob {
@@ -67,6 +77,13 @@ impl FlushJob {
     fn flush(&self) -> Result<(), StorageError> {
         // Oldest first: the flush of a growing segment can take long, and its entries are useless without the older ones.
         self.files.iter().try_for_each(|file| file.run(&self.dir))?;
+        if let Some(files) = &self.around_cut {
+            files.journaled.flush(&self.dir)?;
+            if let Some(path) = files.index_of.map(|segment| segment.index_path(&self.dir)) {
+                let index = self.disk.open(&path, OpenMode::ReadWrite);
+                index.and_then(|index| index.sync_data()).map_err(StorageError::io("flush", &path))?;
+            }
+        }
         if self.sync_dir {
             self.disk.sync_dir(&self.dir).map_err(StorageError::io("flush", &self.dir))?;
         }
@@ -109,6 +126,10 @@ struct Dirty {
     dir: bool,
     /// Whether the log was written during a flush, since the last time that a flush began with none running.
     was_written_meanwhile: bool,
+    /// Whether the log's own files must be flushed, because the log is about to be cut or has just been.
+    own_files: bool,
+    /// Whether the active segment's index file was cut.
+    cut_index: bool,
 }
 
 impl Flushes {
@@ -145,9 +166,18 @@ impl Flushes {
         self.dirty.was_written_meanwhile
     }
 
-    /// Returns whether the next flush must cover a sealed segment or the directory.
+    /// Returns whether the next flush must cover a sealed segment, the directory or a cut.
     pub(super) fn has_more_than_appends(&self) -> bool {
-        self.dirty.dir || !self.dirty.sealed.is_empty()
+        self.dirty.dir || !self.dirty.sealed.is_empty() || self.dirty.own_files
+    }
+
+    /// Makes a flush of the active segment due that does not use the journal.
+    pub(super) fn want_own_files(&mut self) {
+        self.dirty.own_files = true;
+    }
+
+    pub(super) fn note_index_cut(&mut self) {
+        self.dirty.cut_index = true;
     }
 
     pub(super) fn note_written(&mut self, bytes: u64) {
@@ -189,7 +219,7 @@ impl Flushes {
         Ok(())
     }
 
-    /// Updates the flush state after the entries from index `from` on were truncated and the truncation was flushed.
+    /// Updates the flush state after the entries from index `from` on were cut off.
     pub(super) fn note_truncated(&mut self, from: RaftIndex) {
         let before = RaftIndex::new(from.get() - 1);
         self.dirty.active_bytes = 0;
@@ -209,15 +239,29 @@ impl Log {
     pub fn flush_job(&mut self) -> Option<FlushJob> {
         let append =
             if self.is_flush_due() { self.append_for_journal() } else { Some(self.append_beside_running_flushes()?) };
+        let job = self.take_dirty(append);
+        self.flushes.running.begin(job.covers, job.append.as_ref().map(|append| append.bytes.len() as u32));
+        Some(job)
+    }
+
+    /// Flushes a cut on the calling thread, if one is not durable yet. Other flushes may be running.
+    pub(super) fn flush_cut(&mut self) -> Result<(), StorageError> {
+        if self.flushes.dirty.own_files { self.take_dirty(None).flush() } else { Ok(()) }
+    }
+
+    /// Returns a job for all changes that no flush covers yet.
+    fn take_dirty(&mut self, append: Option<Append>) -> FlushJob {
         self.journaled.drop_copy();
         let clean = Dirty { was_written_meanwhile: self.flushes.is_running(), ..Dirty::default() };
-        let Dirty { sealed, active_bytes, dir: sync_dir, .. } = std::mem::replace(&mut self.flushes.dirty, clean);
+        let Dirty { sealed, active_bytes, dir: sync_dir, own_files, cut_index, .. } =
+            std::mem::replace(&mut self.flushes.dirty, clean);
+        let index_of = cut_index.then_some(self.active.name);
+        let around_cut = own_files.then(|| Box::new(CutFiles { journaled: self.journaled.segments(), index_of }));
         let is_large = u64::from(active_bytes) > ENTRY_BYTES_MAX || !sealed.is_empty();
-        let active = (active_bytes > 0).then(|| (self.active.name, Arc::clone(&self.active.log)));
+        let active = (active_bytes > 0 || own_files).then(|| (self.active.name, Arc::clone(&self.active.log)));
         let files = sealed.into_iter().chain(active).map(|(name, file)| self.journaled.flush_of(name, file)).collect();
         let (disk, dir, covers) = (Arc::clone(&self.disk), Arc::clone(&self.dir), self.last_index());
-        self.flushes.running.begin(covers, append.as_ref().map(|append| append.bytes.len() as u32));
-        Some(FlushJob { disk, dir, files, sync_dir, append, is_large, covers })
+        FlushJob { disk, dir, files, sync_dir, append, around_cut, is_large, covers }
     }
 
     /// Returns what the journal must store for a flush that begins before the running ones have ended; `None` if no such
@@ -241,8 +285,7 @@ impl Log {
     /// Returns whether a flush should start: the log is writable, has unflushed changes, and no flush is running.
     /// Rolling a segment counts as a change.
     pub fn is_flush_due(&self) -> bool {
-        let Dirty { sealed, active_bytes, dir, .. } = &self.flushes.dirty;
-        let is_dirty = *active_bytes > 0 || !sealed.is_empty() || *dir;
+        let is_dirty = self.flushes.active_bytes() > 0 || self.flushes.has_more_than_appends();
         is_dirty && !self.flushes.is_running() && !self.is_poisoned()
     }
 

@@ -157,7 +157,7 @@ impl Log {
     }
 
     fn offload_oldest(&mut self, count: usize) -> Result<(), StorageError> {
-        if count > 0 && self.may_have_checkpoint_without_catalog {
+        if count > 0 && self.may_have_checkpoint_without_catalog && !self.is_offloaded() {
             // 1. The newest checkpoint gets damaged, and the log is opened from an older one without a catalog.
             // 2. The first segments are missing, so the log assumes that retention has deleted them.
             // 3. It raises its log start, and ignores the entries that add their objects.

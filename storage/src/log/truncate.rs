@@ -33,6 +33,24 @@ impl Log {
         if from == self.active.end_index() {
             return Ok(());
         }
+        self.cut_from(from)?;
+        self.flush_cut().map_err(|error| self.poisoned_by(error))
+    }
+
+    /// Makes a flush due after which [`Self::cut_from`] does not wait for the disk, if the log needs one.
+    pub fn prepare_cut(&mut self) {
+        if self.depends_on_journal() || self.flushes.active_bytes() > 0 {
+            self.flushes.want_own_files();
+        }
+    }
+
+    /// Does what [`Self::truncate_from`] does, but leaves its flush to the next [`Self::flush_job`]. The log must be
+    /// flushed before this call, and nothing may be appended until that job is done.
+    ///
+    /// # Panics
+    /// Panics if the entry `from` is committed, or is not in the log.
+    pub fn cut_from(&mut self, from: RaftIndex) -> Result<(), StorageError> {
+        self.check_writable()?;
         assert!(
             from > self.committed && from >= self.first_index() && from <= self.last_index(),
             "cannot truncate from {from}: committed {}, first {}, last {}",
@@ -40,12 +58,12 @@ impl Log {
             self.first_index(),
             self.last_index(),
         );
-        self.cut_from(from).map_err(|error| self.poisoned_by(error))?;
+        self.cut_files(from).map_err(|error| self.poisoned_by(error))?;
         self.assert_boundaries();
         Ok(())
     }
 
-    fn cut_from(&mut self, from: RaftIndex) -> Result<(), StorageError> {
+    fn cut_files(&mut self, from: RaftIndex) -> Result<(), StorageError> {
         self.end_key()?;
         while self.active.name.first_index > from {
             // The previous segment becomes active again.
@@ -86,11 +104,8 @@ impl Log {
         let path = self.active.name.log_path(&self.dir);
         let end = u64::from(cut.position);
         self.active.log.set_len(end).map_err(StorageError::io("cut", &path))?;
-        self.active.log.sync_data().map_err(StorageError::io("flush", &path))?;
-        // These segments stay before the active one.
-        self.flushes.flush_sealed(&self.dir)?;
+        self.flushes.want_own_files();
         self.cut_index(keep)?;
-        self.flushes.flush_dir(&*self.disk, &self.dir)?;
         self.end_offset = cut.base_offset(self.active.name.base_offset);
         self.active.slots.truncate(keep);
         self.active.end = end;
@@ -105,7 +120,7 @@ impl Log {
         Ok(())
     }
 
-    /// Truncates the active segment's index file and flushes it. Keeps the first `keep` index entries, rounded down to
+    /// Truncates the active segment's index file. Keeps the first `keep` index entries, rounded down to
     /// whole blocks. If the later entries stayed in the file, recovery would trust them although their batches were
     /// truncated.
     fn cut_index(&mut self, keep: usize) -> Result<(), StorageError> {
@@ -113,12 +128,12 @@ impl Log {
         self.active.index_file = match self.disk.open(&path, OpenMode::ReadWrite) {
             Ok(file) => {
                 let blocks = keep / BLOCK_SLOTS;
-                let cut = || {
+                let mut cut = || {
                     let len = file.len()?;
                     let kept = (blocks * BLOCK_BYTES) as u64;
                     if len > kept {
                         file.set_len(kept)?;
-                        file.sync_data()?;
+                        self.flushes.note_index_cut();
                     }
                     Ok(len.min(kept) as usize / BLOCK_BYTES)
                 };

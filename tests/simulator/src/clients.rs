@@ -443,7 +443,7 @@ impl World {
         } else if let Some(at) = deliveries.once() {
             self.schedule_at(at, Event::Request { broker, operation, request });
         }
-        let patience = if self.plan.slowness.is_some() { crate::slowness::PATIENCE } else { PATIENCE };
+        let patience = if self.plan.slowness.is_some() { crate::slowness::plan::PATIENCE } else { PATIENCE };
         self.schedule(patience, Event::Answer { operation, answer: Answer::Lost });
     }
 

@@ -7,25 +7,8 @@ use flowstone_random::Random;
 
 use crate::broker::HEADROOM_BYTES;
 use crate::plan::{Fault, Plan};
+use crate::slowness::plan::{CommonFault, FLUSH_MILLIS_MAX, ROUND_TRIP_MILLIS_MAX};
 use crate::world::World;
-
-/// The longest flush at which a cluster must still elect leaders and take writes, in milliseconds.
-pub(crate) const FLUSH_MILLIS_MAX: u64 = 3_000;
-/// The longest round trip between brokers at which it must do so.
-pub(crate) const ROUND_TRIP_MILLIS_MAX: u64 = 1_000;
-
-/// A fault of all brokers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CommonFault {
-    /// Every flush takes this time, also after a broker's restart.
-    SlowDisks(Duration),
-    /// Every round trip between two brokers takes this much longer.
-    SlowLinks(Duration),
-    /// Every disk has less free space than a broker needs for writes.
-    FullDisks,
-    /// Every process stands still, as when the host of virtual machines is suspended.
-    Pause,
-}
 
 impl Plan {
     /// Adds the faults of all brokers to a third of the seeds.

@@ -66,7 +66,6 @@ use std::ops::Range;
 pub use archive::{ArchivePlan, Begun, Loss};
 pub use autopilot::AutopilotPlan;
 pub use combined::plan::{CombinedPlan, Focus};
-pub use common_faults::CommonFault;
 pub use counts::Counts;
 pub use erasures::plan::ErasurePlan;
 pub use index::{Cleanup, IndexPlan};
@@ -76,7 +75,7 @@ pub use network::Weather;
 pub use plan::{Fault, Plan};
 pub use queues::QueuePlan;
 pub use scripted::Owner;
-pub use slowness::{SlownessPlan, Victim};
+pub use slowness::plan::{CommonFault, SlownessPlan, Victim};
 pub use world::{Report, World, hear_panics, take_panic};
 pub use wrong_clocks::state::WrongClocks;
 

@@ -18,7 +18,7 @@ use super::index::{Cleanup, IndexPlan};
 use super::mirror::MirrorPlan;
 use super::network::Weather;
 use super::queues::QueuePlan;
-use super::slowness::SlownessPlan;
+use super::slowness::plan::SlownessPlan;
 
 /// Kinds of faults that the simulator can cause. `tests/faults.md` describes how the cluster must react to each of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

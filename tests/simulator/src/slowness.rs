@@ -1,19 +1,19 @@
 //! Runs in which one fault hits all brokers of a healthy cluster. A slow cluster must make progress while it is slow,
 //! also after it has lost a leader. Every cluster must be at full speed soon after the fault.
 
+pub(crate) mod plan;
+
 use std::time::Duration;
 
 use flowstone_protocol::{LeaderEpoch, Offset, Term};
 use flowstone_random::Random;
 use flowstone_storage::sim_disk::Crash;
 
+use self::plan::{CommonFault, FLUSH_MILLIS_MAX, ROUND_TRIP_MILLIS_MAX, SlownessPlan, Victim};
 use crate::broker::broker_id;
-use crate::common_faults::{CommonFault, FLUSH_MILLIS_MAX, ROUND_TRIP_MILLIS_MAX};
 use crate::plan::Plan;
 use crate::world::World;
 
-/// How long a client waits for an answer in these runs. It is the default of Kafka's clients.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// Time in which a slow cluster must have its leaders and take writes. A failover takes about five flushes, and each
 /// split vote adds as many.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(60);
@@ -25,28 +25,6 @@ const FULL_SPEED_WITHIN: Duration = Duration::from_secs(12);
 const FAILOVER_WITHIN: Duration = Duration::from_secs(6);
 /// Time over which acknowledgements are counted to measure the speed.
 const SAMPLE: Duration = Duration::from_secs(2);
-
-/// The brokers that crash while the cluster is slow.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Victim {
-    /// The leader of the first partition. It stays down until the others have made progress.
-    Leader,
-    /// The controller, which stays down as well.
-    Controller,
-    /// All brokers. They start again at once.
-    All,
-}
-
-/// Settings of a run in which one fault hits all brokers.
-#[derive(Debug, Clone, Copy)]
-pub struct SlownessPlan {
-    /// The fault.
-    pub fault: CommonFault,
-    /// The brokers that crash during the fault, if it is one of slowness.
-    pub victim: Victim,
-    /// Whether they lose power, so that no connection is reset.
-    pub cuts_power: bool,
-}
 
 impl Plan {
     /// Derives random settings from a seed, for a run in which one fault hits all brokers.

@@ -1,15 +1,15 @@
 //! Runs with clocks that are far off. The brokers compare them with the real state machine, over the simulated network,
 //! and no record may be deleted before its true time.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+pub(crate) mod state;
+
 use std::time::Duration;
 
 use flowstone_coordination::clocks::{Clocks, Members, Report};
 use flowstone_protocol::{Offset, Timestamp};
 use flowstone_random::Random;
-use flowstone_replication::AgreedClock;
 
+use self::state::{Comparing, WrongClocks};
 use crate::broker::{broker_id, broker_index};
 use crate::network::Node;
 use crate::plan::{Fault, Plan};
@@ -25,44 +25,6 @@ const GIVEN_UP_AFTER: Duration = Duration::from_secs(1);
 const LEAP_AT: Duration = Duration::from_secs(4);
 /// The broker whose clock is right at the start. Producers take their timestamps from it.
 const RIGHT: usize = 0;
-
-/// Which clocks are wrong in a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WrongClocks {
-    /// All but one are a month ahead from the start.
-    Ahead,
-    /// All but one have an error of their own from the start, in either direction. Some are corrected during the run.
-    Mixed,
-    /// All leap a month ahead at once, on running brokers and on stopped ones.
-    AllLeap,
-}
-
-/// One broker's comparison of clocks.
-#[derive(Debug, Default)]
-pub(crate) struct Comparing {
-    /// The state machine, with the life of its process. That of an ended process stands for the file `last-run`.
-    machine: Option<(u64, Clocks)>,
-    agreed: Arc<AgreedClock>,
-}
-
-impl Comparing {
-    /// Returns the clock for the shards of a starting process.
-    pub(crate) fn restart(&mut self, plan: &Plan) -> Arc<AgreedClock> {
-        if plan.wrong_clocks.is_some() {
-            self.agreed = Arc::new(AgreedClock::undecided());
-        }
-        Arc::clone(&self.agreed)
-    }
-}
-
-/// The true ages of the records.
-#[derive(Debug, Default)]
-pub(crate) struct Ages {
-    /// True time of each batch, by its group and its first offset.
-    written_at: BTreeMap<(usize, Offset), Duration>,
-    /// Whether a broker has started while the only right clock's broker was dead. Nothing is promised then.
-    is_right_clock_lost: bool,
-}
 
 impl Plan {
     /// Derives random settings from a seed, for a run with retention and wrong clocks.

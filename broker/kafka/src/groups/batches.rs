@@ -17,7 +17,10 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 /// a topic may exist although this broker does not know it.
 pub(super) async fn learn_topics(node: &Node, topics: &[TopicName]) -> bool {
     topics.iter().all(|topic| topic_id(node, topic).is_ok())
-        || matches!(tokio::time::timeout(CATCH_UP_MAX, node.control.caught_up()).await, Ok(Ok(())))
+        || matches!(
+            tokio::time::timeout(node.control.prolonged(CATCH_UP_MAX), node.control.caught_up()).await,
+            Ok(Ok(()))
+        )
 }
 
 /// Returns the id of each topic, or a Kafka error code if the topic is unknown or the client may not perform

@@ -23,8 +23,8 @@ use tokio::time::{Instant, timeout_at};
 pub(crate) use super::mail::Collected;
 use super::mail::Mail;
 
-/// Longest wait for a commit. Clients give a request up after 30 s.
-const COMMIT_WAIT: Duration = Duration::from_secs(10);
+/// Longest wait for a commit, which may follow another one on slow disks. Clients give a request up after 30 s.
+const COMMIT_WAIT: Duration = Duration::from_secs(15);
 /// Longest time for which the records of one partition wait for the commit of another partition's locks.
 const LAGGARD_WAIT: Duration = Duration::from_secs(1);
 

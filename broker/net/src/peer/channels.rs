@@ -26,7 +26,8 @@ impl Channels {
 pub(crate) enum Lane {
     Calls,
     Ranges,
-    /// Measurements of the round trip, which must not wait behind a large call either.
+    /// Heartbeats and measurements of the round trip. They must not wait behind a large call either, nor for a free
+    /// stream while calls wait for slow disks.
     Probes,
     /// One of the connections for relays, by its number.
     Relays(usize),

@@ -1,4 +1,4 @@
-//! Client for calls to other brokers. Each call has a deadline.
+//! Client for calls to other brokers. Each call has a deadline, which grows with the cluster's [`Slowness`].
 //!
 //! The calls return boxed futures. Otherwise each crate that awaits one would compile a client for HTTP/2 and TLS.
 
@@ -23,6 +23,7 @@ use super::config::RESPONSE_BYTES_MAX;
 use super::identity::PeerIdentity;
 use super::pull::limits::CopyLimit;
 use super::shared::NetworkState;
+use super::slowness::Slowness;
 use super::tls::{self, PeerTls};
 use crate::sockets::dial;
 use crate::sockets::stream::ByteStream;
@@ -44,7 +45,7 @@ pub struct PeerClient {
 }
 
 macro_rules! call {
-    ($(#[$doc:meta])* $name:ident, $request:ident, $response:ident, $lane:expr) => {
+    ($(#[$doc:meta])* $name:ident, $request:ident, $response:ident, $lane:expr, $allowance:ident) => {
         $(#[$doc])*
         ///
         /// # Errors
@@ -57,6 +58,7 @@ macro_rules! call {
             deadline: Duration,
         ) -> BoxFuture<'_, Result<pb::$response, Error>> {
             request.caller = Some(self.shared.identity().to_caller(Some(to)));
+            let deadline = self.slowness().$allowance(deadline);
             let answer = self.exchange(to, $lane, pb::$request::PATH, unary::encode(&request), deadline);
             Box::pin(async move { decoded(to, answer.await?) })
         }
@@ -66,6 +68,11 @@ macro_rules! call {
 impl PeerClient {
     pub fn new(shared: Arc<NetworkState>) -> Self {
         Self { shared }
+    }
+
+    /// Returns the measurements by which timeouts are prolonged.
+    pub fn slowness(&self) -> &Slowness {
+        &self.shared.slowness
     }
 
     /// Returns the limit on the rate at which this broker copies from others.
@@ -109,42 +116,48 @@ impl PeerClient {
         round_trip,
         HelloRequest,
         HelloResponse,
-        Lane::Probes
+        Lane::Probes,
+        for_links
     );
     call!(
         /// Registers this broker with the controller.
         register,
         RegisterRequest,
         RegisterResponse,
-        Lane::Calls
+        Lane::Calls,
+        for_commits
     );
     call!(
         /// Sends this broker's heartbeat to the controller.
         broker_heartbeat,
         BrokerHeartbeatRequest,
         BrokerHeartbeatResponse,
-        Lane::Calls
+        Lane::Probes,
+        for_links
     );
     call!(
         /// Forwards a request that this broker cannot handle itself to a broker that can, such as the controller.
         forward,
         ForwardRequest,
         ForwardResponse,
-        Lane::Calls
+        Lane::Calls,
+        for_commits
     );
     call!(
         /// Requests the state of a broker's replicas.
         report,
         ReportRequest,
         ReportResponse,
-        Lane::Calls
+        Lane::Calls,
+        for_links
     );
     call!(
         /// Asks the leader of a partition to transfer its leadership to another replica.
         instruct,
         InstructRequest,
         InstructResponse,
-        Lane::Calls
+        Lane::Calls,
+        for_commits
     );
     call!(
         /// Asks a coordinator to add partitions to transactions. The call may be repeated, because adding a partition
@@ -152,7 +165,8 @@ impl PeerClient {
         add_to_transaction,
         AddToTransactionRequest,
         AddToTransactionResponse,
-        Lane::Calls
+        Lane::Calls,
+        for_commits
     );
     call!(
         /// Asks a broker to end transactions in partitions that it leads. The call may be repeated, because ending a
@@ -160,14 +174,16 @@ impl PeerClient {
         write_markers,
         WriteMarkersRequest,
         WriteMarkersResponse,
-        Lane::Calls
+        Lane::Calls,
+        for_commits
     );
     call!(
         /// Fetches a checkpoint or a log range from broker `to`, as part of a snapshot transfer.
         pull,
         PullRequest,
         PullResponse,
-        Lane::Ranges
+        Lane::Ranges,
+        for_links
     );
 
     /// Sends an encoded request to broker `to`, and returns the encoded response.
@@ -184,7 +200,7 @@ impl PeerClient {
             Ok(answer) => answer.map_err(|status| error_of(&format!("broker {to}"), &status)),
             Err(_) => {
                 let why = format!(
-                    "broker {to} did not answer within {deadline:?}: the request may have been carried out; check \
+                    "broker {to} did not answer within {deadline:.0?}: the request may have been carried out; check \
                      before you repeat it"
                 );
                 Err(Error::new(ErrorCode::TimedOut, why))

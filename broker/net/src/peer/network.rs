@@ -42,6 +42,7 @@ impl PeerNetwork {
             serve_limits: ServeLimits::new(&config),
             channels: Channels::default(),
             relays: RelayLanes::default(),
+            slowness: Default::default(),
             config,
             identity: RwLock::new(identity),
             book,

@@ -21,6 +21,7 @@ use super::link::Link;
 use super::pull::limits::{ReceiveLimits, ServeLimits};
 use super::reach::Refusals;
 use super::relay::lanes::RelayLanes;
+use super::slowness::Slowness;
 use super::stream_kind::StreamKind;
 use crate::sockets::connections::ConnectionCalls;
 
@@ -42,6 +43,7 @@ pub struct NetworkState {
     pub(crate) serve_limits: ServeLimits,
     pub(crate) channels: Channels,
     pub(super) relays: RelayLanes,
+    pub(super) slowness: Slowness,
     /// Brokers to which the vote stream has broken or could not be opened, and has not been opened since.
     pub(super) lost: watch::Sender<BTreeSet<BrokerId>>,
     /// True once the peer network has stopped.

@@ -95,7 +95,7 @@ pub(crate) async fn store_copied(
 /// # Errors
 /// `OVERLOADED`, which is retriable, if the controller does not answer.
 pub async fn catch_up(node: &Node) -> Result<(), Error> {
-    let caught_up = tokio::time::timeout(CATCH_UP_MAX, node.control.caught_up()).await;
+    let caught_up = tokio::time::timeout(node.control.prolonged(CATCH_UP_MAX), node.control.caught_up()).await;
     caught_up.ok().and_then(Result::ok).ok_or_else(without_controller)
 }
 

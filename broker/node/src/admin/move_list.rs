@@ -30,7 +30,7 @@ pub fn list_moves<'a>(
     Box::pin(async move {
         caller.check(Operation::Describe, Resource::Cluster)?;
         // Waits for the newest metadata, because a move may have been started a moment ago through another broker.
-        drop(tokio::time::timeout(CATCH_UP_MAX, node.control.caught_up()).await);
+        drop(tokio::time::timeout(node.control.prolonged(CATCH_UP_MAX), node.control.caught_up()).await);
         // Copies the table, so that the loop over all partitions does not hold the table's lock, which every reader
         // needs.
         let table = node.table.with(MetadataTable::clone);

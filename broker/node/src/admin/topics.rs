@@ -188,7 +188,7 @@ async fn followed(
         return Some(told);
     }
     // If this takes too long, the change is committed nevertheless.
-    drop(tokio::time::timeout(FOLLOW_UP_MAX, reached(node, id, told.partitions.len())).await);
+    drop(tokio::time::timeout(node.control.prolonged(FOLLOW_UP_MAX), reached(node, id, told.partitions.len())).await);
     match node.table.with(|table| table.topic(id).cloned()) {
         Some(topic) => Some(describe(node, &topic).await),
         None => Some(told),

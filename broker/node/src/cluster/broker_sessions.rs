@@ -1,6 +1,6 @@
 //! The controller's part of broker sessions: registers brokers and handles their heartbeats.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flowstone_broker_net::peer::PeerIdentity;
@@ -18,7 +18,12 @@ use super::controller_client::ControllerClient;
 use super::controller_state::Lost;
 use super::joined_cluster::JoinedCluster;
 use super::recovery;
+use super::slow_disks;
 use super::verdicts::listed_as_slow;
+
+/// Time after which a heartbeat is answered although its reports are not committed yet. Otherwise slow disks would
+/// delay the next heartbeat, and a running broker would be fenced. A broker repeats what the metadata does not show.
+const COMMIT_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Registers a broker in the metadata. Returns an error if this broker is not the controller.
 pub async fn register(
@@ -79,7 +84,7 @@ pub async fn register(
     }))
 }
 
-/// Handles a broker's heartbeat. Returns after the changes that it reports are committed to the metadata log. Returns
+/// Handles a broker's heartbeat, and submits the changes that it reports to the metadata log. Returns
 /// an error if this broker is not the controller.
 pub(crate) async fn heartbeat(
     joined: &JoinedCluster,
@@ -125,8 +130,9 @@ pub(crate) async fn heartbeat(
     if from != control.me {
         control.lagging.set(from, request.lagging_replica_ids.clone());
     }
+    let mut commands = Vec::new();
     if known.fenced && !request.stopping {
-        control.command(MetadataCommand::UnfenceBroker { broker: from, incarnation }).await?;
+        commands.push(MetadataCommand::UnfenceBroker { broker: from, incarnation });
     }
     let leaders: Vec<Leadership> = request
         .leaders
@@ -140,7 +146,7 @@ pub(crate) async fn heartbeat(
         })
         .collect();
     if !leaders.is_empty() {
-        control.command(MetadataCommand::LeadersChanged { broker: from, leaders }).await?;
+        commands.push(MetadataCommand::LeadersChanged { broker: from, leaders });
     }
     let ids = |ids: &[u64]| ids.iter().copied().map(ReplicaId::new).collect::<Vec<_>>();
     let moves = request.moves.iter().filter_map(|progress| {
@@ -153,8 +159,12 @@ pub(crate) async fn heartbeat(
             seed: rand::random(),
         }))
     });
-    // All commands are submitted at once so that they share one flush.
-    futures::future::try_join_all(moves.map(|command| control.command(command))).await?;
+    commands.extend(moves);
+    // All commands are submitted at once so that they share one flush. They go on if the wait ends.
+    let committing = futures::future::try_join_all(commands.into_iter().map(|command| control.command(command)));
+    if let Ok(committed) = tokio::time::timeout(COMMIT_WAIT_MAX, committing).await {
+        committed?;
+    }
     control.state.lost(from, request.lost.iter().filter_map(Lost::of));
     let metadata_replica =
         || control.table.with(|table| table.broker(from).map_or(0, |broker| broker.metadata_replica.get()));
@@ -166,6 +176,7 @@ pub(crate) async fn heartbeat(
     let degraded = control.verdicts.to_messages(Instant::now());
     let trials = control.verdicts.trial_messages(Instant::now());
     let numbers = request.directories_checksum.and_then(|checksum| control.book.generations().numbers(checksum));
+    let disks = control.table.with(|table| slow_disks::gather(&control, table));
     let mut answer = control.table.with(|table| BrokerHeartbeatResponse {
         trials,
         failed_brokers: control.verdicts.failed().into_iter().map(BrokerId::get).collect(),
@@ -178,7 +189,8 @@ pub(crate) async fn heartbeat(
         register_again: false,
         metadata_recovery: table.recovery(),
         full_brokers: control.state.full(table).iter().map(|broker| broker.get()).collect(),
-        slow_brokers: control.state.slow(table).iter().map(|broker| broker.get()).collect(),
+        slow_brokers: disks.stragglers().into_iter().map(BrokerId::get).collect(),
+        majority_flush_ms: disks.majority_flush().map_or(0, |took| took.as_millis() as u32),
         generations: if numbers.is_some() { Vec::new() } else { control.book.generations().all() },
         generation_numbers: numbers.unwrap_or_default(),
         hung_brokers: control

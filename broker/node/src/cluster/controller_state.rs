@@ -66,6 +66,8 @@ pub struct Disk {
     pub is_full: bool,
     /// Whether the broker reports its disk as slow.
     pub(crate) is_slow: bool,
+    /// Duration of a probe of the disk, if the probes have been slow for some seconds.
+    pub(crate) slow_flush: Option<Duration>,
 }
 
 /// A replica that, according to its broker's heartbeat, may have lost acknowledged data or has no data yet.
@@ -116,6 +118,8 @@ impl ControllerState {
                 reserved_bytes: heartbeat.disk_reserved_bytes,
                 is_full: heartbeat.disk_full,
                 is_slow: heartbeat.disk_slow,
+                slow_flush: (heartbeat.slow_flush_ms > 0)
+                    .then(|| Duration::from_millis(heartbeat.slow_flush_ms.into())),
             };
             state.disks.insert(broker, disk);
             let unreached = heartbeat.timings.iter().flat_map(|timings| &timings.unreached_brokers);

@@ -50,6 +50,7 @@ async fn decoded<C: BrokerCall>(sending: Sending<'_>) -> Result<C::Response, Err
 fn send(node: &Node, to: BrokerId, message: ForwardRequest, deadline: Duration) -> Sending<'_> {
     Box::pin(async move {
         if to == node.id {
+            let deadline = node.control.prolonged(deadline);
             let answered = tokio::time::timeout(deadline, node.feature_calls.answer(to, to, message)).await;
             let late = || Error::new(ErrorCode::TimedOut, format!("broker {to} did not answer in time; try again"));
             return answered.unwrap_or_else(|_| Err(late()));

@@ -184,6 +184,7 @@ impl Heartbeats {
             lag_checksums: self.control.lagging.checksums(),
             disk_hangs: self.control.disk.hangs(),
             disk_fails: self.control.disk.fails(),
+            slow_flush_ms: self.control.disk.lasting_slow_flush().map_or(0, |took| took.as_millis() as u32),
             trials: self.control.verdicts.trial_messages(now),
         };
         if !is_quiet {

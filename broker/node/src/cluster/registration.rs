@@ -8,8 +8,9 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode};
 
 use crate::readiness::Readiness;
 
-/// Timeout of one request by which a broker registers with the controller.
-pub const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// Timeout of one request by which a broker registers with the controller. It allows for two commits on slow disks,
+/// because a starting broker has measured nothing yet. The connection's pings find a dead controller sooner.
+pub const ANSWER_MAX: Duration = Duration::from_secs(15);
 /// Interval between two attempts to register.
 const REGISTER_EVERY: Duration = Duration::from_millis(100);
 /// How long registering may take before the delay is logged. Brokers that start together usually register sooner.

@@ -1,6 +1,8 @@
 //! Measures this broker's flushes, and the round trips to a few other brokers. The heartbeats carry the results to the
 //! controller, which finds degraded brokers with them. All other brokers are probed in turn, to find cut links.
+//! This broker's timeouts follow the same measurements.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -32,11 +34,13 @@ pub fn run(
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut samples, mut probes) = (Samples::default(), JoinSet::new());
         let (mut links, mut measured) = (Probes::default(), Vec::new());
+        let mut last_round_trips = BTreeMap::new();
         loop {
             tokio::select! {
                 _ = ticks.tick() => {
                     let probed = control.table.with(|table| {
                         samples.keep(table);
+                        last_round_trips.retain(|broker, _| table.broker(*broker).is_some_and(|known| !known.fenced));
                         measured = probed_by(table, control.me);
                         let mut probed = links.next_round(table, control.me);
                         probed.extend(&measured);
@@ -52,6 +56,7 @@ pub fn run(
                 Some(ended) = probes.join_next() => match ended {
                     Ok((broker, Some(took))) => {
                         links.answered(broker);
+                        last_round_trips.insert(broker, took);
                         if measured.contains(&broker) {
                             samples.answered(broker, took, Instant::now());
                         }
@@ -60,10 +65,19 @@ pub fn run(
                     Err(_) => {}
                 },
             }
+            prolong_timeouts(&control, &last_round_trips);
             let now = Instant::now();
             results.send_replace(Timings { unreached: links.unreached(now), ..samples.timings(now) });
         }
     })
+}
+
+/// Fits this broker's timeouts to the slowness of the links and the disks. Its own disk counts beside the majority's,
+/// because that is known sooner, and also without a controller.
+fn prolong_timeouts(control: &ControllerClient, last_round_trips: &BTreeMap<BrokerId, Duration>) {
+    let round_trip = median(last_round_trips.values().copied().collect()).unwrap_or_default();
+    let own_flush = control.disk.latest_slow_flush().unwrap_or_default();
+    control.peers.slowness().set(round_trip, own_flush.max(control.verdicts.majority_flush()));
 }
 
 /// Returns `broker`, and the time that it took to answer; `None` if it did not.

@@ -16,6 +16,8 @@ use parking_lot::Mutex;
 pub struct KnownVerdicts {
     /// Brokers with a full or slow disk.
     disks: Mutex<Vec<(BrokerId, Unfit)>>,
+    /// Time within which a majority of the brokers flushes; zero if a majority is fast.
+    majority_flush: Mutex<Duration>,
     /// On the controller, this field and the following ones are the originals.
     degraded: Mutex<Verdicts>,
     trials: Mutex<Trials>,
@@ -27,6 +29,10 @@ pub struct KnownVerdicts {
 impl KnownVerdicts {
     pub(super) fn disks(&self) -> Vec<(BrokerId, Unfit)> {
         self.disks.lock().clone()
+    }
+
+    pub(crate) fn majority_flush(&self) -> Duration {
+        *self.majority_flush.lock()
     }
 
     pub fn is_degraded(&self, broker: BrokerId) -> bool {
@@ -104,6 +110,7 @@ impl KnownVerdicts {
 
     /// Stores the controller's answer to a heartbeat.
     pub(super) fn follow(&self, answer: &BrokerHeartbeatResponse, is_controller: bool, now: Instant) {
+        *self.majority_flush.lock() = Duration::from_millis(answer.majority_flush_ms.into());
         let only_listed = listed_as_slow(answer);
         let slow = answer.slow_brokers.iter().filter(|id| !only_listed.contains(id)).map(|id| (*id, Unfit::SlowDisk));
         let full = answer.full_brokers.iter().map(|id| (*id, Unfit::FullDisk));

@@ -16,6 +16,8 @@ use super::open::Replica;
 
 /// Timeout of a request to a replica.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// Timeout of a leadership transfer. The replica gives up sooner by itself, unless its thread is blocked.
+const TRANSFER_MAX: Duration = Duration::from_secs(20);
 
 /// Starts this broker's shards.
 ///
@@ -51,7 +53,7 @@ pub async fn group(replica: &Replica) -> Result<GroupStatus, Error> {
 pub async fn transfer(replica: &Replica, to: Option<ReplicaId>) -> Result<(), Error> {
     let (sender, receiver) = oneshot::channel();
     replica.transfer_leader(to, Reply::from(sender));
-    answer(receiver).await
+    answer_within(TRANSFER_MAX, receiver).await
 }
 
 /// Opens a replica and waits until its log is recovered.
@@ -103,12 +105,16 @@ pub async fn settled(replica: &Replica, has_peers: bool) -> Result<(), Error> {
 }
 
 pub(super) async fn answer<T>(receiver: oneshot::Receiver<Result<T, Error>>) -> Result<T, Error> {
-    match tokio::time::timeout(ANSWER_MAX, receiver).await {
+    answer_within(ANSWER_MAX, receiver).await
+}
+
+async fn answer_within<T>(limit: Duration, receiver: oneshot::Receiver<Result<T, Error>>) -> Result<T, Error> {
+    match tokio::time::timeout(limit, receiver).await {
         Ok(Ok(answer)) => answer,
         Ok(Err(_)) => Err(Error::shutting_down()),
         Err(_) => Err(Error::new(
             ErrorCode::TimedOut,
-            format!("the partition did not answer within {ANSWER_MAX:?}; check its health, and try again"),
+            format!("the partition did not answer within {limit:?}; check its health, and try again"),
         )),
     }
 }

@@ -45,6 +45,8 @@ const STEPS_MAX: usize = 8;
 /// How long the preferred leader must have been in sync before leadership returns to it. A replica that often falls
 /// behind is not worth the transfer.
 const PREFERRED_AFTER: Duration = Duration::from_secs(5);
+/// Flush time of a majority from which leaderships stay where they are. A transfer stops writes for several flushes.
+const TRANSFER_FLUSH_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of leadership transfers at the same time.
 const TRANSFERS_MAX: usize = 50;
 
@@ -250,13 +252,14 @@ impl MembershipDriver {
     /// groups that this broker leads. Brokers in `unfit` get no leadership.
     fn restore_preferred_leaders(&mut self, views: &[(Replica, GroupGoal, GroupStatus)], unfit: &HashSet<BrokerId>) {
         let now = Instant::now();
+        let are_disks_fast = self.control.verdicts.majority_flush() < TRANSFER_FLUSH_MAX;
         let mut due = Vec::new();
         let mut waiting = HashMap::new();
         for (replica, goal, view) in views {
             let Some((broker, preferred)) = goal.preferred_successor(view, unfit) else { continue };
             let since = *self.in_sync_since.get(&replica.tp()).unwrap_or(&now);
             waiting.insert(replica.tp(), since);
-            if now.duration_since(since) >= PREFERRED_AFTER {
+            if are_disks_fast && now.duration_since(since) >= PREFERRED_AFTER {
                 due.push((replica, broker, preferred));
             }
         }

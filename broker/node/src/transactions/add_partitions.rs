@@ -71,7 +71,7 @@ pub(crate) async fn add(node: &Arc<Node>, addition: Addition) -> Added {
                 Err(error) => Err(error),
             };
         let error = match added {
-            Err(error) if error.is_retriable() && began.elapsed() < ADD_MAX => error,
+            Err(error) if error.is_retriable() && began.elapsed() < node.control.prolonged(ADD_MAX) => error,
             // The client does not expect this broker to be the coordinator, so `NOT_COORDINATOR` would mislead it. It
             // can only try again.
             Err(error) if error.code == ErrorCode::NotCoordinator => {
@@ -107,7 +107,7 @@ pub(crate) async fn add_for_batch(node: &Arc<Node>, addition: Addition) -> Added
     }
     let adding = add(node, addition);
     let unwritten = |message| Err(Error::new(ErrorCode::ConcurrentTransactions, message));
-    match tokio::time::timeout(ADD_BATCH_MAX, adding).await {
+    match tokio::time::timeout(node.control.prolonged(ADD_BATCH_MAX), adding).await {
         Ok(Err(error)) if error.is_retriable() => unwritten(error.message),
         Ok(added) => added,
         // The coordinator may still add the partition. Adding it again then changes nothing.

@@ -62,7 +62,7 @@ async fn find(node: &Node) -> Result<Option<BrokerId>, Error> {
     }
     // Another broker may have begun the registry a moment ago.
     let late = |_| Error::new(ErrorCode::TimedOut, "the controller did not answer in time");
-    tokio::time::timeout(DEADLINE, node.control.caught_up()).await.map_err(late)??;
+    tokio::time::timeout(node.control.prolonged(DEADLINE), node.control.caught_up()).await.map_err(late)??;
     by_metadata()
 }
 

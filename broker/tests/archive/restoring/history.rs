@@ -104,7 +104,7 @@ async fn backup_of_a_higher_feature_level_is_refused() {
     new.install(1, 3);
     new.start(1).await;
     let refused = restore(&new, RestoreCluster::new(old_id)).await;
-    assert_refused(refused, ErrorCode::Unsupported, &["feature level 5", "cluster upgrade finish"]);
+    assert_refused(refused, ErrorCode::Unsupported, &["feature level 6", "cluster upgrade finish"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

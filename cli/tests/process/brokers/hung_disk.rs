@@ -1,5 +1,7 @@
 //! Tests what brokers say of themselves and of each other while a disk hangs, and `cluster health --without`.
 
+mod all_slow;
+
 use crate::daemon::{Daemon, Setup};
 use crate::dev_cluster::until;
 use crate::running::{Ended, Running};
@@ -13,7 +15,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// A library that blocks the flushes of a process while the file exists that `HANG_WHILE` names. If that file is not
-/// empty, it blocks only those below a folder `fast`.
+/// empty, it blocks only those below a folder `fast`. While the file of `SLOW_WHILE` exists, a flush takes 1.6 s.
 const SOURCE: &str = r#"
 #include <stdio.h>
 #include <stdlib.h>
@@ -30,6 +32,7 @@ static int hangs(int file) {
 }
 static int flush(long call, int file) {
     while (hangs(file)) usleep(50000);
+    for (int step = 0; step < 32 && access(getenv("SLOW_WHILE"), F_OK) == 0; step++) usleep(50000);
     return syscall(call, file);
 }
 int fsync(int file) { return flush(SYS_fsync, file); }
@@ -67,6 +70,7 @@ impl Brokers {
             let setup = change(setup, brokers.folder.path());
             let mut command = setup.command();
             command.env("LD_PRELOAD", &library).env("HANG_WHILE", brokers.switch(id));
+            command.env("SLOW_WHILE", brokers.slow_switch());
             let process = Process::logged(command.stdin(Stdio::null()).stdout(Stdio::null())).expect("it starts");
             let server = setup.address().to_owned();
             brokers.running.push(Daemon { process, server, admin, ready_after: Duration::ZERO });
@@ -77,6 +81,10 @@ impl Brokers {
 
     fn switch(&self, id: usize) -> PathBuf {
         self.folder.path().join(format!("hang-{id}"))
+    }
+
+    fn slow_switch(&self) -> PathBuf {
+        self.folder.path().join("slow")
     }
 
     fn set_hanging(&self, id: usize, hangs: bool) {

@@ -220,3 +220,22 @@ fn three_brokers_survive_the_deletion_of_all_data_and_copy_a_segment_that_one_ha
     until("the copy", || fs::metadata(&oldest).is_ok_and(|file| file.len() > 600_000));
     site.assert_whole();
 }
+
+#[test]
+fn replica_in_a_moved_directory_is_neither_called_lost_nor_given_up() {
+    let site = Site::of(3);
+    site.says("partition move t 0 --to 3");
+    let away = site.folder.path().join("away");
+    fs::rename(site.data(2), &away).expect("renamed");
+    until("only the advice that keeps the records", || {
+        let health = String::from_utf8_lossy(&site.brokers[0].run(&["cluster", "health"]).stdout).into_owned();
+        let is_known = ["disk of broker 3 fail", "has taken the records"].iter().all(|text| health.contains(text));
+        if is_known && !health.contains("waiting does not help") { Ok(()) } else { Err(health) }
+    });
+    until("the refusal", || {
+        let said = site.brokers[0].run(&["partition", "recover", "t", "0", "--empty"]).stderr;
+        if said.contains("the replica on broker 3 is not lost") { Ok(()) } else { Err(said) }
+    });
+    fs::rename(away, site.data(2)).expect("renamed");
+    site.assert_whole();
+}

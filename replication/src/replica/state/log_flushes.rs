@@ -44,6 +44,7 @@ struct FlushInFlight {
     bytes: u64,
     /// Time, in timer ticks, from which this log flush counts as slow if it is still running.
     slow_at: u64,
+    began_at: u64,
 }
 
 /// When a written entry may be acknowledged.
@@ -165,7 +166,7 @@ impl LogFlushes {
     pub(crate) fn begin(&mut self, ticks: u64) -> u64 {
         let bytes = std::mem::take(&mut self.bytes_waiting);
         let slow_at = ticks + u64::from(SLOW_FLUSH_TICKS);
-        self.in_flight.push(FlushInFlight { covers: self.written, bytes, slow_at });
+        self.in_flight.push(FlushInFlight { covers: self.written, bytes, slow_at, began_at: ticks });
         bytes
     }
 
@@ -183,6 +184,11 @@ impl LogFlushes {
     /// Returns whether the oldest flush in progress has taken too long by the current clock tick, `ticks`.
     pub(crate) fn is_slow(&self, ticks: u64) -> bool {
         self.in_flight.first().is_some_and(|flush| ticks >= flush.slow_at)
+    }
+
+    /// Returns the ticks that the oldest flush in progress has taken by the current clock tick, `ticks`.
+    pub(crate) fn running_for(&self, ticks: u64) -> u64 {
+        self.in_flight.first().map_or(0, |flush| ticks.saturating_sub(flush.began_at))
     }
 
     /// Restarts the timer after which a flush in progress counts as slow. `ticks` is the current clock tick.

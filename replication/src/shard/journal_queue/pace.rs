@@ -20,6 +20,8 @@ pub(crate) const SLOW_FLUSH: Duration = Duration::from_micros(500);
 const GAP_MIN: Duration = Duration::from_micros(350);
 /// Number of overlapping flushes from which the pace concludes whether the disk makes them wait for each other.
 const JUDGED_TOGETHER: u32 = 64;
+/// Factor by which a flush must be faster than usual to show that a time of slowness has ended.
+const RECOVERED_TIMES_FASTER: u32 = 32;
 /// Number of flushes after which one more may overlap.
 const FLUSHES_BEFORE_MORE: u32 = 1_024;
 
@@ -77,6 +79,10 @@ impl Pace {
         self.since_change += 1;
         if self.since_change == FLUSHES_BEFORE_MORE {
             self.allow(self.running_max + 1);
+        }
+        // Otherwise writes would go on waiting for gaps that were made for the slow disk.
+        if took * RECOVERED_TIMES_FASTER < self.usual {
+            self.usual /= 2;
         }
         if is_alone {
             let step = self.usual / 8;

@@ -136,6 +136,9 @@ pub(crate) struct HeartbeatSender {
     /// answered. The tick of that answer is in the field `answered_at`.
     pub(crate) answered: u64,
     pub(crate) answered_at: u64,
+    /// Ticks that the last answer took; 0 if it came before the next heartbeat was sent. Until the first answer, the
+    /// longest round trip is assumed.
+    pub(crate) round_trip: u64,
     /// Whether a linearizable read waits for the next group heartbeat.
     pub(crate) is_awaited: bool,
     pub(crate) groups: usize,

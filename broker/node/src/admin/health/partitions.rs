@@ -68,7 +68,11 @@ impl Survey<'_> {
             let voters: Vec<_> = entry.places().filter(|place| sets.iter().any(|set| set.contains(place))).collect();
             let peers: Vec<BrokerId> = voters.iter().map(|place| place.broker).collect();
             let mut causes: Vec<_> = voters.iter().map(|place| self.cause(tp, place, &peers)).collect();
-            if has_lost_majority(&sets, |place| self.is_gone(place)) {
+            let can_return = |place: &ReplicaLocation| {
+                let error = self.rows.of(tp, place).and_then(|row| row.error.as_ref());
+                error.is_some_and(|error| flowstone_storage::vanished::advice::keeps_records(&error.message))
+            };
+            if has_lost_majority(&sets, |place| self.is_gone(place) && !can_return(place)) {
                 // No copy and no move can mend these any more.
                 let emptied =
                     causes.iter_mut().filter(|it| matches!(it.0, Cause::Emptied(_) | Cause::Decommissioned(_)));
