@@ -2,8 +2,8 @@
 //!
 //! Kafka handles one request of a connection at a time, and clients rely on that. Here, too, a request waits until the
 //! one before it is answered. `Produce` is an exception: the next batches are appended while earlier ones wait to be
-//! replicated to a majority. The next request is read from the socket in advance, so a disconnect is noticed even while
-//! a response is being prepared.
+//! replicated to a majority, also past a `Metadata` request between them. The next request is read from the socket in
+//! advance, so a disconnect is noticed even while a response is being prepared.
 //!
 //! No request starts during a login, or while the client has to pause because of a quota. If the client's login stops
 //! being valid, the requests that have started are answered, and then the connection is closed.
@@ -46,6 +46,8 @@ use super::throttle::Throttle;
 
 /// Maximum number of `Produce` requests of a connection that are handled at the same time.
 const PRODUCES_MAX: usize = 64;
+/// Maximum size of a `Metadata` request that waits among them.
+const PASSED_METADATA_BYTES_MAX: usize = 4 << 10;
 /// Time that a client gets to read the last bytes of a connection that the broker closes.
 const LAST_RESPONSE_TIME: Duration = Duration::from_secs(1);
 
@@ -197,7 +199,7 @@ impl Connection {
         }
         // A pause, or a request other than `Produce`, may take minutes. A large frame behind it must not hold buffer
         // space for so long.
-        let starts_soon = !self.throttle.is_set() && self.open.back().is_none_or(|last| last.api == ApiKey::Produce);
+        let starts_soon = !self.throttle.is_set() && self.open.front().is_none_or(|first| first.api == ApiKey::Produce);
         if starts_soon { Accept::All } else { Accept::Small }
     }
 
@@ -282,8 +284,8 @@ impl Connection {
             return Ok(());
         }
         let may_start = |next: &mut Arrived| {
-            let joins = next.header.api == ApiKey::Produce && self.open.len() < PRODUCES_MAX;
-            let has_turn = self.open.back().is_none_or(|last| joins && last.api == ApiKey::Produce);
+            let joins = joins_produces(next) && self.open.len() < PRODUCES_MAX;
+            let has_turn = self.open.front().is_none_or(|first| joins && first.api == ApiKey::Produce);
             has_turn && !self.producing.is_backed_up()
         };
         let Some(Arrived { header, body, bytes, reserved, at }) = self.next.take_if(may_start) else { return Ok(()) };
@@ -404,6 +406,18 @@ async fn write_part(write: &mut (impl AsyncWrite + Unpin), response: &mut impl B
     }
     // TLS keeps the last bytes in its own buffer while the socket is full.
     write.flush().await.map(|()| true)
+}
+
+/// Returns whether a request may be opened while earlier `Produce` requests wait for their commits.
+///
+/// After a failover, a producer asks for metadata many times a second, between its batches. If each such request held up
+/// the batches behind it, each would cost a whole commit, and on slow disks the producer would time out.
+fn joins_produces(request: &Arrived) -> bool {
+    match request.header.api {
+        ApiKey::Produce => true,
+        ApiKey::Metadata => request.bytes <= PASSED_METADATA_BYTES_MAX,
+        _ => false,
+    }
 }
 
 /// Waits for the result of the oldest of the connection's unanswered requests, `open`.

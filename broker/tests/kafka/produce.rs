@@ -1,7 +1,9 @@
 //! Tests of `Produce`: what is stored, what is refused, and in which order.
 
 use bytes::Bytes;
-use flowstone_kafka::messages::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse};
+use flowstone_kafka::messages::{
+    MetadataRequest, MetadataResponse, PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse,
+};
 use flowstone_kafka::{ApiKey, ErrorCode};
 use flowstone_protocol::batch::{crc_of, verify_crc};
 use flowstone_protocol::{
@@ -184,6 +186,24 @@ async fn pipelined_requests_are_stored_and_answered_in_order() {
     for expected in sent {
         let (id, response) = client.receive::<ProduceResponse>(12).await;
         assert_eq!((id, response.responses[0].partition_responses[0].base_offset), expected);
+    }
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn metadata_requests_between_batches_are_answered_in_order() {
+    let mut world = start(&[]).await;
+    world.create("orders", 1).await;
+    let mut client = Client::of(&world).await;
+    let mut sent = Vec::new();
+    for offset in 0..100 {
+        let produce_id = client.send(12, &produce_request("orders", 0, batch(&["a"]))).await;
+        sent.push((offset, produce_id, client.send(12, &MetadataRequest::default()).await));
+    }
+    for (offset, produce_id, metadata_id) in sent {
+        let (id, response) = client.receive::<ProduceResponse>(12).await;
+        assert_eq!((id, response.responses[0].partition_responses[0].base_offset), (produce_id, offset));
+        assert_eq!(client.receive::<MetadataResponse>(12).await.0, metadata_id);
     }
     world.stop().await;
 }

@@ -185,7 +185,7 @@ pub fn summary(table: &MetadataTable, hung: &[BrokerId]) -> Option<Summary> {
                 roughly(left),
                 named(&Vec::from_iter(hung.iter().map(|broker| broker.get())))
             ),
-            advice!(not_tested, "check the disk; if the new release is the cause, go back"),
+            advice!(upgrade_with_a_hung_disk_goes_back, "check the disk; if the new release is the cause, go back"),
         ),
         Phase::Paused { left } => (
             format!(

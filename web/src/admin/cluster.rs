@@ -179,7 +179,7 @@ fn unknown_health(controller: Option<i32>, surveyed: Option<Surveyed>) -> Value 
     let (what, remedy) = match controller {
         Some(id) => (
             format!("broker {id}, the controller, has not answered in time, so the cluster's health is not known"),
-            advice!(not_tested, "if this lasts, check that broker's load and network"),
+            advice!(late_controller_gets_its_network_back, "if this lasts, check that broker's load and network"),
         ),
         None => (
             "the cluster has no controller, so topics, users and replicas cannot be changed".to_owned(),

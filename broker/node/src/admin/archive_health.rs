@@ -60,7 +60,7 @@ pub fn problems(status: &pb::ArchiveStatus) -> Vec<pb::ArchiveProblem> {
     if !status.check_error.is_empty() && !is_unusable {
         found.push(problem(
             "the archive cannot be checked for lost files".to_owned(),
-            advice!(not_tested, "{}", status.check_error),
+            advice!(unreadable_archive_is_repaired, "{}", status.check_error),
         ));
     }
     found.extend(late_backup(status).filter(|_| !is_unusable));

@@ -245,7 +245,7 @@ impl Cause {
             Self::NoLeader => (
                 "some partitions have no leader, although their brokers are running".to_owned(),
                 advice!(
-                    not_tested,
+                    slow_election_is_awaited,
                     "wait a few seconds for an election; if no leader is elected, see the logs of these brokers"
                 ),
             ),

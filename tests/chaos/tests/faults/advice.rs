@@ -4,10 +4,13 @@
 mod brokers;
 mod copies;
 mod disks;
+mod elections;
 mod empty;
 mod files;
 mod links;
+mod machines;
 mod operator;
 mod queues;
 mod reach;
 mod settings;
+mod upgrades;

@@ -112,7 +112,7 @@ impl Tally {
             .map(|((target, _, can_cancel), (why, concerned))| stalled_note(target, &why, can_cancel, concerned));
         let unconfirmed = self.unconfirmed.take().map(|concerned| {
             let what = |named: &str| format!("{named} lost a leader or a replica in sync just now, as in a hand-over");
-            concerned.note("unconfirmed", what, advice!(not_tested, "ask again: it counts as a fault if it lasts"))
+            concerned.note("unconfirmed", what, advice!(hand_overs_pass, "ask again: it counts as a fault if it lasts"))
         });
         registry.into_iter().chain(stalled).chain(unconfirmed).collect()
     }

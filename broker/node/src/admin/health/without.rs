@@ -181,7 +181,7 @@ impl Need {
             Self::NoLeader => (
                 "majority",
                 "no leader has confirmed the other replicas".to_owned(),
-                advice!(not_tested, "wait for one"),
+                advice!(slow_election_is_awaited, "wait for one"),
             ),
             Self::Move => (
                 "majority",

@@ -102,7 +102,7 @@ pub(super) fn restarts(facts: &Facts, findings: &mut Findings) {
             CHECK,
             Some(broker.id),
             what,
-            advice!(not_tested, "if the restart was not planned, check its log for the cause"),
+            advice!(restart_is_explained_by_the_log, "if the restart was not planned, check its log for the cause"),
         );
     }
     findings.ok_unless_found(CHECK, format!("running for up to {}", moment::span(longest)));

@@ -166,7 +166,7 @@ pub(super) fn versions(facts: &Facts, findings: &mut Findings) {
             CHECK,
             None,
             format!("the brokers run different versions: {}", each.join("; ")),
-            advice!(not_tested, "finish the upgrade, one broker at a time"),
+            advice!(mixed_versions_are_upgraded, "finish the upgrade, one broker at a time"),
         );
     }
     if levels.len() > 1 {
@@ -174,7 +174,10 @@ pub(super) fn versions(facts: &Facts, findings: &mut Findings) {
             CHECK,
             None,
             format!("the brokers know different feature levels: {}", output::numbers(&levels)),
-            advice!(not_tested, "wait until all have caught up; if the difference remains, check the logs"),
+            advice!(
+                late_broker_learns_the_level,
+                "wait until all have caught up; if the difference remains, check the logs"
+            ),
         );
     }
     let version = versions.keys().next().copied().unwrap_or("an unknown version");

@@ -63,7 +63,10 @@ pub(super) fn not_asked(check: &'static str, unknown: &[String], findings: &mut 
                 "use TLS (--ca) and a login that may describe the cluster"
             )
         } else {
-            advice!(not_tested, "run this on the broker's machine, or open `listen.admin` to this one")
+            advice!(
+                closed_admin_port_is_reached,
+                "run this on the broker's machine, or open `listen.admin` to this one"
+            )
         };
         findings.unknown(check, None, named(unknown), remedy);
     }

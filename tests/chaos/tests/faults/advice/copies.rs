@@ -110,3 +110,19 @@ fn late_and_stopped_mirror_goes_on() {
     operator.sees("consume t -e -o json", r#""value":"first""#);
     operator.is_mended();
 }
+
+#[test]
+#[ignore = "long: waits for the checks of the archive"]
+fn unreadable_archive_is_repaired() {
+    let (mut operator, archive) = backed_up();
+    let is_object = |path: &PathBuf| path.to_string_lossy().contains("/objects/");
+    let object = files_in(&archive).into_iter().find(is_object).expect("uploaded");
+    // Not even root can read a link to itself.
+    std::fs::rename(&object, operator.path("away")).expect("moved");
+    std::os::unix::fs::symlink(&object, &object).expect("linked");
+    operator.restart(1, "");
+    operator.is_told(HEALTH, "the archive cannot be checked for lost files");
+    operator.is_told(HEALTH, "symbolic links");
+    std::fs::rename(operator.path("away"), &object).expect("moved");
+    operator.is_mended();
+}

@@ -74,15 +74,22 @@ impl Operator {
         settings.split_whitespace().for_each(|setting| self.cluster.broker(id).set(setting));
     }
 
-    /// Preloads `machine.c` from the broker's next start on. Returns the file that makes its disk faulty.
-    pub(super) fn rig_machine(&mut self, id: i32, clock_ahead: Duration) -> PathBuf {
-        let library = self.path("machine.so");
+    /// Compiles C `code` into a library that brokers can preload.
+    pub(super) fn library(&self, name: &str, code: &str) -> PathBuf {
+        let library = self.path(name).with_extension("so");
         if !library.exists() {
-            std::fs::write(self.path("machine.c"), include_str!("machine.c")).expect("written");
+            let source = library.with_extension("c");
+            std::fs::write(&source, code).expect("written");
             let mut compiler = Command::new("cc");
-            compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(self.path("machine.c"));
+            compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source);
             assert!(compiler.status().expect("a compiler").success());
         }
+        library
+    }
+
+    /// Preloads `machine.c` from the broker's next start on. Returns the file that makes its disk faulty.
+    pub(super) fn rig_machine(&mut self, id: i32, clock_ahead: Duration) -> PathBuf {
+        let library = self.library("machine", include_str!("machine.c"));
         let fault = self.path(&format!("disk-fault-{id}"));
         let seconds = clock_ahead.as_secs();
         let prelude = format!("export LD_PRELOAD={library:?} DISK_FAULT={fault:?} CLOCK_AHEAD={seconds}");
