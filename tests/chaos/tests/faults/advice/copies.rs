@@ -120,7 +120,7 @@ fn unreadable_archive_is_repaired() {
     // Not even root can read a link to itself.
     std::fs::rename(&object, operator.path("away")).expect("moved");
     std::os::unix::fs::symlink(&object, &object).expect("linked");
-    operator.restart(1, "");
+    operator.ok("cluster config set archive.sweep_interval=2s");
     operator.is_told(HEALTH, "the archive cannot be checked for lost files");
     operator.is_told(HEALTH, "symbolic links");
     std::fs::rename(operator.path("away"), &object).expect("moved");

@@ -5,7 +5,6 @@ use flowstone_chaos::{Namespaces, Process, flowstone_binary};
 use std::process::{Command, Stdio};
 
 #[test]
-#[ignore = "long: waits for brokers whose timers have all expired"]
 fn restart_is_explained_by_the_log() {
     let mut operator = Operator::prepare(3);
     let library = operator.library("uptime", include_str!("uptime.c"));
