@@ -248,6 +248,8 @@ fn cluster(admin: Admin) {
         admin.plan_rebalance(true).await?;
         admin.rebalance(true).await?;
         admin.plan_recovery(&name, 0, 1).await?;
+        admin.limits().await?;
+        admin.forget_transactional_ids(&name, std::time::Duration::ZERO, true).await?;
         admin.plan_empty_recovery(&name, 0, None).await?;
         admin.recover_partition_empty(&name, 0, None).await?;
         admin.plan_recovery_from_backup(&name, 0).await?;
