@@ -26,7 +26,8 @@ const WAIT_EVERY: Duration = Duration::from_millis(500);
 #[command(after_help = "\
 Exit codes: 0 healthy, 1 not healthy, 4 no broker answers. Moves, notes, and problems with backups and mirrors are shown
 but do not make a cluster unhealthy. `flowstone archive status` fails for those with backups. With --without, 0 means
-that the broker can be stopped, whether or not the cluster is healthy.
+that the broker can be stopped, whether or not the cluster is healthy. Otherwise --wait also waits for all moves but the
+autopilot's, and exits with 1 if some are left.
 
 Examples:
   flowstone cluster health                # the causes, one line each, with what to do
@@ -61,6 +62,14 @@ impl HealthArgs {
         }
     }
 
+    /// Asks for the health, and for the moves if only they can keep `--wait` waiting.
+    async fn look(&self, admin: &Admin) -> flowstone_client::Result<Look> {
+        let health = self.ask(admin).await?;
+        let moves_decide = self.without.is_none() && health.is_healthy();
+        let unfinished = if moves_decide { unfinished_order(admin, &health).await? } else { None };
+        Ok(Look { health, unfinished })
+    }
+
     /// Returns the reasons against stopping the broker that the user has not accepted.
     fn obstacles<'a>(&self, check: &'a StopCheck) -> Vec<&'a HealthNote> {
         check.reasons.iter().filter(|reason| !(self.allow_downtime && is_lasting(reason))).collect()
@@ -90,6 +99,28 @@ impl HealthArgs {
         let is_unanswerable = matches!(error.code(), ErrorCode::InvalidRequest | ErrorCode::Unsupported);
         exit_of(error) == Exit::Denied || (self.without.is_some() && is_unanswerable)
     }
+}
+
+/// What one poll of `--wait` has found.
+struct Look {
+    health: ClusterHealth,
+    /// What is left of the ordered moves, in one line.
+    unfinished: Option<String>,
+}
+
+/// Describes what is left of the moves that somebody has ordered, whose next step may be to stop their source.
+async fn unfinished_order(admin: &Admin, health: &ClusterHealth) -> flowstone_client::Result<Option<String>> {
+    // A release that does not count its moves is unhealthy while they copy.
+    let mut moves = if health.moving.unwrap_or(0) > 0 { admin.list_moves().await? } else { Vec::new() };
+    // Below feature level 5 a move does not name its order, but the autopilot's always have their rule.
+    moves.retain(|moving| moving.autopilot_rule.is_none());
+    if let Some(first) = moves.first() {
+        let others = if moves.len() > 1 { format!(", and {} more", moves.len() - 1) } else { String::new() };
+        return Ok(Some(format!("{}/{} is still being moved ({}){others}", first.topic, first.partition, first.state)));
+    }
+    // A drain begins its moves a few at a time, so there are moments without any.
+    let draining = health.brokers.iter().find(|broker| broker.draining && broker.replicas > 0);
+    Ok(draining.map(|broker| format!("broker {} is still being drained", broker.id)))
 }
 
 /// Returns whether waiting does not end this reason against stopping a broker.
@@ -347,19 +378,21 @@ async fn wait(args: &HealthArgs, admin: &Admin, patience: Duration, format: Form
     let awaited =
         args.without.map_or_else(|| "a healthy cluster".to_owned(), |id| format!("a majority without broker {id}"));
     let mut last = None;
-    let health = loop {
+    let Look { health, unfinished } = loop {
         // One request may take as long as `--timeout`, but no longer than the rest of `patience`.
         let left = patience.saturating_sub(began.elapsed());
-        let looked = tokio::time::timeout(left.max(WAIT_EVERY), args.ask(admin)).await;
+        let looked = tokio::time::timeout(left.max(WAIT_EVERY), args.look(admin)).await;
         let is_over = began.elapsed() >= patience;
         match looked {
-            Ok(Ok(health)) => {
-                let is_hopeless = health.without.iter().flat_map(|check| args.obstacles(check)).any(is_lasting);
-                match args.objection(&health).filter(|_| !is_over && !is_hopeless) {
-                    Some(why) => waiting.show(&format!("{awaited}: {why}")),
-                    None => break health,
+            Ok(Ok(look)) => {
+                let is_hopeless = look.health.without.iter().flat_map(|check| args.obstacles(check)).any(is_lasting);
+                let objection = args.objection(&look.health).map(|why| format!("{awaited}: {why}"));
+                let moves = look.unfinished.as_ref().map(|what| format!("moves to end: {what}"));
+                match objection.or(moves).filter(|_| !is_over && !is_hopeless) {
+                    Some(line) => waiting.show(&line),
+                    None => break look,
                 }
-                last = Some(health);
+                last = Some(look);
             }
             Ok(Err(error)) if args.is_final(&error) => return Err(error.into()),
             Ok(Err(error)) if is_over => {
@@ -379,6 +412,10 @@ async fn wait(args: &HealthArgs, admin: &Admin, patience: Duration, format: Form
     };
     drop(waiting);
     output::print(format, &health)?;
+    if let Some(what) = unfinished {
+        let advice = "see `flowstone partition list --moving`";
+        return Err(Failure::failed(format!("after {patience:?}: the cluster is healthy, but {what}; {advice}")));
+    }
     let is_over = began.elapsed() >= patience;
     args.verdict(&health)
         .map_err(|failure| if is_over { failure.context(format!("after {patience:?}")) } else { failure })

@@ -50,3 +50,25 @@ fn topic_gains_and_loses_replicas_and_leaders_stay_even_without_a_broker() {
     assert_eq!(lengths(&partitions(), "replicas"), [1; 6]);
     assert_eq!(run("consume t -e").text(), "a\n".repeat(20));
 }
+
+#[test]
+fn health_waits_for_an_ordered_move_of_the_only_copy() {
+    let cluster = DevCluster::start(2, None);
+    let run = |line: &str| cluster.run(&line.split(' ').collect::<Vec<_>>());
+    run("topic create t -p 1 -r 1").ok();
+    run("partition move t 0 --to 1").ok();
+    let records = format!("{}\n", "x".repeat(10_000)).repeat(600);
+    cluster.feed(&["produce", "t", "--compression", "none"], records.as_bytes()).ok();
+    run("cluster config set limits.pull_bytes_per_second=20KiB").ok();
+    run("partition move t 0 --to 2 --no-wait").ok();
+    until("a wait that only the move fails", || {
+        let waited = run("cluster health --wait 1s");
+        assert!(!waited.status.success(), "the only copy is still on broker 1");
+        if waited.stderr.contains("healthy, but t/0 is still being moved") { Ok(()) } else { Err(waited.stderr) }
+    });
+    run("cluster health").ok();
+
+    run("cluster config set limits.pull_bytes_per_second=1GiB").ok();
+    run("cluster health --wait 2m").ok();
+    assert_eq!(run("partition list --moving -o json").json(), json!([]));
+}

@@ -33,7 +33,8 @@ case $1 in
 check)
     flowstone config check /etc/flowstone/broker.toml
     if [ "$REQUIRE_HEALTHY" = true ] && resolves "$BROKERS_DOMAIN"; then
-        flowstone cluster health --wait 30s ||
+        # --wait also fails for unfinished moves, such as the drain of an earlier attempt. They hold up no upgrade.
+        flowstone cluster health --wait 30s || flowstone cluster health ||
             refuse "the cluster is not healthy; repair it, or set requireHealthy=false if this upgrade is the repair"
     fi
     ;;
