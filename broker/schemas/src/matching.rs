@@ -48,16 +48,40 @@ impl Search<'_> {
         Ok(None)
     }
 
+    /// If `candidate` is Java's form of a file, and the subject lists only the file, returns the file's version.
+    pub(crate) fn file_of_java_form(self, table: &SchemaTable, candidate: &Candidate) -> Option<Version> {
+        let forms = candidate.map_forms.as_ref()?;
+        let counts_entries = forms.spelling == MapSpelling::Entries && self.normalizer != Normalizer::Client;
+        let listed = |form| Self { deleted: false, ..self }.by_form(table, form, |_| true);
+        if !self.is_lookup || !counts_entries || listed(&forms.with_entries).is_some() {
+            return None;
+        }
+        listed(candidate.plain(self.normalizer))
+    }
+
+    fn ignores_order(self) -> bool {
+        self.is_lookup || self.normalizer != Normalizer::Nobody
+    }
+
+    /// Returns the best version that has `form`, among those that are usable.
+    pub(crate) fn by_form(
+        self,
+        table: &SchemaTable,
+        form: &SchemaValue,
+        is_usable: fn(&SchemaValue) -> bool,
+    ) -> Option<Version> {
+        let find = |matches: &dyn Fn(&SchemaValue) -> bool| {
+            table.find(self.subject, self.deleted, &|stored| matches(stored) && is_usable(stored))
+        };
+        find(&|stored| stored.identity == form.identity)
+            .or_else(|| find(&|stored| self.ignores_order() && stored.normalized_identity == form.normalized_identity))
+            .or_else(|| find(&|stored| is_numbered_copy(stored, form)))
+    }
+
     fn by_identity(self, table: &SchemaTable, candidate: &Candidate) -> Option<Version> {
         let find = |matches: &dyn Fn(&SchemaValue) -> bool| table.find(self.subject, self.deleted, matches);
-        let ignores_order = self.is_lookup || self.normalizer != Normalizer::Nobody;
-        let find_form = |form: &SchemaValue, is_usable: fn(&SchemaValue) -> bool| {
-            find(&|it| it.identity == form.identity && is_usable(it))
-                .or_else(|| {
-                    find(&|it| ignores_order && it.normalized_identity == form.normalized_identity && is_usable(it))
-                })
-                .or_else(|| find(&|it| is_numbered_copy(it, form) && is_usable(it)))
-        };
+        let ignores_order = self.ignores_order();
+        let find_form = |form: &SchemaValue, is_usable: fn(&SchemaValue) -> bool| self.by_form(table, form, is_usable);
         // A registration prefers the text as it was sent, even if it would store the normalized one.
         let plain = if self.is_lookup { candidate.plain(self.normalizer) } else { &candidate.as_given };
         let Some(forms) = &candidate.map_forms else {

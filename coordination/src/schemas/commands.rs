@@ -17,6 +17,8 @@ use crate::coordinator::{LoggedRecord, StateMachine};
 #[derive(Debug)]
 pub enum SchemaCommand {
     Register(Box<Registration>),
+    /// Gives a schema an id in a subject without changing what the subject lists: the new version is a deleted one.
+    RegisterUnlisted(Box<Registration>),
     Delete(pb::DeleteSchemaVersionsRequest),
     AlterSettings(pb::AlterSchemaSettingsRequest, Limits),
     /// Stores a piece of a backup's checkpoint, in a cluster that is being restored. It may be repeated.
@@ -44,9 +46,10 @@ impl StateMachine for SchemaTable {
 
     fn decide(&self, command: SchemaCommand, now: Timestamp) -> (Vec<SchemaRecord>, Result<SchemaReply, Error>) {
         let mut records = Vec::new();
+        let unlisted = matches!(command, SchemaCommand::RegisterUnlisted(_));
         let reply = match command {
-            SchemaCommand::Register(registration) => {
-                register::decide(self, *registration, now, &mut records).map(|registered| match registered {
+            SchemaCommand::Register(registration) | SchemaCommand::RegisterUnlisted(registration) => {
+                register::decide(self, *registration, unlisted, now, &mut records).map(|registered| match registered {
                     Some((version, created)) => SchemaReply::Registered { version, created },
                     None => SchemaReply::Outdated,
                 })

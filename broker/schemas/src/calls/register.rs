@@ -1,5 +1,7 @@
 //! The calls that take a schema: they register it, look it up, or check it.
 
+mod java_form;
+
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::schemas_routing::SchemasCoordinator;
 use flowstone_coordination::metadata::upgrade::check_level;
@@ -84,8 +86,8 @@ impl Call<'_> {
 
     /// Answers a request that repeats a version. Such a request needs no permission to write, and passes in any mode.
     ///
-    /// `was_refused` is for a Java producer from before feature level 5, whose spelling of maps is now a new version. If
-    /// it cannot add that, it keeps the version that it had.
+    /// `was_refused` is for a Java producer, whose spelling of maps is a new version from feature level 5 on. If it
+    /// cannot add that, it gets what a lookup finds.
     async fn repeated(
         &self,
         request: &pb::RegisterSchemaRequest,
@@ -99,7 +101,15 @@ impl Call<'_> {
         };
         let search =
             self.search(request.normalize, &basis, was_refused && is_spelled(&candidate, MapSpelling::Entries));
-        let Some(known) = self.known(&candidate, search).await? else { return Ok(None) };
+        let found = match request.validate_only {
+            true => self.known(&candidate, search).await,
+            false => self.usable(&candidate, &basis, search).await,
+        };
+        let known = match found {
+            Ok(Some(known)) => known,
+            Err(error) if error.code != ErrorCode::UnknownSchema => return Err(error),
+            _ => return Ok(None),
+        };
         let is_meant = self.is_requested(request, known.version)
             && request.id.is_none_or(|id| id == known.id)
             && (request.guid.is_empty() || request.guid == known.guid);
@@ -232,15 +242,8 @@ fn inherited(table: &SchemaTable, subject: &str, given: &pb::SchemaSource) -> pb
     pb::SchemaSource { metadata, rule_set, ..if changes_only_those { source_of(latest) } else { given.clone() } }
 }
 
-fn not_found(subject: &str, candidate: &Candidate) -> Error {
-    let mut what = format!("the subject `{subject}` does not have this schema");
-    if let Some((name, MapSpelling::Entries)) = candidate.schema.message_behind_map() {
-        what += &format!(
-            "; a version with `map<K, V>` does not count, because Java would misread records of `{name}`. To write \
-             with such a version, set `normalize.schemas=true` or `use.latest.version=true`"
-        );
-    }
-    Error::new(ErrorCode::UnknownSchema, what)
+fn not_found(subject: &str) -> Error {
+    Error::new(ErrorCode::UnknownSchema, format!("the subject `{subject}` does not have this schema"))
 }
 
 /// Describes a registration for the audit log. A new id is not known yet, but the GUID finds the schema.
@@ -335,13 +338,14 @@ pub fn look_up<'a>(
         let counts_entries = request.form() == pb::SchemaForm::ShortMaps;
         let search =
             Search { deleted: request.deleted, counts_entries, ..call.search(request.normalize, &basis, true) };
-        let mut known = call.known(&candidate, search).await?;
+        let mut known = call.usable(&candidate, &basis, search).await?;
         // A producer must find what it has registered, although that has inherited more than it sent.
         let completed = call.coordinator.table().with(|table| inherited(table, subject, &given));
         if known.is_none() && completed != given {
-            known = call.known(&call.parse(&completed, &[], Strictness::Lenient).await?.0, search).await?;
+            let (candidate, basis) = call.parse(&completed, &[], Strictness::Lenient).await?;
+            known = call.usable(&candidate, &basis, search).await?;
         }
-        let version = known.ok_or_else(|| not_found(subject, &candidate))?;
+        let version = known.ok_or_else(|| not_found(subject))?;
         let source = Some(source(schemas, &call.coordinator, version.id, request.form()).await?);
         Ok(pb::LookUpSchemaResponse { version: Some(version), source })
     })

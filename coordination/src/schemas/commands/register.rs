@@ -78,11 +78,15 @@ fn refused(what: String) -> Error {
 pub(super) fn decide(
     table: &SchemaTable,
     mut new: Registration,
+    unlisted: bool,
     now: Timestamp,
     records: &mut Vec<SchemaRecord>,
 ) -> Result<Option<(pb::SchemaVersion, bool)>, Error> {
     let subject = std::mem::take(&mut new.subject);
-    let known = known_version(table, &subject, &new)?;
+    let known = match unlisted {
+        true => table.find(&subject, true, &|schema| schema.identity == new.schema.identity),
+        false => known_version(table, &subject, &new)?,
+    };
     if let (Some(known), None) = (known, new.import) {
         return Ok(Some((table.described(&subject, known), false)));
     }
@@ -103,7 +107,7 @@ pub(super) fn decide(
     if new.schema.guid.is_empty() {
         new.schema.guid = stored.map_or_else(|| derived_guid(&new.schema.identity), |stored| stored.guid.clone());
     }
-    let deleted = new.import.is_some_and(|import| import.deleted);
+    let deleted = unlisted || new.import.is_some_and(|import| import.deleted);
     let (number, value) = match known {
         Some((number, value)) => (number, SchemaVersionValue { deleted, ..value }),
         None => {
