@@ -30,6 +30,8 @@ pub use config::{Config, ConfigError, Explained, Origin};
 pub use flowstone_archive as archive;
 #[doc(hidden)]
 pub use flowstone_broker_net::peer;
+#[doc(hidden)]
+pub use flowstone_broker_node::access::permission_reach;
 /// The storage crate, re-exported for tools that inspect the files of a data directory.
 pub use flowstone_storage as storage;
 pub use running::{RunningBroker, ShutdownReport};

@@ -10,6 +10,7 @@ import * as format from '../../web/console/src/kit/format.js';
 import { parseExact, stringifyExact } from '../../web/console/src/kit/json.js';
 import { paths, runs, scaleTop, valueAt } from '../../web/console/src/kit/plot.js';
 import { prefer } from '../../web/console/src/kit/preferences.js';
+import { reachOf } from '../../web/console/src/kit/reach.js';
 import { aclCommand, refusal, setSession } from '../../web/console/src/kit/session.js';
 import { commandLine, quote } from '../../web/console/src/kit/shell.js';
 import { arranged } from '../../web/console/src/kit/table.js';
@@ -115,6 +116,13 @@ unit('a refusal names user and resource, and its command grants to that user', (
   assert.equal(aclCommand({ operation: 'read', group: 'b' }, '*'), undefined);
   setSession({ principal: 'User:Role:admin' });
   assert.equal(aclCommand({ operation: 'read', group: 'a b' }), "flowstone acl allow User:Role:admin read --group 'a b'");
+});
+
+unit('advice of a wide permission says what it allows', () => {
+  assert.match(reachOf({ operation: 'alter' }), /any ACL/);
+  assert.match(reachOf({ operation: 'delete', topic: 'a' }), /whole topic/);
+  assert.equal(reachOf({ operation: 'describe', topic: 'a' }), undefined);
+  assert.equal(reachOf({ operation: 'describe', group: 'a' }), undefined);
 });
 
 unit('a command names its cluster in one word before the names, whatever the name holds', () => {

@@ -64,7 +64,8 @@ fn check_may_join(table: &MetadataTable, caller: &Caller, request: &pb::CreateMi
     }
     let text = format!(
         "mirror `{}` exists, and this user has the permissions write and alter on none of its topics; give the new \
-         mirror another `name`, or grant them with `flowstone acl allow USER mirror`",
+         mirror another `name`, or grant them with `flowstone acl allow USER write alter --topic TOPIC`, which lets \
+         the user write to that topic, freeze it, and end its mirroring",
         request.mirror
     );
     Err(Error::new(ErrorCode::PermissionDenied, text))

@@ -16,7 +16,7 @@ pub(crate) fn poll(cx: &mut Context, topics: &mut Topics) {
     let mut running = partitions.filter(|it| it.source.is_some() && it.copy.has_keys()).count();
     if topics.live().flat_map(|(_, topic)| &topic.partitions).any(|it| it.copy.is_read_denied()) {
         let text = "the copier's user may not read the mirror, so records and keys are not compared with the source; \
-                    grant it `read` with `flowstone acl allow USER mirror`, and restart the copier";
+                    run `flowstone acl allow USER read --topic TOPIC` for its topics, and restart the copier";
         cx.problem(Until::Look, text.to_owned());
     }
     for (id, topic) in &mut topics.mirrored {

@@ -43,6 +43,13 @@ impl Admin {
         self.cluster.call(snapshot.leader(topic, partition).and_then(|id| snapshot.address(id)), request).await
     }
 
+    /// Returns the number of brokers in the cached metadata, which needs no permission. It is no part of this crate's
+    /// interface.
+    #[doc(hidden)]
+    pub fn known_brokers(&self) -> usize {
+        self.cluster.snapshot().brokers.len()
+    }
+
     /// Returns whether a partition of `topic` has an erased key. It is no part of this crate's interface.
     #[doc(hidden)]
     #[inline(never)]

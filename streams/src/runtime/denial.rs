@@ -25,5 +25,9 @@ pub(super) async fn explained(client: &Client, plan: &Plan, error: Error) -> Err
     grants.extend(plan.topics_read().map(|topic| format!("read --topic {}", quoted(topic))));
     grants.extend(plan.topics_written().map(|topic| format!("write describe-configs --topic {}", quoted(topic))));
     let commands: String = grants.iter().map(|grant| format!("\n  flowstone acl allow {user} {grant}")).collect();
-    error.reworded(format!("{error}\nIn all, app `{app}` needs:{commands}"))
+    let who = if principal == "User:ANONYMOUS" { "everyone who has not logged in" } else { "the user" };
+    error.reworded(format!(
+        "{error}\nIn all, app `{app}` needs:{commands}\nThat lets {who} read, change and delete every topic whose name \
+         begins with `{app}.`, also one that is not the app's."
+    ))
 }

@@ -231,10 +231,15 @@ impl Caller {
     /// # Errors
     /// `PERMISSION_DENIED`. The denial is written to the audit log.
     pub fn check_admin(&self) -> Result<(), Error> {
-        self.check(Operation::Alter, Resource::Cluster)?;
-        let Some(client) = self.as_client().filter(|_| self.authority() == Authority::Operator) else { return Ok(()) };
+        let checked = self.check(Operation::Alter, Resource::Cluster);
+        let Some(client) = self.as_client().filter(|_| self.authority() == Authority::Operator) else { return checked };
         let principal = client.identity.principal();
-        client.policy.audit.denied(principal, client.origin.ip(), Operation::Alter, Resource::Cluster, None, true);
+        if checked.is_ok() {
+            client.policy.audit.denied(principal, client.origin.ip(), Operation::Alter, Resource::Cluster, None, true);
+        } else if client.identity.is_anonymous() {
+            return checked;
+        }
+        // The error in `checked` advises an ACL that opens every topic, and would still not allow this request.
         let text = format!("{principal} may not do this, because it needs the role admin; ask an administrator");
         Err(Error::new(ErrorCode::PermissionDenied, text))
     }

@@ -5,6 +5,7 @@ use flowstone_coordination::access::{Acl, Operation, Resource};
 use flowstone_protocol::{Error, ErrorCode};
 
 use super::identity::Identity;
+use super::reach::permission_reach;
 use crate::names::repeated;
 
 const LOG_IN: &str = "log in with `--user`, a client certificate or a token";
@@ -23,12 +24,16 @@ pub(super) fn denied(
     denying: Option<&Acl>,
 ) -> Error {
     let principal = identity.principal();
+    let kind = match resource {
+        Resource::Topic(_) => "topic",
+        Resource::Group(_) => "group",
+        Resource::TransactionalId(_) => "transactional-id",
+        Resource::Subject(_) => "subject",
+        Resource::Cluster => "cluster",
+    };
     let (shown, flag) = match resource {
-        Resource::Topic(name) => named("topic", "--topic", name),
-        Resource::Group(name) => named("group", "--group", name),
-        Resource::TransactionalId(name) => named("transactional id", "--transactional-id", name),
-        Resource::Subject(name) => named("subject", "--subject", name),
         Resource::Cluster => ("the cluster".to_owned(), "--cluster".to_owned()),
+        _ => named(kind, resource.to_pb().1),
     };
     let (verb, word) = words(operation);
     let remedy = match denying {
@@ -50,7 +55,10 @@ pub(super) fn denied(
                 }
                 _ => "",
             };
-            format!("run `flowstone acl allow {} {word} {flag}`{more}", quoted(user.unwrap_or(principal)))
+            let warning = permission_reach(word, kind)
+                .map(|reach| format!("; warning: that permission lets the user {reach}"))
+                .unwrap_or_default();
+            format!("run `flowstone acl allow {} {word} {flag}`{more}{warning}", quoted(user.unwrap_or(principal)))
         }
     };
     let error = Error::new(ErrorCode::PermissionDenied, format!("{principal} may not {verb} {shown}; {remedy}"));
@@ -61,11 +69,11 @@ pub(super) fn denied(
 }
 
 /// Formats the name of a resource in two ways: as text for an error message, and as an argument for a `flowstone acl`
-/// command. For a topic, `kind` is `topic` and `flag` is `--topic`.
-fn named(kind: &str, flag: &str, name: &str) -> (String, String) {
+/// command. `kind` is that command's flag without the dashes.
+fn named(kind: &str, name: &str) -> (String, String) {
     let name = repeated(name).to_string();
     let separator = if name.starts_with('-') { '=' } else { ' ' };
-    (format!("{kind} `{name}`"), format!("{flag}{separator}{}", quoted(&name)))
+    (format!("{} `{name}`", kind.replace('-', " ")), format!("--{kind}{separator}{}", quoted(&name)))
 }
 
 /// Returns two names of an operation: the verb for an error message, and the argument for `flowstone acl`.
@@ -103,6 +111,22 @@ fn quoted(text: &str) -> String {
 mod tests {
     use super::*;
     use crate::access::identity::Proof;
+
+    #[test]
+    fn advice_of_a_wide_permission_says_what_it_allows() {
+        let user = Identity::user("pay", &[], Proof::Certificate).expect("a name");
+        for (operation, resource, expected) in [
+            (Operation::Alter, Resource::Cluster, "any ACL"),
+            (Operation::AlterConfigs, Resource::Cluster, "defaults of every topic"),
+            (Operation::Describe, Resource::Cluster, "all users"),
+            (Operation::Alter, Resource::Topic("t"), "freeze"),
+            (Operation::AlterConfigs, Resource::Topic("t"), "delete its records"),
+            (Operation::Delete, Resource::Topic("t"), "whole topic"),
+        ] {
+            let message = denied(&user, operation, resource, None).message;
+            assert!(message.contains(expected), "{message}");
+        }
+    }
 
     #[test]
     fn denial_names_a_command_that_a_shell_reads_as_text() {

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 
 use super::describe::{described, well_named};
 use super::odd_answer;
-use super::topics::{FOLLOW_UP_MAX, fresh_id, sent_id, served, warn_of_two_replicas};
+use super::topics::{FOLLOW_UP_MAX, fresh_id, sent_id, served, warn_of_few_replicas};
 use crate::access::{Caller, Operation, Resource};
 use crate::cluster::broker_calls::{self as calls, Runs};
 use crate::cluster::report::Reports;
@@ -85,7 +85,7 @@ impl Runs<calls::CreateAssignedTopic> for Node {
             };
             let topic = decide(self, MetadataCommand::CreateAssignedTopic { topic, assigned }).await?;
             if !request.validate_only {
-                warn_of_two_replicas(&topic.name, topic.replication_factor as usize);
+                warn_of_few_replicas(self, &topic.name, topic.replication_factor as usize);
             }
             Ok(topic)
         })

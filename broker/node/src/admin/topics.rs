@@ -109,16 +109,23 @@ impl Runs<calls::CreateTopic> for Node {
                 return Err(odd_answer());
             };
             if !request.validate_only {
-                warn_of_two_replicas(&topic.name, topic.replication_factor as usize);
+                warn_of_few_replicas(self, &topic.name, topic.replication_factor as usize);
             }
             Ok(pb::CreateTopicResponse { topic: Some(described(self, &topic, &Reports::default())) })
         })
     }
 }
 
-/// Logs a warning if a new topic has two replicas. Kafka's protocol cannot carry a warning to the client.
-pub(super) fn warn_of_two_replicas(topic: &str, replicas: usize) {
-    if replicas == 2 {
+/// Logs a warning if a new topic has two replicas, or one although the cluster has brokers for three. Kafka's protocol
+/// cannot carry a warning to the client.
+pub(super) fn warn_of_few_replicas(node: &Node, topic: &str, replicas: usize) {
+    if replicas == 1 && node.table.with(|table| table.brokers().count()) >= 3 {
+        tracing::warn!(
+            %topic,
+            "the new topic has 1 replica: a partition stops while its broker is down or restarts, and loses its \
+             records with that broker's disk; use 3 replicas"
+        );
+    } else if replicas == 2 {
         tracing::warn!(
             %topic,
             "the new topic has 2 replicas, and a majority of 2 is both: it stops while either broker is down or \

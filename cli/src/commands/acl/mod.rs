@@ -10,7 +10,8 @@ use crate::output::stdio::say;
 use crate::output::{self, List, Row};
 use crate::values::principal::{self, note_if_unknown, warn_if_open};
 use clap::{Args, Subcommand};
-use flowstone_client::security::{AccessTest, Acl, Security};
+use flowstone_broker::permission_reach;
+use flowstone_client::security::{AccessTest, Acl, Operation, Resource, Security};
 use selection::{Selection, pattern};
 use serde::Serialize;
 
@@ -210,11 +211,27 @@ async fn of_principal(security: &Security, principal: Option<&str>) -> Outcome<V
     Ok(acls)
 }
 
+/// Prints a warning if the permission allows much more than its name says.
+fn warn_of_reach(principal: &str, operation: Operation, resource: &Resource) {
+    let kind = selection::flag(resource);
+    if let Some(reach) = permission_reach(operation.as_str(), kind) {
+        let target = match resource {
+            Resource::Cluster => "the cluster".to_owned(),
+            _ => format!("{kind} {:?}", resource.name()),
+        };
+        say(format_args!("warning: `{}` on {target} lets {principal:?} {reach}", operation.as_str()));
+    }
+}
+
 async fn add(acls: &[Acl], common: &Common) -> Outcome {
     let security = connect(common).await?.security();
     let access = security.add_acls(acls.to_vec()).await?;
     for acl in acls {
         say(format_args!("added: {acl}"));
+        // These permissions change topics that the command does not name.
+        if !acl.denies && acl.resource == Resource::Cluster && acl.operation != Operation::Describe {
+            warn_of_reach(&acl.principal, acl.operation, &acl.resource);
+        }
     }
     // All ACLs of one command have the same principal.
     if let Some(acl) = acls.first() {

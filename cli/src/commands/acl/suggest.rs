@@ -5,6 +5,7 @@
 //! name is quoted, and no command is printed for a name that an ACL would treat as a wildcard pattern.
 
 use super::selection::flag;
+use super::warn_of_reach;
 use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::Outcome;
@@ -84,6 +85,9 @@ pub(super) async fn run(only: Option<&str>, common: &Common) -> Outcome {
             say(format_args!("left out: {principal:?} on {kind} {name:?}, because no ACL can match only that"));
             continue;
         };
+        for operation in &operations {
+            warn_of_reach(&principal, *operation, &resource);
+        }
         suggestions.push(Suggestion {
             is_comment: principal == ANONYMOUS && only.is_none(),
             principal,

@@ -16,7 +16,7 @@ pub(crate) mod write;
 
 use crate::command_line::args::Common;
 use crate::commands::topic::retention::warn_of_small_local_limit;
-use crate::commands::topic::warn_of_two_replicas;
+use crate::commands::topic::warn_of_few_replicas;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
 use crate::output;
@@ -105,7 +105,7 @@ pub(crate) async fn run(args: ApplyArgs, common: &Common) -> Outcome {
         Err(Failure::OutputClosed) if !args.dry_run => {}
         printed => printed?,
     }
-    remark_on(&plan);
+    remark_on(&client.admin(), &plan);
     let (admin, count) = (client.admin(), differences.0.len());
     if count == 0 {
         say(format_args!("nothing to change"));
@@ -163,12 +163,12 @@ fn refusal(path: &Path, mut mistakes: Vec<Mistake>) -> Failure {
 }
 
 /// Prints the plan's warnings, and what stays although the file does not name it.
-fn remark_on(plan: &Plan) {
+fn remark_on(admin: &flowstone_client::Admin, plan: &Plan) {
     plan.diff.warnings.iter().for_each(|warning| say(format_args!("warning: {warning}")));
     plan.altered.iter().for_each(|topic| warn_of_small_local_limit(&topic.after));
     let created = plan.diff.created.iter().map(|(name, topic)| (name, topic.replicas));
     for (name, replicas) in created.chain(plan.altered.iter().map(|it| (&it.change.name, it.change.replicas))) {
-        warn_of_two_replicas(name, replicas.unwrap_or_default());
+        warn_of_few_replicas(admin, name, replicas.unwrap_or_default());
     }
     if !plan.diff.kept.is_empty() {
         let kept: Vec<String> =

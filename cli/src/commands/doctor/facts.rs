@@ -47,10 +47,17 @@ pub(crate) struct Facts {
     pub(crate) hanging: Result<Vec<String>, String>,
     /// Expiry of each broker certificate and client-side certificate that could be read. Empty without TLS.
     pub(crate) certificates: Vec<Expiry>,
-    /// Names of the topics that have a partition with exactly two replicas, as far as they were found in time.
-    pub(crate) two_replicas: Vec<String>,
+    /// The topics with fewer than three replicas, as far as they were found in time.
+    pub(crate) few_replicas: FewReplicas,
     /// How the keys of topics are placed.
     pub(crate) keys: Samples,
+}
+
+/// Sorted names of the topics that have a partition with exactly one replica, and with exactly two.
+#[derive(Debug, Default)]
+pub(crate) struct FewReplicas {
+    pub(crate) one: Vec<String>,
+    pub(crate) two: Vec<String>,
 }
 
 /// What the controller knows about the cluster.
@@ -233,7 +240,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
         let servers = join_all(servers.into_iter().map(|address| ask(&admin, address, timeout))).await;
         if servers.iter().all(|server| server.told.is_err()) {
             let why = why_not_reached(&servers);
-            return (servers, Vec::new(), Err(why.clone()), Err(why), Vec::new(), Samples::default());
+            return (servers, Vec::new(), Err(why.clone()), Err(why), FewReplicas::default(), Samples::default());
         }
         let brokers = known(&servers).into_iter().map(|(id, (address, version))| {
             probe_broker((&admin, &common.login), id, address, version, &servers, timeout)
@@ -243,13 +250,13 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
             let found = admin.list_transactions(Some(HANGING)).await.map_err(|error| chain(&error))?;
             Ok(found.into_iter().map(|transaction| transaction.transactional_id).collect())
         };
-        let two_replicas = with_two_replicas(&admin, timeout);
+        let few_replicas = with_few_replicas(&admin, timeout);
         let keys = keys::sample(&admin, timeout);
-        let (brokers, health, hanging, two_replicas, keys) =
-            tokio::join!(join_all(brokers), health, hanging, two_replicas, keys);
-        (servers, brokers, health, hanging, two_replicas, keys)
+        let (brokers, health, hanging, few_replicas, keys) =
+            tokio::join!(join_all(brokers), health, hanging, few_replicas, keys);
+        (servers, brokers, health, hanging, few_replicas, keys)
     };
-    let (servers, brokers, health, hanging, two_replicas, keys) =
+    let (servers, brokers, health, hanging, few_replicas, keys) =
         status::during("waiting for the brokers' answers", asking).await;
     let credentials = &common.login.credentials;
     let presented = brokers.iter().filter(|broker| broker.asked.told.is_ok()).map(|broker| {
@@ -258,23 +265,25 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
     });
     let certificates =
         join_all(presented).await.into_iter().flatten().chain(certificates::of_files(credentials)).collect();
-    Ok(Facts { origin: common.origin.to_string(), servers, brokers, health, hanging, certificates, two_replicas, keys })
+    Ok(Facts { origin: common.origin.to_string(), servers, brokers, health, hanging, certificates, few_replicas, keys })
 }
 
-/// Returns the sorted names of the topics that have a partition with two replicas. Stops looking after `timeout`.
-async fn with_two_replicas(admin: &Admin, timeout: Duration) -> Vec<String> {
+/// Returns the topics that have a partition with one or two replicas. Stops looking after `timeout`.
+async fn with_few_replicas(admin: &Admin, timeout: Duration) -> FewReplicas {
     let time_is_up = tokio::time::sleep(timeout);
     let mut topics = admin.list_all_topics().await.unwrap_or_default();
     // The list has only the fewest replicas of a partition, or with older brokers the number at the topic's creation.
-    topics.sort_by_key(|topic| topic.replication_factor != 2);
+    topics.sort_by_key(|topic| (topic.replication_factor != 2, topic.replication_factor));
     let found = stream::iter(topics).map(|topic| async move {
         let partitions = admin.describe_topic(&topic.name).await.ok()?.partitions;
-        partitions.iter().any(|partition| partition.replicas.len() == 2).then_some(topic.name)
+        Some((topic.name, Vec::from_iter(partitions.iter().map(|partition| partition.replicas.len()))))
     });
     let found = found.buffer_unordered(DESCRIBED_AT_ONCE).take_until(time_is_up).filter_map(std::future::ready);
-    let mut names: Vec<String> = found.collect().await;
-    names.sort();
-    names
+    let found: BTreeMap<String, Vec<usize>> = found.collect().await;
+    let having = |replicas: usize| -> Vec<String> {
+        found.iter().filter(|(_, counts)| counts.contains(&replicas)).map(|(name, _)| name.clone()).collect()
+    };
+    FewReplicas { one: having(1), two: having(2) }
 }
 
 /// Returns why none of `servers` could be queried. Includes the broker's reason if one of them denied access.

@@ -2,7 +2,7 @@
 
 use super::change::{self, Change};
 use super::retention;
-use super::{AlterArgs, as_asked, warn_of_two_replicas};
+use super::{AlterArgs, as_asked, warn_of_few_replicas};
 use crate::commands::queue::losses::{tell_of_holds, warn_of_compaction};
 use crate::failure::Outcome;
 use crate::output::moves::{self, Awaited};
@@ -110,7 +110,7 @@ async fn with_moves(admin: &Admin, changes: Vec<Change>, count: i32, args: &Alte
         let before = admin.describe_topic(&change.name).await?;
         topics.push(change.check(admin, before, &mut hosts).await?);
     }
-    topics.iter().for_each(|topic| warn_of_two_replicas(&topic.change.name, count));
+    topics.iter().for_each(|topic| warn_of_few_replicas(admin, &topic.change.name, count));
     let planned: Vec<_> = topics.iter().flat_map(|topic| topic.moves.clone()).collect();
     output::full_disks::warn(admin, &planned).await;
     if args.dry_run {

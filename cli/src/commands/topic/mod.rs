@@ -304,7 +304,7 @@ async fn create(admin: &Admin, args: &CreateArgs, format: Format) -> Outcome {
                     let verb = if args.dry_run { "would be created" } else { "created" };
                     say(format_args!("topic {name} {verb}, partitions: {}", new.partitions.len()));
                 }
-                warn_of_two_replicas(name, new.replication_factor);
+                warn_of_few_replicas(admin, name, new.replication_factor);
                 retention::warn_of_small_local_limit(&new);
                 validation::warn_of_unchecked_formats(&new);
                 created.push(new);
@@ -314,9 +314,14 @@ async fn create(admin: &Admin, args: &CreateArgs, format: Format) -> Outcome {
     output::print_done(format, &as_asked(&args.names, created))
 }
 
-/// Prints a warning if `replicas` is 2.
-pub(crate) fn warn_of_two_replicas(name: &str, replicas: i32) {
-    if replicas == 2 {
+/// Prints a warning if `replicas` is 2, or 1 although the cluster has brokers for 3.
+pub(crate) fn warn_of_few_replicas(admin: &Admin, name: &str, replicas: i32) {
+    if replicas == 1 && admin.known_brokers() >= 3 {
+        say(format_args!(
+            "warning: topic {name} has 1 replica: a partition stops while its broker is down or restarts, and loses \
+             its records with that broker's disk; use 3 replicas"
+        ));
+    } else if replicas == 2 {
         say(format_args!(
             "warning: topic {name} has 2 replicas, and a majority of 2 is both: it stops while either broker is down \
              or restarts; use 3 replicas"

@@ -84,3 +84,23 @@ fn two_replicas_are_warned_of_at_creation_and_by_doctor() {
         assert_eq!(warns, is_warned, "{found:?}");
     }
 }
+
+#[test]
+fn one_replica_is_warned_of_on_three_brokers_and_not_on_one() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let alone = Daemon::start(&folder.path().join("data"));
+    let created = alone.run(&["topic", "create", "solo", "-r", "1"]);
+    assert!(created.status.success() && !created.stderr.contains("1 replica"), "{}", created.stderr);
+    assert!(examined(&alone.server, 0).iter().all(|(check, ..)| check != "replicas"));
+
+    let cluster = DevCluster::start(3, None);
+    cluster.healthy();
+    cluster.run(&["topic", "create", "usual"]).ok();
+    let warning = ["has 1 replica:"];
+    cluster.run(&["topic", "create", "solo", "-r", "1"]).fails(0, &warning);
+    cluster.healthy();
+    cluster.run(&["topic", "alter", "usual", "-r", "1", "--dry-run"]).fails(0, &warning);
+    cluster.feed(&["apply", "-f", "-", "--dry-run"], b"[topics.new]\nreplicas = 1").fails(0, &warning);
+    let found = examined(&cluster.brokers[0].client, 0);
+    assert!(found.iter().any(|(_, result, what)| result == "warning" && what.contains("1 replica (solo)")), "{found:?}");
+}

@@ -169,6 +169,13 @@ fn mistakes_and_missing_permissions_are_explained() {
 
     as_app("flowstone debug bundle > listed").fails(5, &["access was refused", "User:app may not"]);
     assert!(home.read("listed").contains("access was refused"));
+
+    // No ACL allows this request, so none is advised.
+    as_app("flowstone archive enable").fails(5, &["needs the role admin"]);
+    as_app("flowstone acl allow app read --topic orders").fails(5, &["app alter --cluster", "any ACL"]);
+    let suggested = says(home.run("flowstone acl suggest app"), "any ACL");
+    assert!(suggested.lines().all(|line| line.starts_with("flowstone acl allow")), "{suggested}");
+    says(home.run("flowstone acl allow app alter --cluster"), "any ACL");
 }
 
 #[test]

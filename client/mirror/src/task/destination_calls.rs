@@ -213,7 +213,9 @@ pub(super) fn plain(error: flowstone_client::Error) -> Error {
     let code = ErrorCode::try_from(i32::from(error.code())).unwrap_or(ErrorCode::Unspecified);
     // The client's advice is for the command line.
     let hint = match error.message() {
-        text if text.contains("acl allow") => "; the operation `mirror` stands for all that a copier needs",
+        text if text.contains("acl allow") => {
+            "; the operation `mirror` stands for all that a copier needs, which includes reading and deleting topics"
+        }
         text if text.contains("--ca") || text.contains("--user") => {
             "; in the copier's file, set `ca`, `user` and `password_file` under `to`"
         }

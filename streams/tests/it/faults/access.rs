@@ -30,6 +30,7 @@ async fn each_missing_acl_stops_the_app_and_is_printed() {
     let fail = async || soon("the denial", counting(scene.app("state")).run(&client)).await.unwrap_err();
     let error = fail().await;
     assert_says(&error, ErrorKind::Denied, &[]);
+    assert!(error.to_string().contains("delete every topic whose name begins with `app.`"), "{error}");
     let grants = scene.follow_all(&error);
     let wanted = [
         "all --topic 'app.*'",

@@ -7,6 +7,7 @@ import { ago } from './format.js';
 import { flag, warning } from './layout.js';
 import { aclCommand, refusal } from './session.js';
 import { prose } from './prose.js';
+import { reachOf } from './reach.js';
 import { sentence } from './text.js';
 
 /** @import { Child } from './dom.js' */
@@ -87,10 +88,11 @@ export function empty(title, text, ...commands) {
 /** Says what the user may not do, and shows the command that allows it. @param {Need | undefined} need @param {Error} [error] */
 export function denied(need, error) {
   const line = need && aclCommand(need);
+  const more = need && reachOf(need);
   return h('div.state',
     h('h2', need ? refusal([], need) : 'Permission denied'),
     line
-      ? [h('p.dim', 'An administrator can allow it with this command:'), command(line)]
+      ? [h('p.dim', 'An administrator can allow it with this command:'), command(line), more && h('p.dim', more)]
       : error && h('p.dim', prose(error.message)),
     error instanceof ApiError && h('code.dim', error.code));
 }

@@ -122,14 +122,27 @@ pub(super) fn backups(facts: &Facts, findings: &mut Findings) {
     findings.ok_unless_found(CHECK, "the archive has no known problem".to_owned());
 }
 
-/// Checks for topics with two replicas, which in Kafka survive the loss of one. Adds no finding if there are none.
+/// Checks for topics with two replicas, which in Kafka survive the loss of one, and for topics with one although the
+/// cluster has brokers for three. Adds no finding if there are none.
 pub(super) fn replicas(facts: &Facts, findings: &mut Findings) {
-    if !facts.two_replicas.is_empty() {
-        let what = format!(
+    let few = &facts.few_replicas;
+    let mut risks = Vec::new();
+    if !few.one.is_empty() && facts.brokers.len() >= 3 {
+        risks.push(format!(
+            "{} 1 replica ({}): a partition stops while its broker is down or restarts, and loses its records with \
+             that broker's disk",
+            count(few.one.len(), "topic has", "topics have"),
+            named(&few.one)
+        ));
+    }
+    if !few.two.is_empty() {
+        risks.push(format!(
             "{} 2 replicas ({}), and a majority of 2 is both: a partition stops while either broker is down or restarts",
-            count(facts.two_replicas.len(), "topic has", "topics have"),
-            named(&facts.two_replicas)
-        );
+            count(few.two.len(), "topic has", "topics have"),
+            named(&few.two)
+        ));
+    }
+    for what in risks {
         let remedy = advice!(
             racks_listeners_and_replicas_are_evened_out,
             "use 3 replicas on 3 brokers: `flowstone topic alter TOPIC -r 3`"

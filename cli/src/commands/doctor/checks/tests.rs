@@ -53,7 +53,7 @@ fn sound() -> Facts {
         }),
         hanging: Ok(Vec::new()),
         certificates: Vec::new(),
-        two_replicas: Vec::new(),
+        few_replicas: Default::default(),
         keys: Samples::default(),
     }
 }
@@ -256,7 +256,7 @@ fn broker_faults_are_reported_by_their_check() {
     check(young, Warning, "restarts", &["broker 1 started 12s ago"]);
     check(|facts| facts.hanging = Ok(vec!["import".to_owned()]), Warning, "transactions", &["import", "txn abort"]);
     check(
-        |facts| facts.two_replicas = vec!["pair".to_owned()],
+        |facts| facts.few_replicas.two = vec!["pair".to_owned()],
         Warning,
         "replicas",
         &["1 topic has 2 replicas (pair)"],

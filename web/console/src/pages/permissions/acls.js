@@ -8,6 +8,7 @@ import { h, styles } from '../../kit/dom.js';
 import { check, choice, field } from '../../kit/fields.js';
 import { plural } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
+import { reach } from '../../kit/reach.js';
 import { refusal, session } from '../../kit/session.js';
 import { table } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
@@ -90,13 +91,14 @@ export function grant({ principal = '', resource: first = 'topic', name = '', op
 
 /** Offers exactly this ACL. @param {Acl} acl */
 export function allow(acl) {
+  const more = reach(acl.operation, acl.resource);
   return change({
     title: 'Add a permission',
     verb: 'Allow',
     intro: [
       h('p', h('b', `${aclText(acl)}.`)),
       acl.principal === 'User:ANONYMOUS' && h('p', flag('warn', 'This allows everyone who has not logged in. Better give that client a user.')),
-      acl.resource === 'cluster' && acl.operation === 'alter' && h('p', flag('warn', 'With this, they can give themselves other permissions.')),
+      more && h('p', flag('warn', more)),
     ],
     command: () => aclCommands('add', [acl]),
     run: () => api.post('/acls', { body: { acls: [acl] } }),
