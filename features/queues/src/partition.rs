@@ -161,7 +161,7 @@ impl Partition {
             let is_abandoned = matches!(record.phase, Phase::Locked { is_kafka: true, .. });
             let deadline = remaining.map(|it| now.monotonic + it);
             partition.open.insert(offset, Open { record, deadline, holder: None, is_abandoned }, context.rules);
-            if is_abandoned && !context.rules.is_ordered {
+            if is_abandoned && !context.rules.is_ordered && !context.rules.is_at_most_once() {
                 partition.give_back(offset, context);
             }
         }

@@ -33,6 +33,12 @@ pub struct Rules {
 }
 
 impl Rules {
+    /// Returns whether a job that a worker may have started must never be delivered again. Users choose one attempt
+    /// for jobs that are not safe to repeat.
+    pub fn is_at_most_once(&self) -> bool {
+        self.deliveries_max == 1
+    }
+
     /// Returns the wait after the failure of delivery number `deliveries`.
     pub(crate) fn backoff_after(&self, deliveries: u32) -> Duration {
         self.backoff.saturating_mul(1 << deliveries.saturating_sub(1).min(31)).min(BACKOFF_MAX)

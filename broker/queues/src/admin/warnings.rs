@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flowstone_broker_node::node::Node;
-use flowstone_coordination::config::queue::COPIES_DEAD_RECORDS;
+use flowstone_coordination::config::queue::{COPIES_DEAD_RECORDS, DEAD_LETTER_TOPIC};
 use flowstone_coordination::config::topic::TopicConfig;
 use flowstone_coordination::config::units::show_bytes;
 use flowstone_coordination::metadata::queues::Queue;
@@ -30,6 +30,12 @@ pub(super) fn of(table: &MetadataTable, queue: &Queue) -> Vec<String> {
                 topic.name
             ));
         }
+    }
+    if queue.settings.deliveries_max == 1 && queue.settings.dead_letter_topic.is_none() {
+        warnings.push(format!(
+            "with one attempt and no dead-letter topic, a crash of a worker or a change of leader can drop jobs, even \
+             ones that have not begun; keep them with `--dead-letters TOPIC`, which sets `{DEAD_LETTER_TOPIC}`"
+        ));
     }
     if queue.settings.dead_letter_topic.is_some() && !queue.settings.copies_dead_records {
         warnings.push(format!(

@@ -51,7 +51,7 @@ The command gets these variables:
 /// command runs; if it is lost, the command is stopped. Processes that the command leaves behind are killed.
 ///
 /// Ctrl-C or SIGTERM lets the running commands finish, and takes no more records. A second signal kills them. If the
-/// first signal also ends the commands, as under systemd, their records keep their attempts.
+/// first signal also ends the commands, as under systemd, their records keep their attempts, unless the queue has only one.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct WorkArgs {
@@ -218,7 +218,8 @@ pub(super) async fn run(args: &WorkArgs, common: &Common) -> Outcome {
     let trouble = match end {
         End::Failed(failure) => return Err(failure),
         _ if killed > 0 => {
-            format!("killed {}; that counts as a failed attempt, unless it was the last", counted(killed, "job"))
+            let jobs = counted(killed, "job");
+            format!("killed {jobs}; that counts as a failed attempt, unless it was the last of several")
         }
         _ if tally.has(Fate::GivenBack) => {
             "stdout is closed, and a command has failed; its record keeps its attempts. Redirect stdout to a file"
@@ -255,6 +256,11 @@ fn start(args: &WorkArgs, job: &Job) -> Outcome<Running> {
     })
 }
 
+/// Returns whether the queue has one attempt, so that a command which has begun must not run again.
+fn is_only_attempt(job: &Job) -> bool {
+    job.deliveries() == 1 && job.is_last_attempt()
+}
+
 /// Waits for a job's command, and settles the job. Dropping the future kills the command, and releases the job.
 async fn see_through(job: Job, mut command: Running, args: &WorkArgs, stops: &Stops) -> Fate {
     let place = place(&job);
@@ -266,7 +272,7 @@ async fn see_through(job: Job, mut command: Running, args: &WorkArgs, stops: &St
         () = job.lock_lost() => None,
         () = killed => {
             drop(command);
-            drop(if job.is_last_attempt() { job.give_back() } else { job.interrupt() });
+            drop(if job.is_last_attempt() && !is_only_attempt(&job) { job.give_back() } else { job.interrupt() });
             return Fate::Killed;
         }
     };
@@ -280,6 +286,7 @@ async fn see_through(job: Job, mut command: Running, args: &WorkArgs, stops: &St
     }
     let stderr = command.finish();
     let attempt = job.deliveries();
+    let may_repeat = !is_only_attempt(&job);
     let (fate, confirmation, told) = match ended {
         None => return Fate::Unsettled,
         Some(Ok(status)) if status.success() => (Fate::Accepted, job.accept(), None),
@@ -288,7 +295,7 @@ async fn see_through(job: Job, mut command: Running, args: &WorkArgs, stops: &St
             let reason = if said.is_empty() { format!("exit code {REJECT}") } else { said };
             (Fate::Rejected, job.reject(reason), Some(format!("rejected: exit code {REJECT}")))
         }
-        Some(Ok(status)) if is_interrupted(status, job.is_last_attempt(), &stops.first).await => {
+        Some(Ok(status)) if is_interrupted(status, job.is_last_attempt(), &stops.first).await && may_repeat => {
             let told = "given back: the command has ended with the worker, so this attempt does not count";
             (Fate::Interrupted, job.give_back(), Some(told.to_owned()))
         }
@@ -303,7 +310,7 @@ async fn see_through(job: Job, mut command: Running, args: &WorkArgs, stops: &St
             let why =
                 ended.map(|status| status.code().map_or_else(|| status.to_string(), |it| format!("exit code {it}")));
             let (Ok(why) | Err(why)) = why;
-            if job.is_last_attempt() && !is_cut_off {
+            if job.is_last_attempt() && !(is_cut_off && may_repeat) {
                 // A release would give the record up too, but without a reason.
                 let why = format!("attempt {attempt}, the last: {why}");
                 let said = last_lines(&stderr, TAIL_BYTES.saturating_sub(why.len() + ": ".len()));

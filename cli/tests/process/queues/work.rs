@@ -180,12 +180,22 @@ fn command_gets_headers_and_knows_a_tombstone() {
 }
 
 #[test]
-fn command_that_is_stopped_with_its_worker_keeps_its_only_attempt_unless_it_has_crashed() {
-    let site = Site::with_queue("--attempts 1 --lock 1h", "a\n");
+fn command_that_is_stopped_with_its_worker_has_used_its_only_attempt() {
+    let site = Site::with_queue("--lock 1h", "a\n");
+    site.run("queue alter mail --attempts 1").fails(0, &["warning: with one attempt and no dead-letter topic"]);
+    assert!(!site.run("queue alter mail --dead-letters dead").stderr.contains("one attempt"));
+    site.work("", "kill $PPID $$").end().fails(0, &["rejected after attempt 1"]);
+    assert_eq!(site.run("consume dead -n 1 -f %v").text(), "a");
+}
+
+#[test]
+fn command_that_is_stopped_with_its_worker_keeps_its_last_attempt_unless_it_has_crashed() {
+    let site = Site::with_queue("--attempts 2 --backoff 0 --lock 1h", "a\n");
+    site.work("-n 1", "exit 1").end().fails(0, &["1 released"]);
     // The worker gets its signal before the command ends, or after. A write to the ended command's stderr would be fatal.
     let later = "setsid sh -c \"echo > apart; while kill -0 $$ 2>/dev/null; do :; done; kill $PPID\" & until test -e apart; do :; done; kill $$";
     for script in ["kill $PPID $$", "kill $PPID; exit 1", later] {
         site.work("", script).end().fails(0, &["0 rejected, 0 released, 1 given back"]);
     }
-    site.work("", "kill $PPID; kill -s KILL $$").end().fails(0, &["rejected after attempt 1"]);
+    site.work("", "kill $PPID; kill -s KILL $$").end().fails(0, &["rejected after attempt 2"]);
 }

@@ -166,7 +166,7 @@ impl Partition {
             return;
         }
         for offset in self.delivered(|open| open.deadline <= Some(now)) {
-            if self.open.get(offset).is_some_and(|open| open.is_abandoned) {
+            if self.open.get(offset).is_some_and(|open| open.is_abandoned) && !context.rules.is_at_most_once() {
                 self.give_back(offset, context);
             } else {
                 self.rounds.counts().expired += 1;
@@ -204,6 +204,9 @@ impl Partition {
         context: &mut Context<'_>,
     ) {
         let Some(open) = self.open.get(offset) else { return };
+        if context.rules.is_at_most_once() {
+            return self.give_up(offset, None, context);
+        }
         let crowd = open.worker().and_then(|id| context.workers.crowd(id));
         // An earlier leader may have committed the lock, and never sent the record.
         let repeat = (crowd.is_none() && failure == Failure::Interrupted).then_some(open.record.caution);

@@ -51,12 +51,39 @@ fn only_the_bad_job_is_given_up_however_its_workers_end() {
         (WorkerKind::Kafka, None, Departure::Closed),
     ] {
         for (deliveries_max, crashes, rounds) in
-            [(1, &[100, 25, 1][..], 27), (2, &[100, 25, 1], 27), (3, &[100, 25, 1], 27), (5, &[100, 100, 10, 1, 1], 18)]
+            [(2, &[100, 25, 1][..], 27), (3, &[100, 25, 1], 27), (5, &[100, 100, 10, 1, 1], 18)]
         {
             let rules = Rules { deliveries_max, ..RULES };
             assert_eq!(run_with_bad_job(rules, ending.clone()), (crashes.to_vec(), rounds));
             run_with_bad_job(Rules { has_other_leaders: true, ..rules }, ending.clone());
             run_with_bad_job(Rules { has_level_5: false, ..rules }, ending.clone());
+        }
+    }
+}
+
+#[test]
+fn interrupted_jobs_with_one_attempt_become_dead_letters() {
+    let endings: [fn(&mut Rig); 4] = [
+        |_| {},
+        |rig| rig.dispatcher.leave(WorkerId(1), Departure::Lost, rig.now),
+        |rig| rig.dispatcher.leave(WorkerId(1), Departure::Closed, rig.now),
+        |rig| rig.fail_over(true),
+    ];
+    for rules in [RULES, ORDERED, Rules { has_other_leaders: true, ..RULES }, Rules { has_level_5: false, ..RULES }] {
+        for kind in [WorkerKind::Stream, WorkerKind::Kafka] {
+            for (number, end) in endings.iter().enumerate() {
+                let mut rig = Rig::new(Rules { deliveries_max: 1, ..rules }, 1);
+                rig.produce(0, ["a", "b", "c"]);
+                rig.join(1, kind);
+                assert_eq!(rig.ask(1, 2).len(), 2);
+                end(&mut rig);
+                rig.run();
+                rig.pass(LOCK);
+                rig.join(2, kind);
+                let later = [rig.ask(2, 3), rig.pass(Duration::from_secs(1))].concat();
+                assert_eq!(offsets(&later), [2], "{rules:?} {kind:?} {number}");
+                assert_eq!(rig.letters.len(), 2, "{rules:?} {kind:?} {number}");
+            }
         }
     }
 }
@@ -70,7 +97,7 @@ fn batch_that_a_kafka_client_releases_whole_shrinks_for_its_last_attempts() {
 
 #[test]
 fn successor_of_a_killed_worker_fills_its_slots_and_has_the_old_jobs_within_four_rounds() {
-    for deliveries_max in 1..=5 {
+    for deliveries_max in 2..=5 {
         let mut rig = Rig::new(Rules { deliveries_max, ..RULES }, 1);
         rig.produce(0, ["-"; 400]);
         rig.join(1, WorkerKind::Stream);
@@ -89,7 +116,9 @@ fn successor_of_a_killed_worker_fills_its_slots_and_has_the_old_jobs_within_four
 #[test]
 fn only_job_of_a_worker_gets_no_further_attempt_unless_other_brokers_serve_the_queue() {
     for has_other_leaders in [false, true] {
-        let mut rig = three(Rules { deliveries_max: 1, has_other_leaders, ..RULES });
+        let mut rig = three(Rules { deliveries_max: 2, has_other_leaders, ..RULES });
+        let first = rig.ask(1, 1)[0];
+        rig.settle(first, Outcome::Release(None));
         rig.ask(1, 1);
         rig.pass(LOCK);
         let job = rig.ask(1, 1)[0];

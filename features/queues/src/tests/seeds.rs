@@ -14,6 +14,8 @@ struct Model {
     rig: Rig,
     keys: BTreeMap<Id, u64>,
     held: Vec<Held>,
+    /// The records that a worker has got, and has not given back since.
+    started: BTreeSet<Id>,
     /// The records that a worker has ever accepted, and the requests that have done so.
     accepts: BTreeMap<u64, Id>,
     credit: BTreeMap<u64, u32>,
@@ -37,6 +39,7 @@ impl Model {
                 let mut earlier = self.keys.range((id.0, 0)..id).filter(|(_, key)| **key == self.keys[&id]);
                 assert!(earlier.all(|(other, _)| self.is_ended(*other)), "{id:?} has overtaken");
             }
+            assert!(self.started.insert(id) || !self.rig.rules.is_at_most_once(), "{id:?} runs twice");
             self.held.push(job);
         }
     }
@@ -49,6 +52,9 @@ impl Model {
     }
 
     fn settle(&mut self, job: Held, outcome: Outcome) {
+        if outcome == Outcome::GiveBack {
+            self.started.remove(&(job.partition, job.offset));
+        }
         let is_accept = outcome == Outcome::Accept;
         let request = self.rig.send(job, outcome);
         self.accepts.extend(is_accept.then_some((request, (job.partition, job.offset))));
@@ -144,8 +150,8 @@ fn every_record_ends_in_its_order_whatever_workers_and_leaders_do() {
             has_other_leaders: random.one_in(2),
             ..RULES
         };
-        let (keys, held, accepts, credit) = Default::default();
-        let mut model = Model { rig: Rig::new(rules, 2), keys, held, accepts, credit, workers: 0 };
+        let (keys, held, started, accepts, credit) = Default::default();
+        let mut model = Model { rig: Rig::new(rules, 2), keys, held, started, accepts, credit, workers: 0 };
         (0..300).for_each(|_| model.act(&mut random));
         model.drain();
         assert!(model.keys.keys().all(|id| model.is_ended(*id)), "seed {seed}");

@@ -295,6 +295,9 @@ impl World {
             Err("a record is skipped".to_owned())
         } else if plan.rules.has_dead_letters && !has_letter {
             Err("a record is skipped, since it has no dead letter".to_owned())
+        } else if plan.rules.is_at_most_once() {
+            // Any interruption ends a job's only attempt.
+            Ok(())
         } else if plan.is_calm && !is_rejected && job.value != POISON {
             Err("the record that crashes workers has taken another with it".to_owned())
         } else if is_healthy && !plan.may_lose_entries && !self.queueing.judge.was_alone_at_last(generation, job.value)

@@ -48,7 +48,7 @@ mod injected_bugs {
         (Bug::CountAsLockId, "has touched a newer lock", Fault::Transfer, |it| it.has_seeks = true),
         (Bug::DropDeadLetters, "it has no dead letter", Fault::CutClients, |_| {}),
         (Bug::ForgetOpenKeys, "a key is with two workers", Fault::Transfer, |it| it.rules.is_ordered = true),
-        (Bug::GiveUpInCompany, "a healthy job is given up", Fault::Transfer, |it| it.rules.deliveries_max = 1),
+        (Bug::GiveUpInCompany, "a healthy job is given up", Fault::Transfer, |it| it.rules.deliveries_max = 2),
         (Bug::AcceptWithoutLock, "has touched a newer lock", Fault::Transfer, transact),
         (Bug::ForgetPendingAccepts, "not exactly once", Fault::Transfer, transact),
         (Bug::FinishAbortedAccepts, "a record is skipped", Fault::Transfer, transact),
@@ -66,7 +66,7 @@ mod injected_bugs {
         let _recording = panics::record();
         let run = |seed| {
             let mut plan = Plan::with_queue(seed);
-            plan.queue.as_mut().filter(|it| it.is_calm)?.rules.deliveries_max = 1;
+            plan.queue.as_mut().filter(|it| it.is_calm)?.rules.deliveries_max = 2;
             World::new(plan).run().broken
         };
         inject(Some(Bug::GiveUpInCompany));
