@@ -24,14 +24,23 @@ pub(crate) struct Scan {
     reader: Reader,
     /// Longest wait for one answer. The reader itself would retry for ever.
     stall_max: Duration,
-    deadline: Instant,
+    deadline: Option<Instant>,
 }
 
 impl Scan {
     pub(crate) fn new(cluster: &Arc<Cluster>) -> Result<Self> {
-        let settings = ConsumerBuilder::new(Arc::clone(cluster)).isolation(Isolation::ReadCommitted);
+        Self::with(cluster, Isolation::ReadCommitted, Some(Instant::now() + SCAN_MAX))
+    }
+
+    /// Returns a scan that has no time limit, and may read up to the high watermark.
+    pub(crate) fn exhaustive(cluster: &Arc<Cluster>) -> Result<Self> {
+        Self::with(cluster, Isolation::ReadUncommitted, None)
+    }
+
+    fn with(cluster: &Arc<Cluster>, isolation: Isolation, deadline: Option<Instant>) -> Result<Self> {
+        let settings = ConsumerBuilder::new(Arc::clone(cluster)).isolation(isolation);
         let reader = settings.prefetch_bytes(PREFETCH_BYTES).reader()?;
-        Ok(Self { reader, stall_max: cluster.request_timeout(), deadline: Instant::now() + SCAN_MAX })
+        Ok(Self { reader, stall_max: cluster.request_timeout(), deadline })
     }
 
     /// Passes the records at `offsets` to `visit`. The range must end at or before the last stable offset.
@@ -47,7 +56,7 @@ impl Scan {
         }
         self.reader.add(topic, partition, Cursor { offset: offsets.start, leader_epoch: -1 }).await?;
         loop {
-            if Instant::now() >= self.deadline {
+            if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 let message = format!("reading took more than {SCAN_MAX:?}; choose fewer records or partitions");
                 return Err(Error::new(ErrorCode::InvalidRequest, message).at(topic, partition));
             }

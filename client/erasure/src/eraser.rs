@@ -118,7 +118,11 @@ impl Eraser {
             };
             let late = if dry_run { None } else { self.wait_for_queues(topic).await };
             let mut ends = Ends::new();
-            let mut error = erase_topic(&mut search, dry_run, &mut ends).await.err();
+            let mut error = match self.finish_search(topic, &mut search).await {
+                Ok(()) => erase_topic(&search, dry_run, &mut ends).await.err(),
+                Err(error) => Some(error),
+            };
+            warnings.extend(search.foreign_letters());
             if !dry_run && error.is_none() && ends.is_empty() {
                 error = self.leave_status(topic).await.err();
             }
@@ -170,6 +174,14 @@ impl Eraser {
 
     async fn search(&self, topic: &Topic) -> Search {
         Search::new(self.client.keys(&topic.name), &topic.sources, Arc::clone(&self.keys), self.registry.clone()).await
+    }
+
+    async fn finish_search(&self, topic: &Topic, search: &mut Search) -> Result<()> {
+        search.go_on().await?;
+        if !topic.is_named {
+            search.leave_foreign_letters(&self.client, &self.scope.origins).await;
+        }
+        Ok(())
     }
 
     #[inline(never)]
@@ -245,7 +257,8 @@ impl Eraser {
             return Ok(None);
         }
         let mut search = self.search(topic).await;
-        search.go_on().await?;
+        self.finish_search(topic, &mut search).await?;
+        receipt.warnings.extend(search.foreign_letters());
         search.gap().map_or(Ok(()), Err)?;
         receipt.warnings.extend(search.limitation());
         if search.similar().is_some() {
@@ -258,10 +271,9 @@ impl Eraser {
     }
 }
 
-/// Finishes the search, and then erases in every partition, even if one of them fails.
-async fn erase_topic(search: &mut Search, dry_run: bool, ends: &mut Ends) -> Result<()> {
-    search.go_on().await?;
-    let (search, wanted) = (&*search, search.wanted());
+/// Erases in every partition, even if one of them fails.
+async fn erase_topic(search: &Search, dry_run: bool, ends: &mut Ends) -> Result<()> {
+    let wanted = search.wanted();
     let mut begun = vec![Ends::new(); search.partitions.len()];
     let erasing =
         (0..).zip(&mut begun).map(|(it, ends)| erase_partition(search, &wanted, it, dry_run, ends).boxed()).collect();
@@ -277,7 +289,10 @@ async fn erase_partition(
     dry_run: bool,
     ends: &mut Ends,
 ) -> Result<()> {
-    let (mut indexes, mut result) = (0.., Ok(()));
+    let searched = &search.partitions[partition as usize];
+    let erased: Vec<usize> = (0..search.keys.len()).filter(|key| searched.erases(*key)).collect();
+    let mut indexes = erased.into_iter();
+    let mut result = Ok(());
     for request in search.requests(wanted, partition, dry_run) {
         let answers = calls::erase(&search.topic, &request).await?;
         if let Some(refusal) = answers.iter().find_map(|answer| answer.error.as_ref()) {

@@ -100,7 +100,7 @@ impl Evidence {
         for (of, partition) in search.partitions.iter().zip(0..) {
             // An erasure of a key's text may have left its other forms. Only their offsets can tell.
             let mut by_end: BTreeMap<i64, Vec<Bytes>> = BTreeMap::new();
-            for (stored, hit) in &of.hits {
+            for (stored, hit) in of.hits.iter().filter(|(_, hit)| of.erases(hit.key)) {
                 all += hit.records;
                 match self.erasures.get(&(partition, hit.key)).filter(|it| had_records(it)).and_then(|it| it.end) {
                     Some(_) if of.is_from_index && *stored == search.keys[hit.key].given => {}

@@ -15,6 +15,7 @@ mod forms;
 mod json;
 mod key;
 pub mod key_file;
+mod letters;
 mod matcher;
 mod places;
 mod receipt;

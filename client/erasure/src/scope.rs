@@ -8,6 +8,7 @@ use flowstone_notation::name_pattern;
 use flowstone_protocol::{ErrorCode as Code, pb};
 
 use crate::calls::error;
+use crate::letters::Origins;
 use crate::request::Request;
 
 #[derive(Debug, Default)]
@@ -18,12 +19,15 @@ pub(crate) struct Scope {
     pub(crate) unmatched: Vec<String>,
     /// The dead-letter topics that the request leaves out.
     pub(crate) left_out: BTreeSet<String>,
+    pub(crate) origins: Origins,
     pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Topic {
     pub(crate) name: String,
+    /// Whether the request names or matches it. If not, only the dead letters of the request's topics are erased.
+    pub(crate) is_named: bool,
     /// The topics whose dead letters can arrive here, also by way of other dead-letter topics.
     pub(crate) sources: Vec<String>,
 }
@@ -51,14 +55,18 @@ impl Scope {
                 }
             }
         }
-        for (topic, letters) in &visible {
-            if sources.contains_key(letters) && !named.contains(letters) && !sources.contains_key(topic) {
-                let warning =
-                    format!("{letters} also has the dead letters of {topic}, and an erasure there covers them");
-                scope.warnings.push(warning);
+        scope.origins.own = sources.keys().cloned().collect();
+        for (topic, letters) in visible.iter().filter(|(topic, _)| !sources.contains_key(topic)) {
+            scope.origins.others.insert(topic.clone());
+            for (name, of) in &sources {
+                if (name == letters || of.contains(letters)) && !named.contains(letters) && !named.contains(name) {
+                    scope.origins.shared.insert(name.clone());
+                }
             }
         }
-        scope.topics = sources.into_iter().map(|(name, of)| Topic { name, sources: Vec::from_iter(of) }).collect();
+        for (name, of) in sources {
+            scope.topics.push(Topic { is_named: named.contains(&name), name, sources: Vec::from_iter(of) });
+        }
         scope.topics.sort_by_key(|topic| topic.sources.len());
         Ok(scope)
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_client::{Error, ErrorCode, Keys, Result};
+use flowstone_client::{Client, Error, ErrorCode, Keys, Result};
 use flowstone_notation::binary;
 use flowstone_protocol::{ErrorCode as Code, pb};
 use flowstone_registry::{Decoded, Decoder, ErrorKind, Named, Part, Registry, Schema, SchemaId, Version};
@@ -13,6 +13,7 @@ use futures::FutureExt;
 use crate::calls::{self, CALL_KEYS_MAX, error, several};
 use crate::forms;
 use crate::key::Key;
+use crate::letters::{Left, Origins};
 use crate::matcher::{Match, Matcher};
 use crate::report::Found;
 
@@ -38,6 +39,8 @@ pub(crate) struct Partition {
     pub(crate) hits: BTreeMap<Bytes, Hit>,
     /// Whether the broker has only asked its index, as one of release 0.3 does.
     pub(crate) is_from_index: bool,
+    /// What stays here; `None` unless the topic is erased only for its dead letters.
+    left: Option<Left>,
     /// The offset at which the search goes on.
     next: i64,
     /// Why the rest of the log cannot be read.
@@ -65,6 +68,13 @@ pub(crate) struct Wanted {
     matcher: Matcher,
     /// For each key, its forms other than its own bytes. No form occurs twice.
     forms: Vec<Vec<Bytes>>,
+}
+
+impl Partition {
+    /// Returns whether the named key with this index is to be erased here.
+    pub(crate) fn erases(&self, key: usize) -> bool {
+        self.left.as_ref().is_none_or(|left| !left.keys.contains(&key))
+    }
 }
 
 impl Search {
@@ -113,6 +123,21 @@ impl Search {
         Ok(())
     }
 
+    /// Takes the found keys out of the erasure where they have dead letters of other topics.
+    pub(crate) async fn leave_foreign_letters(&mut self, client: &Client, origins: &Origins) {
+        for (partition, number) in self.partitions.iter_mut().zip(0..) {
+            partition.left = Some(match partition.hits.is_empty() {
+                true => Left::default(),
+                false => origins.left(client, self.topic.topic(), number, &partition.hits).await,
+            });
+        }
+    }
+
+    /// Names the dead letters of other topics that stay.
+    pub(crate) fn foreign_letters(&self) -> Vec<String> {
+        self.partitions.iter().filter_map(|partition| partition.left.as_ref()?.foreign.clone()).collect()
+    }
+
     async fn read(&mut self) -> Result<()> {
         let metadata = calls::metadata(&self.topic).await?;
         if std::mem::replace(&mut self.topic_id, metadata.topic_id) != self.topic_id {
@@ -151,7 +176,8 @@ impl Search {
 
     /// Returns the requests that erase the keys from one partition. Each named key is followed by its forms.
     pub(crate) fn requests(&self, wanted: &Wanted, partition: i32, validate_only: bool) -> Vec<pb::EraseKeysRequest> {
-        let Partition { hits, damage, .. } = &self.partitions[partition as usize];
+        let searched = &self.partitions[partition as usize];
+        let Partition { hits, damage, left, .. } = searched;
         let mut forms = wanted.forms.clone();
         forms.iter_mut().for_each(|forms| forms.retain(|form| !hits.contains_key(form)));
         for (stored, hit) in hits.iter().filter(|(stored, hit)| **stored != self.keys[hit.key].bytes) {
@@ -162,7 +188,10 @@ impl Search {
             pb::KeyToErase { key: key.clone(), records, last_tombstone, form_of }
         };
         let (mut lists, mut list) = (Vec::new(), Vec::new());
-        for (key, forms) in self.keys.iter().zip(forms) {
+        for (index, (key, forms)) in self.keys.iter().zip(forms).enumerate() {
+            if !searched.erases(index) {
+                continue;
+            }
             if list.len() + forms.len() >= CALL_KEYS_MAX {
                 lists.push(std::mem::take(&mut list));
             }
@@ -170,7 +199,9 @@ impl Search {
             list.push(entry(&key.bytes, None));
             list.extend(forms.iter().map(|form| entry(form, Some(named))));
         }
-        let (topic_id, is_search_incomplete) = (&self.topic_id, damage.is_some());
+        let topic_id = &self.topic_id;
+        // This erases records unseen, which may be dead letters of other topics.
+        let is_search_incomplete = damage.is_some() && left.is_none();
         let request = |keys| pb::EraseKeysRequest {
             topic_id: topic_id.clone(),
             partition,
@@ -178,13 +209,13 @@ impl Search {
             validate_only,
             is_search_incomplete,
         };
-        lists.into_iter().chain([list]).map(request).collect()
+        lists.into_iter().chain([list]).filter(|list| !list.is_empty()).map(request).collect()
     }
 
     pub(crate) fn found(&self) -> Vec<Found> {
         let mut found = Vec::new();
         for (of, partition) in self.partitions.iter().zip(0..) {
-            found.extend(of.hits.iter().map(|(stored, hit)| Found {
+            found.extend(of.hits.iter().filter(|(_, hit)| of.erases(hit.key)).map(|(stored, hit)| Found {
                 key: self.keys[hit.key].clone(),
                 stored: Key::bytes(stored),
                 form: hit.form.clone(),
@@ -195,7 +226,7 @@ impl Search {
         found
     }
 
-    /// Returns why some records could not be examined, if a later attempt or another user could.
+    /// Returns why some records could not be examined or must stay, if another request or user could erase them.
     pub(crate) fn gap(&self) -> Option<Error> {
         self.partitions.iter().zip(0..).find_map(|(partition, number): (_, i32)| {
             if let Some(damage) = &partition.damage {
@@ -204,6 +235,9 @@ impl Search {
                     Code::StorageFailed,
                     format!("partition {number} was not searched to its end: {why}"),
                 ));
+            }
+            if let Some(Left { error: Some(error), .. }) = &partition.left {
+                return Some(error.clone());
             }
             let why = partition.undecoded.as_ref()?;
             let code = match why.kind() {

@@ -16,6 +16,31 @@ fn one_command_erases_a_person_from_all_places() {
     let broker = Setup::new(&folder.path().join("data")).start();
     frozen_topic_is_named_and_the_rest_is_erased(&broker);
     encoded_keys_are_found_and_a_missed_one_is_not_called_done(&broker);
+    dead_letters_of_other_topics_stay_and_are_named(&broker);
+}
+
+fn dead_letters_of_other_topics_stay_and_are_named(broker: &Daemon) {
+    broker.run(&["topic", "create", "failed", "-p", "1"]).ok();
+    for (topic, jobs, letters) in [("customers", "2:a\n3:b\n", "ab"), ("bills", "1:C\n3:D\n", "abCD")] {
+        broker.run(&["topic", "create", topic, "-p", "1"]).ok();
+        broker.run(&["queue", "create", topic, "--topic", topic, "--dead-letters", "failed"]).ok();
+        broker.feed(&["produce", topic, "-k", ":"], jobs.as_bytes()).ok();
+        flowstone(&["queue", "work", topic, "--server", &broker.server, "-n", "2", "--", "sh", "-c", "exit 65"]).ok();
+        until("the dead letters", || (values(broker, "failed") == letters).then_some(()));
+    }
+    // Only the letters still show that the topic was shared.
+    broker.run(&["queue", "delete", "bills", "--force"]).ok();
+    let erase = |topics: &str, keys: &str, mode: &str| {
+        broker.feed(&["key", "erase", topics, "--keys-from", "-", "--wait", mode], keys.as_bytes())
+    };
+
+    for mode in ["--yes", "--status"] {
+        erase("customers", "1\n2\n", mode).fails(0, &["failed/0 keeps 1 record(s) with the same key from bills"]);
+        erase("customers", "3\n", mode).fails(1, &["dead letters stay in partition 0", "name failed as a topic"]);
+    }
+    assert_eq!(["customers", "failed"].map(|topic| values(broker, topic)), ["", "bCD"]);
+    erase("customers,failed", "3\n", "--yes").ok();
+    assert_eq!(values(broker, "failed"), "C");
 }
 
 fn frozen_topic_is_named_and_the_rest_is_erased(broker: &Daemon) {

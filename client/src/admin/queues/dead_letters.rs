@@ -115,6 +115,36 @@ impl Admin {
     }
 }
 
+impl Admin {
+    /// Reads a partition of a dead-letter topic, and passes each record's key and the topic of its job to `visit`. That
+    /// topic is empty if the record is no dead letter. Tombstones of that kind are left out.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn visit_dead_letters<'a>(
+        &'a self,
+        topic: &'a str,
+        partition: i32,
+        visit: &'a mut VisitLetter<'_>,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let mut note = |record: RecordRef<'_>| {
+                let origin = header(record, JOB_HEADERS[0]);
+                if let Some(key) = record.key_bytes().filter(|_| !origin.is_empty() || record.value_bytes().is_some()) {
+                    visit(key, &String::from_utf8_lossy(origin));
+                }
+                ControlFlow::Continue(())
+            };
+            let mut scan = Scan::exhaustive(&self.cluster)?;
+            for log in self.list_offsets_linearizable(&[(topic, partition, OffsetSpec::End)]).await? {
+                scan.read(topic, partition, log.log_start..log.high_watermark, &mut note).await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+type VisitLetter<'a> = dyn FnMut(&[u8], &str) + Send + 'a;
+
 /// Returns a query for the end of each partition.
 async fn ends<'a>(admin: &Admin, topic: &'a str) -> Result<Vec<(&'a str, i32, OffsetSpec)>> {
     let partitions = admin.cluster.ask_for_topic(topic).await?.partition_count();
