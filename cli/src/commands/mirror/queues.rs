@@ -50,6 +50,10 @@ pub(super) async fn tell_reversal(client: &Client, file: &MirrorFile, topics: &[
             say(format_args!(
                 "warning: `groups` does not match queue {name}, so {stale}; add it, or delete it at `to`"
             ));
+        } else if follows && !file.everything {
+            say(format_args!(
+                "note: queue {name} will follow the one at `from`; if that has none, delete it at `to`, or {stale}"
+            ));
         } else if follows {
             say(format_args!("note: queue {name} will follow the one at `from`, and is deleted if that has none"));
         } else {

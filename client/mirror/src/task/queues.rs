@@ -63,7 +63,7 @@ impl QueueCalls {
         Self { file: file.clone(), timeout, needs_client: AtomicBool::new(file.everything), pause: Mutex::default() }
     }
 
-    /// Makes the queues among `groups` exact, and adds those that the source has deleted.
+    /// Makes the queues among `groups` exact, and adds or names those that the source has deleted.
     pub(super) async fn complete(
         &self,
         (source, cluster): (&Source, &Cluster),
@@ -184,6 +184,10 @@ impl QueueCalls {
             Ok(None) => return unread.push(failure(None, "it has changed while it was read")),
             // A missing permission hides a queue from the lists, so only this answer shows a deletion.
             Err(error) if error.code() == ErrorCode::UnknownQueue => {
+                if !self.file.everything {
+                    let has_copy = exact.needs_no_offsets;
+                    return unread.extend(has_copy.then(|| deletion_not_followed(name)));
+                }
                 exact.is_deleted = true;
                 Default::default()
             }
@@ -195,6 +199,9 @@ impl QueueCalls {
         let has_hidden = queue.topics.iter().any(|topic| topic.name.is_empty());
         let lacking = self.lacking_topics(cluster, &queue, &exact.removed_topics);
         exact.removed_topics.retain(|name| !has_hidden && queue.topics.iter().all(|topic| topic.name != *name));
+        if !self.file.everything && !exact.removed_topics.is_empty() {
+            unread.push(removal_not_followed(name, &std::mem::take(&mut exact.removed_topics)));
+        }
         exact.needs_no_offsets |= !exact.is_deleted && !has_hidden && partitions.is_empty();
         partitions.retain(|it| self.file.topics.matches(&it.topic));
         if exact.needs_no_offsets || !partitions.is_empty() {
@@ -291,6 +298,25 @@ fn leave_out_newer_settings(names: &BTreeSet<String>, groups: &mut Groups) {
             groups.unread.push(failure(Some(Vec::new()), text));
         }
     }
+}
+
+fn deletion_not_followed(queue: &str) -> UnreadGroups {
+    let text = format!(
+        "queue {} was deleted at the source, and its copy stays, since the file lacks `everything = true`; if you do \
+         not need the copy, run `flowstone queue delete` for it at the destination",
+        queue.escape_debug()
+    );
+    failure(Some(Vec::new()), text)
+}
+
+fn removal_not_followed(queue: &str, topics: &[String]) -> UnreadGroups {
+    let text = format!(
+        "queue {} no longer reads {} at the source, but its copy does, since the file lacks `everything = true`; to \
+         get a new copy, run `flowstone queue delete` for it at the destination",
+        queue.escape_debug(),
+        some_of(topics, ", ")
+    );
+    failure(Some(Vec::new()), text)
 }
 
 fn inexact(names: &BTreeSet<String>, why: &str) -> UnreadGroups {

@@ -89,7 +89,9 @@ async fn queue_continues_exactly_after_a_promotion_and_after_the_failback() {
     }
     work(&a, "q", &[ReleaseAfter(DAY), Accept, Reject("early".into())]).await;
     letters_written(&a, "q").await;
-    let (forth, back) = (file(&first, &second, ""), file(&second, &first, ""));
+    let forth = file(&first, &second, "");
+    let mut back = file(&second, &first, "");
+    back.everything = true;
     let copier = run(&forth);
     a.mirrors().freeze(&topics, false).await.unwrap();
     work(&a, "q", &[Reject("late".into())]).await;
@@ -168,6 +170,7 @@ async fn standby_follows_each_change_of_a_queue_but_not_past_missing_letters_or_
     send(&from, "t", 0, &["a", "b", "c"]).await.unwrap();
     admin.create_queue(queue.clone().topic("u")).await.unwrap();
     let mut file = file(&source, &destination, "");
+    file.everything = true;
     let copier = run(&file);
     work(&from, "q", &[JobOutcome::ReleaseAfter(DAY), JobOutcome::Accept]).await;
     assert_equal(&from, &to, &["q"]).await;
@@ -187,6 +190,9 @@ async fn standby_follows_each_change_of_a_queue_but_not_past_missing_letters_or_
     admin.delete_queue("q", true).await.unwrap();
     assert_equal(&from, &to, &[]).await;
 
+    drop(copier);
+    file.everything = false;
+    let copier = run(&file);
     to.admin().create_queue(NewQueue::new("own").topic("t")).await.unwrap();
     admin.create_queue(queue.config(DEAD_LETTERS, "dead")).await.unwrap();
     sync(&to).await;
@@ -212,6 +218,32 @@ async fn standby_follows_each_change_of_a_queue_but_not_past_missing_letters_or_
     let _copier = run(&file);
     problem(&to, "what its workers have written to topic u").await;
     assert_eq!(progress(&to, "q").await.0, [(1, Vec::new())]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_outlasts_removals_at_the_source_unless_the_file_asks_for_everything() {
+    let (source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
+    let from = client(&source).await;
+    let to = client(&destination).await;
+    for topic in ["t", "u"] {
+        from.admin().create_topic(NewTopic::new(topic)).await.unwrap();
+    }
+    send(&from, "t", 0, &["done", "open"]).await.unwrap();
+    from.admin().create_queue(NewQueue::new("q").topic("t").topic("u")).await.unwrap();
+    work(&from, "q", &[JobOutcome::Accept]).await;
+    let file = file(&source, &destination, "");
+    let _copier = run(&file);
+    assert_equal(&from, &to, &["q"]).await;
+    let copied = progress(&to, "q").await;
+
+    from.admin().alter_queue(AlterQueue::new("q").remove_topic("t")).await.unwrap();
+    problem(&to, "queue q no longer reads t at the source").await;
+    sync(&to).await;
+    from.admin().delete_queue("q", true).await.unwrap();
+    problem(&to, "queue q was deleted at the source, and its copy stays").await;
+    sync(&to).await;
+    assert!(matches!(finish(&file, quick(), all()).await, Outcome::Promoted { .. }));
+    assert_eq!(progress(&to, "q").await, copied);
 }
 
 #[tokio::test(flavor = "multi_thread")]
