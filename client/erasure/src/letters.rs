@@ -11,10 +11,12 @@ use flowstone_client::{Client, Error, ErrorCode};
 use flowstone_protocol::ErrorCode as Code;
 
 use crate::calls::error;
-use crate::search::Hit;
 
 /// Number of other topics that a message names.
 const NAMED_MAX: usize = 10;
+
+/// The stored keys that a search has found, each with the index of its named key.
+pub(crate) type Hits = BTreeMap<Bytes, usize>;
 
 /// The topics that the header of a dead letter can name.
 #[derive(Clone, Debug, Default)]
@@ -49,18 +51,18 @@ impl Origins {
     }
 
     /// Reads a partition in which a search has found `hits`, and returns what must stay.
-    pub(crate) async fn left(&self, client: &Client, topic: &str, partition: i32, hits: &BTreeMap<Bytes, Hit>) -> Left {
+    pub(crate) async fn left(&self, client: &Client, topic: &str, partition: i32, hits: &Hits) -> Left {
         let mut left = Left::default();
         let mut wanted = BTreeSet::new();
         let mut names = BTreeSet::new();
         let mut count = 0_u64;
         let mut note = |key: &[u8], origin: &str| {
-            let Some(hit) = hits.get(key) else { return };
+            let Some(&named) = hits.get(key) else { return };
             if self.may_be_own(origin) {
-                wanted.insert(hit.key);
+                wanted.insert(named);
             }
             if !self.is_own(origin) {
-                left.keys.insert(hit.key);
+                left.keys.insert(named);
                 count += 1;
                 if names.len() < NAMED_MAX {
                     names.insert(if origin.is_empty() { "a producer" } else { origin }.escape_debug().to_string());
@@ -78,7 +80,7 @@ impl Origins {
             let why = failure.message();
             let message =
                 format!("dead letters stay in partition {partition}, as their origin cannot be read ({why}); {remedy}");
-            left.keys.extend(hits.values().map(|hit| hit.key));
+            left.keys.extend(hits.values().copied());
             left.error = Some(error(code, message));
         } else if count > 0 {
             let names = Vec::from_iter(names).join(", ");

@@ -13,7 +13,7 @@ use futures::FutureExt;
 use crate::calls::{self, CALL_KEYS_MAX, error, several};
 use crate::forms;
 use crate::key::Key;
-use crate::letters::{Left, Origins};
+use crate::letters::{Hits, Left, Origins};
 use crate::matcher::{Match, Matcher};
 use crate::report::Found;
 
@@ -126,9 +126,10 @@ impl Search {
     /// Takes the found keys out of the erasure where they have dead letters of other topics.
     pub(crate) async fn leave_foreign_letters(&mut self, client: &Client, origins: &Origins) {
         for (partition, number) in self.partitions.iter_mut().zip(0..) {
-            partition.left = Some(match partition.hits.is_empty() {
+            let hits: Hits = partition.hits.iter().map(|(stored, hit)| (stored.clone(), hit.key)).collect();
+            partition.left = Some(match hits.is_empty() {
                 true => Left::default(),
-                false => origins.left(client, self.topic.topic(), number, &partition.hits).await,
+                false => origins.left(client, self.topic.topic(), number, &hits).await,
             });
         }
     }
