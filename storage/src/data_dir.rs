@@ -198,7 +198,13 @@ impl DataDir {
         for file_number in 0..manifest.hard_state_files {
             HardStateFile::create(disk, path, file_number).map_err(DataDirError::storage(path))?;
         }
-        // Flush all parent directories, so that a directory with a manifest cannot be lost.
+        Self::sync_parents(&**disk, path)?;
+        let manifest_path = path.join(MANIFEST_NAME);
+        small_file::replace_file(disk, &manifest_path, &manifest.encode()).map(|_| ()).map_err(DataDirError::io(path))
+    }
+
+    /// Flushes all parent directories of `path`, so that a directory with a manifest cannot be lost.
+    fn sync_parents(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
         for parent in path.ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty()) {
             match disk.sync_dir(parent) {
                 // The directory is not readable for this user, so this process did not create it.
@@ -207,8 +213,7 @@ impl DataDir {
                 flushed => flushed.map_err(DataDirError::io(parent))?,
             }
         }
-        let manifest_path = path.join(MANIFEST_NAME);
-        small_file::replace_file(disk, &manifest_path, &manifest.encode()).map(|_| ()).map_err(DataDirError::io(path))
+        Ok(())
     }
 
     /// Returns the journal of the data directory.

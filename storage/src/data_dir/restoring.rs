@@ -157,9 +157,9 @@ impl DataDir {
 
     fn create_root(&self) -> io::Result<()> {
         let root = std::path::absolute(&self.path)?;
-        let missing = root.ancestors().take_while(|dir| matches!(self.disk.exists(dir), Ok(false))).count();
         self.disk.create_dir_all(&root)?;
-        root.ancestors().skip(1).take(missing).try_for_each(|parent| self.disk.sync_dir(parent))
+        // The journal or a person may have created the folder already, without making its name durable.
+        Self::sync_parents(&*self.disk, &root).map_err(io::Error::other)
     }
 
     fn advice(&self, error: &io::Error) -> String {

@@ -19,6 +19,15 @@ fn files_that_vanish_under_all_brokers_cost_no_record() {
     assert!(vanished >= 2 * seeds(SEEDS).end, "only {vanished} deletions");
 }
 
+#[test]
+fn deleted_data_directory_survives_a_power_failure_after_it_is_saved() {
+    let _recording = panics::record();
+    // In these runs, the folder exists again before the broker looks at it.
+    for seed in [5_301, 6_058, 9_628, 9_815] {
+        assert_eq!(World::new(Plan::with_vanishing(seed)).run().broken, None);
+    }
+}
+
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 #[test]
 fn every_broken_rule_about_vanished_files_is_found() {

@@ -37,7 +37,11 @@ fn closed_admin_port_is_reached() {
     std::fs::write(folder.path().join("broker.toml"), config).expect("written");
     let start = |admin_host: &str| {
         let mut command = machines.broker(1, &program);
-        command.args(["broker", "--config", "broker.toml"]).current_dir(&folder).stdin(Stdio::null()).stdout(Stdio::null());
+        command
+            .args(["broker", "--config", "broker.toml"])
+            .current_dir(&folder)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null());
         command.args(["--set", &format!("listen.client={host}:7070")]);
         command.args(["--set", &format!("listen.admin={admin_host}:7072")]);
         Process::logged(&mut command).expect("it starts")
