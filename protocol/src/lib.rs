@@ -29,6 +29,7 @@ pub mod lost;
 pub mod murmur2;
 pub mod partitioner;
 mod placed_keys;
+pub mod protection;
 pub mod quota_entity;
 pub mod record;
 pub mod rewrite;

@@ -139,6 +139,7 @@ fn status_of(code: ErrorCode, kind: ErrorKind) -> StatusCode {
         }
         UnknownQueue => StatusCode::NOT_FOUND,
         QueueAlreadyExists | QueueFull | LockLost | RecordsLost => StatusCode::CONFLICT,
+        TopicProtected | TopicDeletionDisabled => StatusCode::CONFLICT,
         KeyChanged => StatusCode::PRECONDITION_FAILED,
         OffsetOutOfRange => StatusCode::GONE,
         MessageTooLarge | BatchTooLarge | SchemaTooLarge => StatusCode::PAYLOAD_TOO_LARGE,

@@ -184,6 +184,12 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
         E::InternalTopic | E::InvalidTopicName => Code::INVALID_TOPIC_EXCEPTION,
         E::TopicAlreadyExists => Code::TOPIC_ALREADY_EXISTS,
         E::TopicReadOnly | E::QueueFull => Code::POLICY_VIOLATION,
+        // Clients know this code from version 3 on.
+        E::TopicProtected | E::TopicDeletionDisabled if api == ApiKey::DeleteTopics && version >= 3 => {
+            Code::TOPIC_DELETION_DISABLED
+        }
+        E::TopicDeletionDisabled => Code::INVALID_REQUEST,
+        E::TopicProtected => Code::POLICY_VIOLATION,
         E::InvalidPartitions => Code::INVALID_PARTITIONS,
         E::InvalidReplicationFactor => Code::INVALID_REPLICATION_FACTOR,
         E::InvalidConfig => Code::INVALID_CONFIG,

@@ -1,6 +1,8 @@
 //! Tests Kafka's APIs for the settings of topics and brokers.
 
 mod as_given;
+mod guards;
+mod protection;
 mod sizes;
 
 use flowstone_kafka::ErrorCode as Code;

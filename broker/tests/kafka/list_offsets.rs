@@ -32,7 +32,7 @@ pub(crate) async fn list(client: &mut Client, timestamp: i64) -> ListOffsetsPart
 }
 
 pub(crate) async fn trim(world: &mut World, offset: i64) {
-    let request = pb::TrimPartitionRequest { topic: "orders".to_owned(), partition: 0, offset };
+    let request = pb::TrimPartitionRequest { topic: "orders".to_owned(), partition: 0, offset, ..Default::default() };
     world.admin.trim_partition(request).await.expect("trimmed");
 }
 

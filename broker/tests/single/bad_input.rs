@@ -152,7 +152,7 @@ async fn invalid_topic_requests_are_refused() {
             partitions,
             set: entries(set),
             unset: unset.iter().map(|key| (*key).to_owned()).collect(),
-            validate_only: false,
+            ..Default::default()
         };
         world.admin.alter_topic(request).await.map(|_| ()).map_err(|status| error_of(&status))
     };
@@ -174,10 +174,10 @@ async fn writes_to_internal_topics_are_refused() {
     assert!(metadata.internal && metadata.error.is_none());
     let own = Topic { name: metadata.name, id: metadata.topic_id };
     assert_refused(world.produce(&own, 0, batch(&["x"])).await, ErrorCode::InternalTopic, "never written");
-    let delete = pb::DeleteTopicRequest { name: own.name.clone() };
+    let delete = pb::DeleteTopicRequest { name: own.name.clone(), now: false };
     let deleted = world.admin.delete_topic(delete).await.map_err(|status| error_of(&status));
     assert_refused(deleted, ErrorCode::InternalTopic, "cluster's own");
-    let trim = pb::TrimPartitionRequest { topic: own.name.clone(), partition: 0, offset: -1 };
+    let trim = pb::TrimPartitionRequest { topic: own.name.clone(), partition: 0, offset: -1, ..Default::default() };
     let trimmed = world.admin.trim_partition(trim).await.map_err(|status| error_of(&status));
     assert_refused(trimmed, ErrorCode::InternalTopic, "cluster's own");
     world.stop().await;

@@ -16,7 +16,8 @@ async fn log_ends_after_its_last_record_whatever_it_writes_for_itself() {
         assert_eq!(world.offset(&topic, 0, End).await.expect("listed").offset, offset as i64 + 1);
     }
     assert_eq!(world.values(&topic, 0, 0).await, ["1", "2", "3"]);
-    let request = pb::TrimPartitionRequest { topic: topic.name.clone(), partition: 0, offset: -1 };
+    let request =
+        pb::TrimPartitionRequest { topic: topic.name.clone(), partition: 0, offset: -1, ..Default::default() };
     world.admin.trim_partition(request).await.expect("trimmed");
     let mut world = world.restart().await;
     let ends = (world.offset(&topic, 0, Start).await, world.offset(&topic, 0, End).await);
@@ -45,7 +46,8 @@ async fn reader_at_end_of_older_releases_log_continues_after_trims_and_restarts(
     .await;
     let end = world.offset(&topic, 0, End).await.expect("listed").offset;
     assert!(end > 4, "a restart writes into the log: it ends at {end}");
-    let request = pb::TrimPartitionRequest { topic: topic.name.clone(), partition: 0, offset: -1 };
+    let request =
+        pb::TrimPartitionRequest { topic: topic.name.clone(), partition: 0, offset: -1, ..Default::default() };
     world.admin.trim_partition(request).await.expect("trimmed");
     for restart in 0..3 {
         let log_start = world.offset(&topic, 0, Start).await.expect("listed").offset;

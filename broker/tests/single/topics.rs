@@ -23,7 +23,7 @@ async fn topic_is_created_altered_and_deleted() {
         set: entries(&[("segment.bytes", "2 MiB")]),
         unset: vec!["retention.ms".to_owned()],
         partitions: 5,
-        validate_only: false,
+        ..Default::default()
     };
     let altered = world.admin.alter_topic(alter).await.expect("altered").into_inner().topic.expect("described");
     assert_eq!(altered.partitions.len(), 5);
@@ -36,7 +36,7 @@ async fn topic_is_created_altered_and_deleted() {
     assert_eq!((again.topic_id.clone(), again.partitions.len()), (topic.id.clone(), 5));
     assert_eq!(world.values(&topic, 4, 0).await, ["in the new one"]);
 
-    world.admin.delete_topic(pb::DeleteTopicRequest { name: "orders".to_owned() }).await.expect("deleted");
+    world.admin.delete_topic(pb::DeleteTopicRequest { name: "orders".to_owned(), now: false }).await.expect("deleted");
     assert_refused(world.produce(&topic, 0, batch(&["late"])).await, ErrorCode::UnknownTopic, "deleted");
     let folder = world.dir.path().join("data/topics");
     until("its folder is gone", async || {
@@ -91,7 +91,8 @@ async fn trimmed_records_are_gone_for_readers() {
         world.produce(&topic, 0, batch(&[value])).await.expect("stored");
     }
     let mut trim = async |offset| {
-        let request = pb::TrimPartitionRequest { topic: "orders".to_owned(), partition: 0, offset };
+        let request =
+            pb::TrimPartitionRequest { topic: "orders".to_owned(), partition: 0, offset, ..Default::default() };
         let response = world.admin.trim_partition(request).await.map_err(|status| error_of(&status));
         response.map(|response| response.into_inner().log_start)
     };
@@ -107,7 +108,8 @@ async fn trimmed_records_are_gone_for_readers() {
     assert_eq!(world.values(&topic, 0, 1).await, ["b", "c"]);
     let mut world = world.restart().await;
     assert_eq!(world.offset(&topic, 0, Start).await.expect("listed").offset, 1);
-    let request = pb::TrimPartitionRequest { topic: "orders".to_owned(), partition: 0, offset: -1 };
+    let request =
+        pb::TrimPartitionRequest { topic: "orders".to_owned(), partition: 0, offset: -1, ..Default::default() };
     world.admin.trim_partition(request).await.expect("trimmed to its end");
     let start = world.offset(&topic, 0, Start).await.expect("listed");
     assert_eq!(start.records, 0);
@@ -145,7 +147,7 @@ async fn watcher_gets_created_and_deleted_topics() {
     // The first update contains the new topic, and a later one its leader.
     let (names, deleted) = next().await;
     assert_eq!((names, deleted), (vec!["second".to_owned()], Vec::new()));
-    world.admin.delete_topic(pb::DeleteTopicRequest { name: "second".to_owned() }).await.expect("deleted");
+    world.admin.delete_topic(pb::DeleteTopicRequest { name: "second".to_owned(), now: false }).await.expect("deleted");
     let deleted = loop {
         let (names, deleted) = next().await;
         if !deleted.is_empty() {

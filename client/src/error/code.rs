@@ -252,6 +252,10 @@ error_codes! {
     LockLost = 142,
     /// A queue holds as many bytes of the partition as it may. The record was not stored.
     QueueFull = 143,
+    /// The topic has `flowstone.protected=true`, which forbids the request.
+    TopicProtected = 150,
+    /// The cluster has `delete.topic.enable=false`.
+    TopicDeletionDisabled = 151,
 }
 
 impl ErrorCode {

@@ -96,6 +96,8 @@ impl ErrorCode {
             | Self::SchemaReferenced
             | Self::LockLost
             | Self::QueueFull
+            | Self::TopicProtected
+            | Self::TopicDeletionDisabled
             | Self::InvalidTransactionState => Code::FailedPrecondition,
             Self::ProducerFenced
             | Self::StaleMemberEpoch

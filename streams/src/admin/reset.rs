@@ -32,11 +32,23 @@ pub struct Step {
 
 pub async fn reset(access: &Access, name: &str, wait: Duration, dry_run: bool) -> Outcome<Reset> {
     let app = StoredApp::open(access, name).await?;
+    check_may_delete(&app).await?;
     app.wait_until_stopped(wait).await?;
     let steps = delete(&app, dry_run).await.map_err(|failure| {
         if dry_run { failure } else { failure.advising("the reset is not finished: run it again") }
     })?;
     Ok(Reset { app: name.to_owned(), dry_run, steps })
+}
+
+/// Fails if the cluster would refuse to delete one of the app's topics, so that no reset stops halfway for that.
+async fn check_may_delete(app: &StoredApp<'_>) -> Outcome<()> {
+    for topic in internal_topics(app) {
+        // The reset itself reports a topic that cannot be described.
+        if let Ok(described) = app.access.client.admin().describe_topic(&topic).await {
+            described.check_may_delete().map_err(Failure::from)?;
+        }
+    }
+    Ok(())
 }
 
 async fn delete(app: &StoredApp<'_>, dry_run: bool) -> Outcome<Vec<Step>> {

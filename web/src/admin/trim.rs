@@ -67,7 +67,9 @@ pub(super) async fn trim(call: Call) -> Answer {
         }
         items.push(Trimmed { topic: found.topic, partition, from, to: to.max(from) });
     }
-    if !dry_run {
+    if dry_run {
+        admin.describe_topic(topic).await?.check_may_trim()?;
+    } else {
         for some in items.chunks_mut(AT_ONCE) {
             let trims: Vec<_> = some.iter().map(|item| admin.trim(topic, item.partition, item.to)).collect();
             let starts = try_join_all(trims).await?;

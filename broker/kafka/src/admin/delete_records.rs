@@ -52,6 +52,6 @@ async fn delete(call: &Call, (name, partition): (ByteString, i32), offset: i64) 
     if !topic.internal && !config.deletes && config.compaction.is_some() {
         return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, "`cleanup.policy` does not contain `delete`"));
     }
-    let request = pb::TrimPartitionRequest { topic: name.to_string(), partition, offset };
+    let request = pb::TrimPartitionRequest { topic: name.to_string(), partition, offset, ..Default::default() };
     Ok(trim(&call.node, &call.caller, request).await?.log_start)
 }

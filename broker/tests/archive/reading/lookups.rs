@@ -131,7 +131,12 @@ async fn offloaded_topic_answers_like_a_local_one() {
 
     for log_start in [0, 2, 22] {
         for topic in [&tiered, &plain] {
-            let request = pb::TrimPartitionRequest { topic: topic.name.clone(), partition: 0, offset: log_start };
+            let request = pb::TrimPartitionRequest {
+                topic: topic.name.clone(),
+                partition: 0,
+                offset: log_start,
+                ..Default::default()
+            };
             world.any().admin.trim_partition(request).await.expect("trimmed");
         }
         let times = (0..42).map(|step| At::Timestamp(past + step * 5)).chain([At::Timestamp(now() + 90_000)]);

@@ -18,7 +18,7 @@ async fn names_and_values_of_20_kb_are_refused_without_closing_connection() {
     let request = pb::DescribeTopicRequest { name: long.clone() };
     let described = world.admin.describe_topic(request).await.map_err(|status| error_of(&status));
     assert_refused(described, ErrorCode::InvalidTopicName, "249");
-    let request = pb::TrimPartitionRequest { topic: long.clone(), partition: 0, offset: -1 };
+    let request = pb::TrimPartitionRequest { topic: long.clone(), partition: 0, offset: -1, ..Default::default() };
     let trimmed = world.admin.trim_partition(request).await.map_err(|status| error_of(&status));
     assert_refused(trimmed, ErrorCode::InvalidTopicName, "249");
     let request = pb::AlterTopicRequest { name: "orders".to_owned(), unset: vec![long.clone()], ..Default::default() };

@@ -61,7 +61,7 @@ async fn logins_changes_and_merged_denials_reach_the_topic() {
     // The requests are concurrent, so that they fall into few intervals even on a busy machine.
     let deletions = (0..20).map(|_| {
         let mut admin = admin.clone();
-        async move { admin.delete_topic(pb::DeleteTopicRequest { name: "orders".into() }).await.expect_err("denied") }
+        async move { admin.delete_topic(pb::DeleteTopicRequest { name: "orders".into(), now: false }).await.expect_err("denied") }
     });
     soon("denials", futures::future::join_all(deletions)).await;
     secured.set_access("observe").await;
@@ -124,6 +124,23 @@ async fn cluster_without_security_has_no_audit_topic() {
     let request = pb::ListTopicsRequest { include_internal: true };
     let listed = world.admin.list_topics(request).await.expect("listed").into_inner().topics;
     assert_eq!(Vec::from_iter(listed.iter().map(|topic| topic.name.as_str())), ["__cluster_metadata", "orders"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn end_of_a_protection_is_recorded_even_without_permission_checks() {
+    let secured = Secured::start(&[]).await;
+    secured.create_topic("orders").await;
+    secured.set_access("open").await;
+    for value in ["true", "false"] {
+        let set = vec![pb::ConfigEntry { key: "flowstone.protected".into(), value: value.into() }];
+        let request = pb::AlterTopicRequest { name: "orders".into(), set, ..Default::default() };
+        AdminClient::new(secured.local.clone()).alter_topic(request).await.expect("altered");
+    }
+    let altered = json!({"operation": "AlterConfigs", "resource": "topic orders"});
+    let ends = |event: &&Value| event["detail"].as_str().is_some_and(|detail| detail.contains(r#"value: "false""#));
+    let topic = audit_topic(&secured).await;
+    read(&secured.local, &topic, |events| matching(events, &altered).iter().any(ends)).await.expect("readable");
+    secured.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use super::queues::{PAUSED, Queue, QueueChange};
 use super::read::{File, Named};
 use super::state::{Section, State, Topic};
 use crate::commands::queue::settings::DEAD_LETTERS;
-use crate::commands::topic::change::Change;
+use crate::commands::topic::change::{Change, PROTECTED};
 use clap::ValueEnum;
 use flowstone_client::schemas::Compatibility;
 use flowstone_client::security::{Acl, BUILT_IN_ROLES, QuotaKind};
@@ -159,6 +159,16 @@ impl Diff {
                 set: set.map(|(key, value)| (key.clone(), value.clone())).collect(),
                 unset: self.pruned(Prune::Settings, prune, unnamed.cloned()),
             };
+            if change.unset.iter().any(|key| key == PROTECTED && present.settings[key] == "true") {
+                self.mistakes.push(Mistake {
+                    line: file.lines.get(&Named::Topic(name.clone())).copied(),
+                    what: format!(
+                        "topic {name} is protected, and `--prune settings` ends no protection; write \
+                         `config.{PROTECTED} = true`, or `false` to end it"
+                    ),
+                });
+                continue;
+            }
             if change != (Change { name: name.clone(), ..Change::default() }) {
                 self.altered.push(change);
             }

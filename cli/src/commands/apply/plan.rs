@@ -5,14 +5,16 @@ use super::document::Mistake;
 use super::queues;
 use super::read::{File, Named};
 use super::state::{Described, Topic};
+use crate::command_line::args::Common;
 use crate::commands::topic::change::{self, Checked};
 use crate::commands::topic::retention::local_limit_warnings;
+use crate::commands::undoing::Thing;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::output::stdio::say;
 use crate::values::principal::warn_if_open;
 use flowstone_client::schemas::{AlterSettings, Mode, Schemas};
 use flowstone_client::security::{Acl, PrincipalChange, Security};
-use flowstone_client::{Client, NewTopic};
+use flowstone_client::{Client, DeleteQueue, DeleteTopic, NewTopic};
 
 /// Maximum number of ACLs or members of roles in one call, so that its changes fit into one batch of the metadata log.
 const CHANGES_PER_CALL: usize = 500;
@@ -73,6 +75,11 @@ impl Plan {
                 Err(failure) => diff.mistakes.push(refused(file, &name, failure)?),
             }
         }
+        for topic in diff.deleted.iter().filter_map(|name| described.get(name)) {
+            if let Err(error) = topic.check_may_delete() {
+                diff.mistakes.push(refused(file, &topic.name, error.into())?);
+            }
+        }
         for queue in &mut diff.queues {
             let is_new = |topic: &str| diff.created.iter().any(|(new, _)| new == topic);
             diff.mistakes.extend(queue.check(&admin, is_new, &mut diff.warnings).await?);
@@ -120,7 +127,7 @@ impl Plan {
     /// Makes the changes, and begins the moves of replicas. Stops at the first failure.
     ///
     /// Permissions change last, since the user may lose their own.
-    pub(super) async fn carry_out(&self, client: &Client) -> Outcome {
+    pub(super) async fn carry_out(&self, client: &Client, common: &Common) -> Outcome {
         let (admin, security, diff) = (client.admin(), client.security(), &self.diff);
         for (name, topic) in &diff.created {
             admin.create_topic(new_topic(name, topic)).await?;
@@ -136,10 +143,10 @@ impl Plan {
             }
         }
         for name in &diff.deleted_queues {
-            admin.delete_queue(name, false).await?;
+            Thing::Queue.tell_undo(name, &admin.delete_queue_with(DeleteQueue::new(name)).await?, common);
         }
         for name in &diff.deleted {
-            admin.delete_topic(name).await?;
+            Thing::Topic.tell_undo(name, &admin.delete_topic_with(DeleteTopic::new(name)).await?, common);
         }
         for (subject, level) in &diff.levels {
             client.schemas().alter_settings(AlterSettings::new(subject.as_deref()).compatibility(*level)).await?;

@@ -1,6 +1,6 @@
 //! `flowstone topic alter`: changes the settings, partitions and replicas of topics.
 
-use super::change::{self, Change};
+use super::change::{self, Change, PROTECTED};
 use super::retention;
 use super::{AlterArgs, as_asked, warn_of_few_replicas};
 use crate::commands::queue::losses::{tell_of_holds, warn_of_compaction};
@@ -87,7 +87,9 @@ async fn in_place(admin: &Admin, changes: Vec<Change>, args: &AlterArgs, format:
         if args.config.iter().any(|(key, value)| key == "cleanup.policy" && value.contains("compact")) {
             warn_of_compaction(admin, &after.name).await;
         }
-        let has_settings = !args.config.is_empty() || !args.unset.is_empty();
+        // A copier never ends a protection.
+        let protects = |(key, _): &(String, String)| key == PROTECTED && after.protected;
+        let has_settings = !args.config.iter().all(protects) || !args.unset.is_empty();
         if let Some(origin) = after.mirror.as_ref().filter(|origin| origin.promoted_at_ms.is_none() && has_settings) {
             say(format_args!(
                 "warning: topic {} is in mirror {}, whose copier puts the source's settings back; set yours under \

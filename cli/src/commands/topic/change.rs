@@ -9,6 +9,7 @@ use flowstone_client::{Admin, AlterTopic, BrokerState, ConfigSource, ErrorCode, 
 use futures::{StreamExt, TryStreamExt, stream};
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
+pub(crate) const PROTECTED: &str = "flowstone.protected";
 /// Number of calls about moves that are in flight at once.
 const CALLS_AT_ONCE: usize = 8;
 /// The default of `autopilot.disk_max`, for a release without the autopilot.
@@ -112,6 +113,9 @@ impl Change {
             (config.value, config.source) = (value, ConfigSource::Topic);
         }
         let Some(count) = self.replicas else { return Ok(Checked { change: self, before, after, moves: Vec::new() }) };
+        // The settings change before replicas are dropped, and must neither end a protection for that nor begin one.
+        before.check_may_resize(count as usize)?;
+        after.check_may_resize(count as usize)?;
         let majority = count / 2 + 1;
         let minimum = retention::value(&after.configs, MIN_IN_SYNC).and_then(|value| value.parse::<i32>().ok());
         if let Some(minimum) = minimum.filter(|minimum| *minimum > majority) {

@@ -1,13 +1,15 @@
-//! Deletes topics and trims partitions. Neither can be undone, so the commands first show what will be lost.
+//! Deletes topics and trims partitions. The commands first show what will be lost, and whether that can be undone.
 
 use super::{DeleteArgs, TrimArgs};
+use crate::command_line::args::Common;
 use crate::commands::queue::losses;
+use crate::commands::undoing::{Prospect, Thing};
 use crate::failure::{Failure, Outcome};
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Format, List, Row};
 use crate::values::position::From;
 use crate::values::topics::Topics;
-use flowstone_client::{Client, OffsetSpec, TopicDescription};
+use flowstone_client::{Client, DeleteTopic, OffsetSpec, TopicDescription};
 use serde::Serialize;
 use std::io::{self, IsTerminal};
 
@@ -20,6 +22,9 @@ struct Deleted {
     records: Option<u64>,
     /// Whether the command was a dry run, which deletes nothing.
     dry_run: bool,
+    /// Until when the topic can come back. JSON has it only if the topic is known to be kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kept_until_ms: Option<i64>,
     /// Total number of records in the partitions that could be queried.
     #[serde(skip)]
     known: u64,
@@ -34,7 +39,15 @@ impl Deleted {
         let silent = topic.partitions.iter().filter(|it| it.error.is_some() && it.high_watermark <= 0).count();
         let known = topic.partitions.iter().map(|partition| partition.records).sum();
         let records = (silent == 0).then_some(known);
-        Deleted { name: topic.name.clone(), partitions: topic.partitions.len(), records, dry_run, known, silent }
+        Deleted {
+            name: topic.name.clone(),
+            partitions: topic.partitions.len(),
+            records,
+            dry_run,
+            kept_until_ms: None,
+            known,
+            silent,
+        }
     }
 
     /// Describes the topic and its size for the prompt that confirms the deletion.
@@ -70,10 +83,11 @@ impl Row for Deleted {
     }
 }
 
-pub(super) async fn delete(client: &Client, args: &DeleteArgs, format: Format) -> Outcome {
+pub(super) async fn delete(client: &Client, args: &DeleteArgs, common: &Common) -> Outcome {
+    let format = common.output;
     let admin = client.admin();
     let topics = Topics::parse(&args.names)?;
-    // If a topic does not exist, fail before asking the user and before deleting anything.
+    // If a topic does not exist or is protected, fail before asking the user and before deleting anything.
     let mut deleted = Vec::new();
     let names = match topics.resolve_matched(client).await? {
         (names, Some(pattern)) if args.if_exists => {
@@ -84,7 +98,10 @@ pub(super) async fn delete(client: &Client, args: &DeleteArgs, format: Format) -
     };
     for name in names {
         match admin.describe_topic(&name).await {
-            Ok(topic) => deleted.push(Deleted::new(&topic, args.dry_run)),
+            Ok(topic) => {
+                topic.check_may_delete()?;
+                deleted.push(Deleted::new(&topic, args.dry_run));
+            }
             Err(error) if error.is_not_found() && args.if_exists => say(format_args!("there is no topic {name}")),
             Err(error) => return Err(error.into()),
         }
@@ -94,6 +111,9 @@ pub(super) async fn delete(client: &Client, args: &DeleteArgs, format: Format) -
     }
     if args.dry_run {
         deleted.iter().for_each(|topic| say(format_args!("{} would be deleted", topic.describe())));
+        if !deleted.is_empty() {
+            Prospect::of(&admin, args.now).await.tell();
+        }
         return output::print_done(format, &List(deleted));
     }
     let can_ask = io::stdin().is_terminal() && io::stderr().is_terminal();
@@ -104,19 +124,22 @@ pub(super) async fn delete(client: &Client, args: &DeleteArgs, format: Format) -
             names.join(", ")
         )));
     }
+    let prospect = Prospect::for_question(&admin, args.now, args.yes).await;
     match &deleted[..] {
         [] => {}
-        [topic] => confirm(&format!("Delete {} permanently?", topic.describe()), args.yes)?,
+        [topic] => confirm(&prospect.question(&topic.describe()), args.yes)?,
         topics => {
             if !args.yes {
                 topics.iter().for_each(|topic| say(format_args!("{}", topic.describe())));
             }
-            confirm(&format!("Delete these {} topics permanently?", topics.len()), args.yes)?;
+            confirm(&prospect.question(&format!("these {} topics", topics.len())), args.yes)?;
         }
     }
-    for topic in &deleted {
-        admin.delete_topic(&topic.name).await?;
+    for topic in &mut deleted {
+        let deletion = admin.delete_topic_with(DeleteTopic::new(&topic.name).now(args.now)).await?;
         say(format_args!("{} deleted", topic.describe()));
+        Thing::Topic.tell_undo(&topic.name, &deletion, common);
+        topic.kept_until_ms = deletion.kept.until_ms();
     }
     output::print_done(format, &List(deleted))
 }
@@ -204,7 +227,9 @@ pub(super) async fn trim(client: &Client, args: &TrimArgs, format: Format) -> Ou
         trimmed.push(Trimmed { topic, partition, from: start, to: to.max(start), dry_run: args.dry_run });
     }
     // A user may be allowed to trim a topic without being allowed to describe it.
-    let origin = admin.describe_topic(&args.name).await.ok().and_then(|topic| topic.mirror);
+    let described = admin.describe_topic(&args.name).await.ok();
+    described.iter().try_for_each(TopicDescription::check_may_trim)?;
+    let origin = described.and_then(|topic| topic.mirror);
     if let Some(origin) = origin.filter(|origin| origin.promoted_at_ms.is_none()) {
         say(format_args!(
             "warning: topic {} is in mirror {}; its source keeps these records, and they are not copied again",
@@ -243,7 +268,8 @@ mod tests {
     #[test]
     fn unknown_record_count_is_not_shown_as_zero() {
         let topic = |records, known, silent| {
-            Deleted { name: "t".to_owned(), partitions: 2, records, dry_run: false, known, silent }.describe()
+            Deleted { name: "t".to_owned(), partitions: 2, records, dry_run: false, kept_until_ms: None, known, silent }
+                .describe()
         };
         assert_eq!(topic(Some(0), 0, 0), "topic t with 2 partitions and 0 records");
         assert_eq!(topic(Some(1), 1, 0), "topic t with 2 partitions and 1 record");

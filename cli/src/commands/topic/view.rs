@@ -146,6 +146,9 @@ pub(super) fn topic_tables(
     if topic.frozen {
         pairs.push(("frozen", format!("takes no records until `flowstone topic unfreeze {}`", topic.name)));
     }
+    if topic.protected {
+        pairs.push(("protected", "against deletion, trims, a shorter retention and fewer replicas".to_owned()));
+    }
     let pinned: Vec<i32> = topic.partitions.iter().filter(|it| it.pinned).map(|it| it.partition).collect();
     if !pinned.is_empty() {
         let (pinned, name) = (output::numbers(&pinned), &topic.name);

@@ -8,6 +8,7 @@ use flowstone_client::{AlterTopic, Client, ClientBuilder, ConfigSource};
 use flowstone_coordination::config::cluster::TOPIC;
 use flowstone_coordination::config::topic::{KEY_INDEX, topic_key};
 use flowstone_inventory::SettingGroup;
+use flowstone_protocol::protection::PROTECTED;
 use flowstone_protocol::{Error, ErrorCode, ErrorKind, pb};
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -114,7 +115,7 @@ impl DestinationCalls {
                 end_mirror(client, &request.mirror, &request.topics, request.validate_only).await
             }
             Request::Trim { topic, partition, offset } => {
-                admin.trim(&topic, partition.get(), offset.get()).await.map(drop)
+                admin.trim_as_copier(&self.mirror, &topic, partition.get(), offset.get()).await.map(drop)
             }
             Request::Alter { topic, partitions, settings } => self.alter(&topic, partitions, settings).await,
             other => unreachable!("{other:?} is no change at the destination"),
@@ -151,14 +152,29 @@ impl DestinationCalls {
         // A call of its own, so that a refused setting does not hold the partitions back.
         if described.partitions.len() < partitions as usize {
             // An indexed topic takes no partitions. The next call sets its index again.
-            let change = AlterTopic::new(topic).partitions(partitions);
+            let change = AlterTopic::new(topic).by_copier_of(&self.mirror).partitions(partitions);
             admin.alter_topic(if own.remove(KEY_INDEX).is_some() { change.unset(KEY_INDEX) } else { change }).await?;
         }
-        let different: Vec<_> = settings.iter().filter(|(key, value)| own.get(key) != value.as_ref()).collect();
+        settings.retain(|(key, value)| own.get(key) != value.as_ref());
+        // A call of its own, so that a destination below feature level 6 still takes the other settings.
+        let protection = Vec::from_iter(settings.extract_if(.., |(key, _)| key == PROTECTED));
+        let changed = self.set(topic, &settings, &own).await;
+        self.set(topic, &protection, &own).await.and(changed)
+    }
+
+    /// Sets or unsets the `different` settings of a mirror topic, whose settings are `own`.
+    async fn set(
+        &self,
+        topic: &str,
+        different: &[(String, Option<String>)],
+        own: &BTreeMap<String, String>,
+    ) -> flowstone_client::Result<()> {
         if different.is_empty() {
             return Ok(());
         }
-        let change = different.iter().fold(AlterTopic::new(topic), |change, (key, value)| match value {
+        let admin = self.client().await?.admin();
+        let change = AlterTopic::new(topic).by_copier_of(&self.mirror);
+        let change = different.iter().fold(change, |change, (key, value)| match value {
             Some(value) => change.set(key, value),
             None => change.unset(key),
         });

@@ -6,9 +6,11 @@ mod erasure;
 mod everything;
 mod faults;
 mod logins;
+mod protection;
 mod queues;
 mod repeating;
 mod schemas;
+mod undeleted;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use bytestring::ByteString;
 use flowstone_broker_node::access::Operation;
-use flowstone_broker_node::admin::config::{alter_cluster, alter_topic};
+use flowstone_broker_node::admin::config::{Changes, alter_cluster, alter_topic};
 use flowstone_broker_node::admin::describe::well_named;
+use flowstone_coordination::config::protection::{PROTECTED, is_protected};
+use flowstone_coordination::metadata::table::Topic;
+use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse,
@@ -98,7 +101,10 @@ async fn alter(
             well_named(&name)?;
             match lookup::topic(call, &name) {
                 Ok(topic) => {
-                    let changes = translate(&Stored::of_topic(&topic, cluster, node.id), topic.internal)?;
+                    let mut changes = translate(&Stored::of_topic(&topic, cluster, node.id), topic.internal)?;
+                    if replaces {
+                        keep_protection(&topic, &mut changes)?;
+                    }
                     Ok(alter_topic(node, caller, &topic, changes, validate_only).await?)
                 }
                 // Kafka reports an invalid setting before a missing topic.
@@ -115,4 +121,19 @@ async fn alter(
              `flowstone cluster config set log.level=LEVEL`",
         )),
     }
+}
+
+/// Makes sure that `changes`, which replace all settings of `topic`, end no protection by leaving it out.
+fn keep_protection(topic: &Topic, changes: &mut Changes) -> Result<(), Refusal> {
+    if is_protected(&topic.overrides) && !changes.set.contains_key(PROTECTED) {
+        let text = format!(
+            "topic `{}` is protected, and this request replaces all its configs; include `{PROTECTED}=true`, or use \
+             IncrementalAlterConfigs",
+            topic.name
+        );
+        return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, text));
+    }
+    // The controller may know of a protection that this broker has not seen yet.
+    changes.unset.retain(|key| key != PROTECTED);
+    Ok(())
 }

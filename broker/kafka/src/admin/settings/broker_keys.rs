@@ -5,6 +5,7 @@ use std::time::Duration;
 use flowstone_broker_config::{KEYS, Origin};
 use flowstone_broker_node::names::repeated;
 use flowstone_broker_node::node::Node;
+use flowstone_coordination::config::protection::{DELETE_TOPIC_ENABLE, is_deletion_disabled};
 use flowstone_coordination::limits::Limit;
 use flowstone_coordination::metadata::commands::automatic_replicas;
 
@@ -45,7 +46,6 @@ const BROKER_KEYS: &[BrokerKey] = &[
     own("broker.id", Int, "node.id", |node| node.id.to_string()),
     own("broker.rack", Text, "node.rack", |node| node.config.node.rack.clone()),
     own("connections.max.idle.ms", Long, "limits.idle_timeout", |node| ms(node.config.limits.idle_timeout)),
-    fixed("delete.topic.enable", Boolean, |_| true.to_string()),
     own("group.initial.rebalance.delay.ms", Int, "group.initial_delay", |node| ms(node.config.group.initial_delay)),
     own("group.max.session.timeout.ms", Int, "group.session_timeout_max", |node| {
         ms(node.config.group.session_timeout_max)
@@ -95,19 +95,34 @@ fn internal_partitions(node: &Node) -> String {
 
 pub(super) fn entries(node: &Node) -> impl Iterator<Item = Entry> {
     let explained = node.config.explain();
-    BROKER_KEYS.iter().map(move |key| {
+    let of_broker = BROKER_KEYS.iter().map(move |key| {
         let is_set = explained.iter().any(|own| Some(&*own.key) == key.own_name && own.origin != Origin::Default);
         let source = if is_set { Source::BrokerFile } else { Source::Default };
         let doc = KEYS.iter().find(|own| Some(own.name) == key.own_name).map_or("Not configurable.", |own| own.doc);
         let value = Some(key.value_type.fit(&(key.value)(node))).filter(|value| !value.is_empty());
         let synonyms = value.iter().map(|value| synonym(source, key.name, value)).collect();
         entry(key.name, key.value_type, doc, value, synonyms)
-    })
+    });
+    of_broker.chain([delete_topic_enable(node)])
+}
+
+/// Returns the entry of a setting that Flowstone stores for the whole cluster. As in Kafka, clients cannot change it.
+fn delete_topic_enable(node: &Node) -> Entry {
+    let config = node.table.with(|table| table.config().clone());
+    let source = if config.settings().contains_key(DELETE_TOPIC_ENABLE) { Source::Cluster } else { Source::Default };
+    let value = (!is_deletion_disabled(config.settings())).to_string();
+    let synonyms = vec![synonym(source, DELETE_TOPIC_ENABLE, &value)];
+    entry(DELETE_TOPIC_ENABLE, Boolean, "Whether topics can be deleted.", Some(value), synonyms)
 }
 
 /// Returns the error for an attempt to change a read-only or unknown broker setting. The message names the
 /// configuration key to edit instead, if there is one.
 pub(super) fn unchangeable(node: &Node, name: &str) -> Refusal {
+    if name == DELETE_TOPIC_ENABLE {
+        return Refusal::invalid_request(format!(
+            "Cannot update these configs dynamically: [{name}]; use `flowstone cluster config set {name}=VALUE`"
+        ));
+    }
     let Some(key) = BROKER_KEYS.iter().find(|key| key.name == name) else {
         let text = format!("unknown broker config `{}`; describe the broker's configs for a list", repeated(name));
         return Refusal::invalid_config(text);
