@@ -29,8 +29,8 @@ use crate::cluster::Cluster;
 use crate::error::{Error, ErrorCode, Result};
 
 pub use backups::{
-    ArchivedCluster, BackedUpTopic, Backup, BackupExpiry, BackupList, ListBackups, ObjectFault, Verification,
-    VerifyBackup,
+    ArchivedCluster, BackedUpTopic, Backup, BackupExpiry, BackupList, LackingTopics, ListBackups, ObjectFault,
+    Verification, VerifyBackup,
 };
 pub use holds::{Adoption, Hold, ReleaseHold, ReleasedHold};
 pub use restores::{BackedUpOffset, LostOffsets, Restore, RestoreCluster, RestoreTopic, RestoredTopic, TopicOrigin};

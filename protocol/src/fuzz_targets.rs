@@ -39,6 +39,7 @@ fn limits() -> ValidationLimits {
         max_records: 1 << 20,
         now: NOW,
         max_timestamp_ahead: ValidationLimits::TIMESTAMP_AHEAD,
+        max_timestamp_behind: std::time::Duration::MAX,
         any_timestamp: false,
         missing_timestamps: true,
         require_keys: false,
@@ -128,6 +129,8 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         ProduceRequest, FetchRequest, MetadataRequest, WatchMetadataRequest, ListOffsetsRequest, InitProducerRequest,
         // Admin
         CreateTopicRequest, ListTopicsRequest, DescribeTopicRequest, AlterTopicRequest, DeleteTopicRequest,
+        ListDeletedTopicsRequest, UndeleteTopicRequest, PurgeTopicRequest, ListDeletedQueuesRequest,
+        UndeleteQueueRequest, PurgeQueueRequest,
         TrimPartitionRequest, DescribeClusterRequest, DescribeClusterConfigRequest, AlterClusterConfigRequest,
         ClusterHealthRequest, DrainBrokerRequest,
         DecommissionBrokerRequest, ReplaceBrokerRequest, MovePartitionRequest, CancelMoveRequest, ListMovesRequest,
@@ -166,7 +169,7 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         ListErasuresRequest, FindKeysRequest, EraseKeysRequest, DescribeErasuresRequest,
         // Copies
         DescribeCopiesRequest, RegisterMirrorRequest, ForgetMirrorRequest, ReadErasuresRequest, RepeatErasuresRequest,
-        GetErasureProgressRequest,
+        GetErasureProgressRequest, MarkDeletedTopicsRequest,
     }
     peer {
         HelloRequest, StreamMessage, PullRequest, RegisterRequest, BrokerHeartbeatRequest, ForwardRequest, ReportRequest,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::admin::archive_health::{hide_in_backups, hide_in_status};
 use flowstone_broker_node::cluster::broker_calls::{BrokerCall, Payload, Running, Runs};
 use flowstone_broker_node::cluster::feature_calls::call_controller;
 use flowstone_protocol::{Error, ErrorCode, pb};
@@ -89,12 +90,25 @@ macro_rules! long_calls {
 long_calls! {
     enable_archive(EnableArchiveRequest) -> EnableArchiveResponse, EnableArchive, Admin = afresh::call;
     create_backup(CreateBackupRequest) -> CreateBackupResponse, CreateBackup, Alter = backups::create;
-    list_backups(ListBackupsRequest) -> ListBackupsResponse, ListBackups, Describe = restores::list_backups;
+    list_unfiltered(ListBackupsRequest) -> ListBackupsResponse, ListBackups, Describe = restores::list_backups;
     verify_backup(VerifyBackupRequest) -> VerifyBackupResponse, VerifyBackup, Alter = backups::verify;
     release_hold(ReleaseHoldRequest) -> ReleaseHoldResponse, ReleaseHold, Admin = backups::release;
     adopt_cluster(AdoptClusterRequest) -> AdoptClusterResponse, AdoptCluster, Admin = backups::adopt;
     restore_topic(RestoreTopicRequest) -> RestoreTopicResponse, RestoreTopic, Admin = restores::restore_topic;
     restore_cluster(RestoreClusterRequest) -> RestoreClusterResponse, RestoreCluster, Admin = restores::restore_cluster;
+}
+
+pub fn list_backups<'a>(
+    archive: &'a Archive,
+    caller: &'a Caller,
+    request: pb::ListBackupsRequest,
+) -> BoxFuture<'a, Result<pb::ListBackupsResponse, Error>> {
+    Box::pin(async move {
+        let mut listed = list_unfiltered(archive, caller, request).await?;
+        let newest = listed.clusters.iter_mut().filter_map(|cluster| cluster.newest.as_mut());
+        hide_in_backups(caller, listed.backups.iter_mut().chain(newest));
+        Ok(listed)
+    })
 }
 
 pub fn describe_archive<'a>(
@@ -104,11 +118,12 @@ pub fn describe_archive<'a>(
 ) -> BoxFuture<'a, Result<pb::DescribeArchiveResponse, Error>> {
     Box::pin(async move {
         caller.check(Operation::Describe, Resource::Cluster)?;
-        let status = match check_level(archive) {
+        let mut status = match check_level(archive) {
             Ok(()) => call_controller(&archive.node, &broker_calls::DescribeArchive(())).await?,
             // The controller may not know the call, and the archive cannot be enabled.
             Err(_) => status::of_cluster(archive).await,
         };
+        hide_in_status(caller, &mut status);
         Ok(pb::DescribeArchiveResponse { status: Some(status) })
     })
 }

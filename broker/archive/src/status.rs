@@ -14,6 +14,8 @@ use crate::broker_calls::{DescribeArchive, DescribeBrokerArchive};
 use crate::{backups, restores};
 
 const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// Maximum number of topics that the status names as not archived.
+const NAMES_MAX: usize = 1_000;
 
 impl Runs<DescribeBrokerArchive> for Archive {
     fn run<'a>(&'a self, _caller: &'a Caller, _call: DescribeBrokerArchive) -> Running<'a, DescribeBrokerArchive> {
@@ -68,9 +70,15 @@ pub(crate) async fn of_cluster(archive: &Archive) -> pb::ArchiveStatus {
         status.interval_ms = millis(table.config().backup_interval());
         status.retention_ms = millis(table.config().backup_retention());
         for topic in table.topics().filter(|topic| !topic.internal) {
-            *(if table.is_archived(topic) { &mut status.topics_archived } else { &mut status.topics_not_archived }) +=
-                1;
+            if table.is_archived(topic) {
+                status.topics_archived += 1;
+            } else {
+                status.topics_not_archived += 1;
+                status.not_archived.push(topic.name.clone());
+            }
         }
+        status.not_archived.sort_unstable();
+        status.not_archived.truncate(NAMES_MAX);
         table.brokers().map(|broker| (broker.id, broker.fenced)).collect()
     });
     if status.enabled {

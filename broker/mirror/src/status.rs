@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
+use flowstone_coordination::config::guards;
 use flowstone_coordination::metadata::commands::{check_mirror_level, has_repairs_level};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, Timestamp, pb};
@@ -59,6 +60,7 @@ impl Runs<ListMirrors> for Mirrors {
 pub(crate) fn listed(mirrors: &Mirrors, request: &pb::ListMirrorsRequest) -> pb::ListMirrorsResponse {
     let (heard, clock_ms) = (mirrors.heard(), now().get());
     let stores_passed_at = mirrors.node.table.with(has_repairs_level);
+    let keeps_guards = mirrors.node.table.with(|table| guards::are_kept(table.feature_level()));
     let mut topics = BTreeMap::<String, Vec<pb::MirrorTopic>>::new();
     mirrors.node.table.with(|table| {
         for topic in table.topics() {
@@ -80,7 +82,13 @@ pub(crate) fn listed(mirrors: &Mirrors, request: &pb::ListMirrorsRequest) -> pb:
         sum_up(&mut mirror, clock_ms);
         mirror
     });
-    pb::ListMirrorsResponse { mirrors: mirrors.collect(), clock_ms, stores_passed_at, ..Default::default() }
+    pb::ListMirrorsResponse {
+        mirrors: mirrors.collect(),
+        clock_ms,
+        stores_passed_at,
+        keeps_guards,
+        ..Default::default()
+    }
 }
 
 /// Describes a mirror topic; `None` for another topic.

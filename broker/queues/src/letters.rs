@@ -1,7 +1,8 @@
 //! Writes dead letters at the leader of their partition.
 //!
 //! As in Kafka, the letters of partition `p` go to the partition `p % partitions` of the dead-letter topic. They pass the
-//! same checks as a producer's records. If one fails, its records stay open and the queue's description has the error.
+//! same checks as a producer's records, but for the limits on timestamps. If one fails, its records stay open and the
+//! queue's description has the error.
 
 mod batches;
 
@@ -106,7 +107,8 @@ impl Runs<AppendDeadLetters> for Queues {
 
 async fn append(node: Arc<Node>, DeadLetters { tp, batch }: DeadLetters) -> Result<(), Error> {
     let (caller, (sender, mut appended)) = (Caller::broker(node.id), oneshot::channel());
-    let mut writer = Writer::new(node, caller, |sender: oneshot::Sender<_>, result| drop(sender.send(result)));
+    let mut writer = Writer::new(node, caller, |sender: oneshot::Sender<_>, result| drop(sender.send(result)))
+        .without_timestamp_limits();
     let (transactional_id, version) = (String::new(), TransactionVersion::V2);
     writer.write(Write {
         sender,

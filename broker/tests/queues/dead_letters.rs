@@ -152,3 +152,13 @@ async fn queue_without_a_dead_letter_topic_drops_and_counts_the_record() {
     finished(&world, "mail").await;
     counted(&world, "dropped", 1).await;
 }
+
+#[tokio::test]
+async fn letter_is_exempt_from_the_limit_on_old_timestamps() {
+    let (world, jobs) = mail(&[(DEAD_LETTERS, "dead")]).await;
+    let dead = create_topic(&world, "dead", 1, &[("message.timestamp.before.max.ms", "0")]).await;
+    put_batch(&world, &jobs, 0, batch_at(&["old"], now() - 3_600_000)).await;
+    reject(&world, 1, 1).await;
+    finished(&world, "mail").await;
+    assert_eq!(read_all(&world, &dead, 0).await.len(), 1);
+}

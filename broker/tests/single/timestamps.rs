@@ -1,7 +1,7 @@
 //! Tests which record timestamps the broker accepts from producers.
 
 use flowstone_protocol::batch::crc_of;
-use flowstone_protocol::{Compression, ErrorCode, RecordBatchBuilder};
+use flowstone_protocol::{Compression, ErrorCode, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, pb};
 
 use crate::single::world::*;
 
@@ -46,5 +46,24 @@ async fn timestamp_in_seconds_is_taken_as_it_is() {
     let batch = build(RecordBatchBuilder::new(Compression::None), &["a"], seconds);
     let offset = world.produce(&topic, 0, batch).await.expect("a program's own business, as in Kafka");
     assert_eq!(world.offset(&topic, 0, Time(0)).await.expect("listed").offset, offset);
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn retry_of_a_stored_batch_gets_its_offset_although_it_is_now_too_old() {
+    let mut world = World::new().await;
+    let topic = world.create("orders", 1).await;
+    let sent = now() - DAY_MS;
+    let old = |sequence: i32| {
+        let builder = RecordBatchBuilder::new(Compression::None);
+        build(builder.producer(ProducerId::new(7), ProducerEpoch::new(0), Sequence::new(sequence)), &["a"], sent)
+    };
+    assert_eq!(world.produce(&topic, 0, old(0)).await, Ok(0));
+    let set = entries(&[("message.timestamp.before.max.ms", "1h")]);
+    let request = pb::AlterTopicRequest { name: "orders".into(), set, ..Default::default() };
+    world.admin.alter_topic(request).await.expect("changed");
+    let mut world = world.restart().await;
+    assert_eq!(world.produce(&topic, 0, old(0)).await, Ok(0));
+    assert_refused(world.produce(&topic, 0, old(1)).await, ErrorCode::InvalidTimestamp, "too old for the topic");
     world.stop().await;
 }

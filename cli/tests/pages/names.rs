@@ -58,7 +58,9 @@ const TABLE_PROPERTIES: [&str; 3] = ["flowstone.columns", "flowstone.generation"
 const FILE_ENDINGS: [&str; 12] =
     [".js", ".json", ".rs", ".toml", ".md", ".sock", "ca.crt", "ca.key", ".password", ".mjs", ".properties", ".proto"];
 /// Configuration keys that exist only in the cluster-wide configuration, not in a broker's own configuration.
-const CLUSTER_KEYS: [&str; 16] = [
+const CLUSTER_KEYS: [&str; 18] = [
+    "undelete.window",
+    "delete.topic.enable",
     "clock.confirmation",
     "clock.ignored_brokers",
     "limits.share_sessions",
@@ -77,7 +79,8 @@ const CLUSTER_KEYS: [&str; 16] = [
     "archive.sweep_interval",
 ];
 /// Settings of a topic for which a broker has no default.
-const OWN_TOPIC_KEYS: [&str; 10] = [
+const OWN_TOPIC_KEYS: [&str; 11] = [
+    "flowstone.protected",
     "flowstone.key.index",
     "flowstone.key.partitioner",
     "flowstone.schema.formats",

@@ -56,6 +56,8 @@ pub(crate) struct Context {
     pub(crate) batch_bytes_max: usize,
     /// Whether the destination stores which topics a round has left out.
     pub(crate) stores_passes: bool,
+    /// Whether the destination takes the topic settings that guard records.
+    pub(crate) keeps_guards: bool,
     /// Whether something suggests that a listing of the source or the destination is out of date.
     pub(crate) is_outdated: bool,
     pub(crate) problems: Problems,
@@ -78,6 +80,7 @@ impl Context {
             clock: Clock::default(),
             batch_bytes_max: usize::MAX,
             stores_passes: false,
+            keeps_guards: false,
             is_outdated: false,
             outcome: None,
             effects: Vec::new(),

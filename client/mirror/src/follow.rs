@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_backoff::Backoff;
+use flowstone_protocol::protection::PROTECTED;
 use flowstone_protocol::{Error, ErrorCode, pb};
 
 use self::pairing::{note_first, own_output, source_of, take_mirror, take_source};
@@ -95,6 +96,7 @@ impl Follow {
             cx.clock = Clock { read: listed.clock_ms.into(), asked, answered: cx.now };
             cx.batch_bytes_max = usize::try_from(listed.batch_bytes_max).unwrap_or(usize::MAX);
             cx.stores_passes = listed.stores_passed_at;
+            cx.keeps_guards = listed.keeps_guards;
         }
         self.destination = Some(destination);
         self.compare(cx, topics)
@@ -186,7 +188,8 @@ impl Follow {
         for (topic, settings) in cluster.topics.iter().zip(&listing.settings) {
             let is_new = topics.lacks_mirror(&topic.name);
             let Some(settings) = settings.as_ref().ok().filter(|_| is_new) else { continue };
-            let is_early = |key: &str| key == MIN_INSYNC && !cx.job.topic_settings.contains_key(key);
+            let is_early =
+                |key: &str| [MIN_INSYNC, PROTECTED].contains(&key) && !cx.job.topic_settings.contains_key(key);
             let settings = for_mirror(cx, settings).into_iter().filter(|(key, _)| !is_early(key));
             let request = pb::CreateMirrorTopicRequest {
                 mirror: cx.job.name.clone(),

@@ -35,9 +35,22 @@ pub struct Backup {
     pub has_deleted_topic: bool,
     /// Whether its manifest is damaged. Only its number is known then; its time and its figures mean nothing.
     pub unreadable: bool,
+    /// The topics whose records a restore would lack, even if the backup is complete; `None` if that is unknown. Backups
+    /// store it from feature level 6 on.
+    pub lacking: Option<LackingTopics>,
     /// The topic that was asked for with [`ListBackups::topic`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<BackedUpTopic>,
+}
+
+/// The topics of which a backup lacks all records or the newest ones: they were not archived, or missed the backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct LackingTopics {
+    /// Number of these topics.
+    pub count: u32,
+    /// Names of the first ten, sorted.
+    pub names: Vec<String>,
 }
 
 /// A topic as one backup has it.
@@ -307,6 +320,7 @@ impl Backup {
             by_hand: backup.by_hand,
             has_deleted_topic: backup.has_deleted_topic,
             unreadable: backup.unreadable,
+            lacking: backup.lacking.map(|pb::LackingTopics { count, names }| LackingTopics { count, names }),
             topic: backup.topic.map(BackedUpTopic::from_pb),
         }
     }

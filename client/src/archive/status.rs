@@ -36,6 +36,8 @@ pub struct ArchiveStatus {
     pub topics_archived: u32,
     /// Number of topics that are not archived, and so would be empty after a restore.
     pub topics_not_archived: u32,
+    /// Names of those topics, sorted; at most 1 000. Older brokers send none.
+    pub not_archived: Vec<String>,
     /// Committed bytes that wait for upload, on the brokers that have answered.
     pub pending_bytes: u64,
     /// Size of the partitions' objects, on the brokers that have answered. Older backups keep further objects.
@@ -230,6 +232,7 @@ impl ArchiveStatus {
             retention_ms: status.retention_ms,
             topics_archived: status.topics_archived,
             topics_not_archived: status.topics_not_archived,
+            not_archived: status.not_archived,
             objects_missing: status.objects_missing,
             at_risk: converted(status.at_risk, RecordsAtRisk::from_pb),
             backups_damaged: status.backups_damaged,

@@ -25,6 +25,7 @@ pub(crate) mod format_tests;
 pub(crate) mod hold;
 pub(crate) mod index;
 pub(crate) mod keys;
+mod lacking;
 pub(crate) mod manifest;
 mod participant;
 pub(crate) mod progress;

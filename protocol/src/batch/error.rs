@@ -123,6 +123,21 @@ pub enum BatchError {
         /// Latest allowed timestamp.
         latest: Timestamp,
     },
+    /// A record's timestamp is older than its topic allows.
+    #[error(
+        "record {record} has the timestamp {timestamp}, which is too old for the topic (allowed is {earliest} to \
+         {latest}): check that the producer counts in milliseconds, or raise `message.timestamp.before.max.ms`"
+    )]
+    TooOld {
+        /// Index of the record within the batch, from 0.
+        record: i32,
+        /// Timestamp of the record.
+        timestamp: Timestamp,
+        /// Earliest allowed timestamp.
+        earliest: Timestamp,
+        /// Latest allowed timestamp.
+        latest: Timestamp,
+    },
     /// A record has no key although one is required.
     #[error("record {record} has no key: a compacted topic needs one in every record")]
     MissingKey {
@@ -232,7 +247,7 @@ impl BatchError {
             | Self::BaseOffset { .. }
             | Self::Record { .. } => ErrorCode::InvalidRecord,
             Self::UnknownCompression { .. } => ErrorCode::UnsupportedCompression,
-            Self::Timestamp { .. } => ErrorCode::InvalidTimestamp,
+            Self::Timestamp { .. } | Self::TooOld { .. } => ErrorCode::InvalidTimestamp,
         }
     }
 }

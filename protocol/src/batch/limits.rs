@@ -17,6 +17,8 @@ pub struct ValidationLimits {
     pub now: Timestamp,
     /// Maximum time by which a record's timestamp may be later than the current time.
     pub max_timestamp_ahead: Duration,
+    /// Maximum time by which a record's timestamp may be earlier than the current time.
+    pub max_timestamp_behind: Duration,
     /// Whether to accept any record timestamp. Set if the leader overwrites the timestamps anyway
     /// (`message.timestamp.type=LogAppendTime`).
     pub any_timestamp: bool,
@@ -40,6 +42,7 @@ impl ValidationLimits {
             max_records: i32::MAX,
             now,
             max_timestamp_ahead: Self::TIMESTAMP_AHEAD,
+            max_timestamp_behind: Duration::MAX,
             any_timestamp: false,
             missing_timestamps: false,
             require_keys: false,

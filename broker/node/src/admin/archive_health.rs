@@ -8,6 +8,8 @@ use std::fmt::Debug;
 use flowstone_protocol::{Advice, advice, pb};
 use futures::future::BoxFuture;
 
+use crate::access::{Caller, Operation, Resource};
+
 /// The recovery point is overdue after this many intervals.
 const OVERDUE_INTERVALS: i64 = 3;
 /// The recovery point is never overdue before this age, because a backup can take longer than a short interval.
@@ -33,6 +35,19 @@ pub trait ArchiveWatch: Debug + Send + Sync {
     /// Returns the archive's state with its [`problems`], or `None` if it is not enabled. Runs on the controller. It
     /// asks the brokers, and never the archive.
     fn status(&self) -> BoxFuture<'_, Option<pb::ArchiveStatus>>;
+}
+
+/// Removes the names of lacking topics that the caller may not describe. The counts stay.
+pub fn hide_in_status(caller: &Caller, status: &mut pb::ArchiveStatus) {
+    status.not_archived.retain(|topic| caller.may(Operation::Describe, Resource::Topic(topic)));
+    hide_in_backups(caller, status.newest.iter_mut().chain(&mut status.newest_complete));
+}
+
+/// Like [`hide_in_status`], for backups.
+pub fn hide_in_backups<'a>(caller: &Caller, backups: impl Iterator<Item = &'a mut pb::Backup>) {
+    for lacking in backups.filter_map(|backup| backup.lacking.as_mut()) {
+        lacking.names.retain(|topic| caller.may(Operation::Describe, Resource::Topic(topic)));
+    }
 }
 
 /// Returns the problems that follow from the other fields of `status`, the most serious first. Their texts have no ages,

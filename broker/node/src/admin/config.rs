@@ -1,16 +1,19 @@
 //! Reads and changes the settings of the cluster and of topics.
 
 use flowstone_coordination::config::archive::Interval;
-use flowstone_coordination::config::autopilot::{self, Mode};
+use flowstone_coordination::config::autopilot;
 use flowstone_coordination::config::cluster::{ClusterConfig, SECURITY_ACCESS, TOPIC, check_key};
+use flowstone_coordination::config::protection::DELETE_TOPIC_ENABLE;
 use flowstone_coordination::config::topic::{TopicOverrides, topic_key};
-use flowstone_coordination::config::{given, queue_defaults};
+use flowstone_coordination::config::units::show_duration;
+use flowstone_coordination::config::{given, queue_defaults, undelete};
 use flowstone_coordination::metadata::commands::{AlterClusterConfig, MetadataCommand, MetadataReply};
-use flowstone_coordination::metadata::table::Topic;
+use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, pb};
 use futures::future::BoxFuture;
 
 use super::odd_answer;
+use super::protection::{allows_deletions, check_settings_change};
 use super::spread::spread_rules;
 use super::topics::entries;
 use crate::access::{Caller, Operation, Resource};
@@ -23,9 +26,7 @@ pub async fn describe(
     _request: pb::DescribeClusterConfigRequest,
 ) -> Result<pb::DescribeClusterConfigResponse, Error> {
     caller.check(Operation::DescribeConfigs, Resource::Cluster)?;
-    Ok(pb::DescribeClusterConfigResponse {
-        configs: node.table.with(|table| show(table.config(), table.autopilot_default_mode())),
-    })
+    Ok(pb::DescribeClusterConfigResponse { configs: node.table.with(|table| show(table.config(), table)) })
 }
 
 #[inline(never)]
@@ -51,7 +52,7 @@ async fn change(
     request: pb::AlterClusterConfigRequest,
 ) -> Result<pb::AlterClusterConfigResponse, Error> {
     let changes_access = keys(&request).any(|key| key == SECURITY_ACCESS);
-    if changes_access {
+    if changes_access || allows_deletions(&request) {
         caller.check(Operation::AlterConfigs, Resource::Cluster)?;
         caller.record_change(Operation::AlterConfigs, Resource::Cluster, format!("{request:?}"));
     } else {
@@ -85,9 +86,7 @@ impl Runs<calls::AlterClusterConfig> for Node {
             else {
                 return Err(odd_answer());
             };
-            Ok(pb::AlterClusterConfigResponse {
-                configs: show(&config, self.table.with(|table| table.autopilot_default_mode())),
-            })
+            Ok(pb::AlterClusterConfigResponse { configs: self.table.with(|table| show(&config, table)) })
         })
     }
 }
@@ -118,9 +117,10 @@ pub async fn alter_topic(
     if set.is_empty() && unset.is_empty() {
         return Ok(());
     }
-    caller.check_change(Operation::AlterConfigs, Resource::Topic(&topic.name), &(&set, &unset))?;
+    let detail = format!("{:?}", (&set, &unset));
     let set = set.into_iter().map(|(key, value)| pb::ConfigEntry { key, value }).collect();
-    let request = pb::AlterTopicRequest { name: topic.name.clone(), set, unset, partitions: 0, validate_only };
+    let request = pb::AlterTopicRequest { name: topic.name.clone(), set, unset, validate_only, ..Default::default() };
+    check_settings_change(caller, &request, &format_args!("{detail}"))?;
     node.control.run(node, caller, calls::AlterTopic(request)).await?;
     node.control.caught_up_soon().await;
     Ok(())
@@ -140,12 +140,19 @@ pub async fn alter_cluster(
     change(node, caller, pb::AlterClusterConfigRequest { set, unset, validate_only }).await.map(drop)
 }
 
-fn show(config: &ClusterConfig, default_mode: Mode) -> Vec<pb::ConfigValue> {
+/// Lists the settings in `config`. Some defaults depend on how the cluster in `table` was formed.
+fn show(config: &ClusterConfig, table: &MetadataTable) -> Vec<pb::ConfigValue> {
+    let default_window = show_duration(table.default_undelete_window().unwrap_or_default());
     let configs = config.entries().map(|(key, value, is_set)| {
         let source = if is_set { pb::ConfigSource::Cluster } else { pb::ConfigSource::Default };
         let (default, help) = about(&key);
-        let default = if key == autopilot::MODE { default_mode.as_str() } else { default };
-        let value = if key == autopilot::MODE && !is_set { default } else { value };
+        let own_default = match key.as_str() {
+            autopilot::MODE => Some(table.autopilot_default_mode().as_str()),
+            undelete::WINDOW_KEY => Some(default_window.as_str()),
+            _ => None,
+        };
+        let value = own_default.filter(|_| !is_set).unwrap_or(value);
+        let default = own_default.unwrap_or(default);
         let (default_value, help) = (default.to_owned(), help.to_owned());
         pb::ConfigValue { key, value: value.to_owned(), source: source.into(), default_value, help }
     });
@@ -164,6 +171,8 @@ fn about(key: &str) -> (&'static str, &'static str) {
         return (interval.default, interval.doc);
     }
     match key {
+        DELETE_TOPIC_ENABLE => ("true", "With `false`, no topic can be deleted."),
+        undelete::WINDOW_KEY => (undelete::WINDOW.default, undelete::WINDOW.doc),
         "log.level" => ("", "Log level of all brokers. If unset, each broker uses its own setting."),
         _ => key.strip_prefix(TOPIC).and_then(topic_key).map_or(("", ""), |key| (key.default, key.doc)),
     }

@@ -5,6 +5,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_coordination::config::guards::Guard;
+use flowstone_coordination::config::protection::{is_deletion_disabled, is_protected};
 use flowstone_coordination::config::topic::{listed_keys, partitioner_for_clients};
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::commands::{being_restored, unknown_topic};
@@ -70,7 +72,9 @@ pub fn list_partitions<'a>(
 
 pub(crate) fn described(node: &Node, topic: &Topic, reports: &Reports) -> pb::TopicDescription {
     let inherited = node.table.with(|table| table.inherited(topic));
-    let configs = listed_keys(&topic.overrides).map(|key| {
+    let is_set = |name: &str| topic.overrides.contains_key(name) || inherited.contains_key(name);
+    let listed = listed_keys(&topic.overrides).filter(|key| Guard::named(key.name).is_none() || is_set(key.name));
+    let configs = listed.map(|key| {
         let (value, source) = match (topic.overrides.get(key.name), inherited.get(key.name)) {
             (Some(value), _) => (value.as_str(), pb::ConfigSource::Topic),
             (None, Some(value)) => (value.as_str(), pb::ConfigSource::Cluster),
@@ -141,6 +145,8 @@ fn without_configs(
         origins: Vec::new(),
         mirror: topic.mirror.as_ref().map(|mirror| mirror.to_pb()),
         frozen: topic.is_frozen,
+        protected: is_protected(&topic.overrides),
+        deletion_disabled: node.table.with(|table| is_deletion_disabled(table.config().settings())),
         key_partitioner: partitioner_for_clients(&topic.overrides),
     }
 }

@@ -47,6 +47,13 @@ pub enum BadRecord {
     Schema(Failing),
 }
 
+impl Refused {
+    /// Returns whether a record is too old. The same batch may have passed at an earlier time.
+    pub(super) fn has_old_record(&self) -> bool {
+        self.bad_records.iter().any(|bad| matches!(bad, BadRecord::Rule(BatchError::TooOld { .. })))
+    }
+}
+
 impl From<Error> for Refused {
     fn from(error: Error) -> Self {
         Self { error, bad_records: Vec::new() }
@@ -101,12 +108,16 @@ impl Rules {
         // A clock that is behind must not refuse producers, so the limit counts from the latest one.
         let times = node.clock.times();
         let behind_latest = flowstone_coordination::clocks::distance(times.stamp, times.latest);
+        // Nor must a clock that is ahead, so the limit on a record's age counts from the earliest one.
+        let ahead_of_earliest =
+            flowstone_coordination::clocks::distance(times.earliest().unwrap_or(times.stamp), times.stamp);
         // The replica itself checks the topic's maximum batch size. If that maximum was lowered, a batch that is sent
         // again must still be answered with its offset.
         let limits = ValidationLimits {
             max_decompressed_bytes: config.limits.decompressed_bytes,
             max_records: i32::try_from(config.limits.records_per_batch).unwrap_or(i32::MAX),
             max_timestamp_ahead: topic.timestamp_ahead_max.saturating_add(behind_latest),
+            max_timestamp_behind: topic.timestamp_behind_max.unwrap_or(Duration::MAX).saturating_add(ahead_of_earliest),
             // The topic replaces the timestamps. So the client's timestamps cannot be a reason to refuse a batch.
             any_timestamp: log_append_time,
             missing_timestamps: level >= feature_level::MISSING_TIMESTAMPS,
@@ -134,6 +145,12 @@ impl Rules {
         Self { limits, codec, log_append_time, key_place, old_client_place, schemas, short_retention }
     }
 
+    /// Lifts the topic's limits on timestamps.
+    pub(super) fn lift_timestamp_limits(&mut self) {
+        self.limits.max_timestamp_ahead = Duration::MAX;
+        self.limits.max_timestamp_behind = Duration::MAX;
+    }
+
     /// Checks a batch like [`Self::check`], if that is quick. Returns `None` for slow work, which must be done on another
     /// thread: a change of the compression, many decompressed bytes, or the search for all bad records.
     pub(super) fn check_inline(&self, batch: &Bytes) -> Option<Result<Valid, Error>> {
@@ -146,7 +163,8 @@ impl Rules {
         let limits = ValidationLimits { max_decompressed_bytes: bytes_max, ..self.limits };
         match validate_noting_marks(batch, &limits) {
             Err(BatchError::DecompressedTooLarge { .. }) if bytes_max < self.limits.max_decompressed_bytes => None,
-            Err(BatchError::Compression(_) | BatchError::MissingKey { .. } | BatchError::Timestamp { .. }) => None,
+            Err(BatchError::Compression(_) | BatchError::MissingKey { .. }) => None,
+            Err(BatchError::Timestamp { .. } | BatchError::TooOld { .. }) => None,
             Err(error) => Some(Err(error.into())),
             Ok((_, true)) => None,
             Ok((header, false)) => Some(self.rewritten(batch.clone(), header)),
@@ -170,7 +188,7 @@ impl Rules {
         }
         match validated {
             Ok((header, _)) => Ok(self.rewritten(batch, header)?),
-            Err(error @ (BatchError::MissingKey { .. } | BatchError::Timestamp { .. })) => {
+            Err(error @ (BatchError::MissingKey { .. } | BatchError::Timestamp { .. } | BatchError::TooOld { .. })) => {
                 let bad_records = bad_records(batch, &self.limits, BAD_RECORDS_MAX).into_iter().map(BadRecord::Rule);
                 Err(Refused { error: error.into(), bad_records: bad_records.collect() })
             }

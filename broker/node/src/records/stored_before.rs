@@ -1,7 +1,7 @@
 //! Finds out whether a batch that is about to be refused is the retry of a stored one.
 //!
 //! 1. A producer's batch is stored, and the answer is lost.
-//! 2. The topic begins to validate, or the batch's schema is deleted.
+//! 2. The topic begins to validate, the batch's schema is deleted, or its records become too old for the topic.
 //! 3. The producer sends the batch again. After a refusal, it would report stored records as failed.
 
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply};

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use flowstone_coordination::config::validation::Validation;
 use flowstone_coordination::transactions::commands::{Addition, AdditionKind, check_id};
 use flowstone_coordination::transactions::state::TransactionVersion;
-use flowstone_protocol::{Error, ErrorCode, TopicPartition, TransactionNumber};
+use flowstone_protocol::{BatchHeader, Error, ErrorCode, TopicPartition, TransactionNumber};
 use flowstone_replication::{Acks, Permit, Produce, Produced, Reply};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -48,6 +48,8 @@ const ADDING_MAX: usize = 1_000;
 type Added = (Arc<OpenPartition>, Result<(), Error>);
 /// The answer to a batch that is not appended; `None` if it may be.
 type EarlyAnswer = Option<Result<Produced, Refused>>;
+/// The tag of a batch that has failed its checks, and the answer: the refusal, unless the batch was stored before.
+type Failed<T> = (T, Result<Produced, Refused>);
 type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// Function that receives the result of writing one batch. Its first argument is the tag that identifies the batch
 /// ([`Write::sender`]). It is called on any thread, and must not block.
@@ -68,6 +70,7 @@ pub struct Writer<T> {
     answer: Answer<T>,
     warn: fn(&mut T, String),
     knows_only_murmur2: bool,
+    takes_any_time: bool,
     preparing: Option<Preparing<T>>,
     /// For each partition that is being added to a transaction: the batches that wait until it is added, in order of
     /// arrival.
@@ -98,9 +101,9 @@ pub struct Write<T> {
 
 /// What the most recently received batch is waiting for before it can be appended.
 enum Preparing<T> {
-    /// Another thread is validating the batch. A failed validation returns the error together with the batch's tag. The
+    /// Another thread is validating the batch. A failed validation returns the answer together with the batch's tag. The
     /// client connection uses that tag to identify the batch.
-    Check(Pending<Result<Checked<T>, (T, Refused)>>),
+    Check(Pending<Result<Checked<T>, Failed<T>>>),
     /// The records are being checked against their schemas.
     Schemas(Pending<(Checked<T>, EarlyAnswer)>),
     /// The batch waits for buffer space in its shard.
@@ -128,6 +131,7 @@ impl<T: Send + 'static> Writer<T> {
             answer,
             warn: |_, _| (),
             knows_only_murmur2: false,
+            takes_any_time: false,
             preparing: None,
             adding: HashMap::new(),
             adding_count: 0,
@@ -140,6 +144,12 @@ impl<T: Send + 'static> Writer<T> {
     #[must_use]
     pub fn knowing_only_murmur2(self, knows_only_murmur2: bool) -> Self {
         Self { knows_only_murmur2, ..self }
+    }
+
+    /// Exempts the writer from the topics' limits on timestamps. For records that the broker has stamped itself.
+    #[must_use]
+    pub fn without_timestamp_limits(self) -> Self {
+        Self { takes_any_time: true, ..self }
     }
 
     /// Sets the function that adds a warning about a batch to the batch's tag. Without one, warnings are only logged.
@@ -179,7 +189,8 @@ impl<T: Send + 'static> Writer<T> {
                         self.preparing = None;
                         match checked {
                             Ok(checked) => self.admit(checked),
-                            Err((sender, error)) => self.refuse(sender, error),
+                            Err((sender, Ok(duplicate))) => (self.answer)(sender, Ok(duplicate)),
+                            Err((sender, Err(refused))) => self.refuse(sender, refused),
                         }
                     }
                 },
@@ -220,7 +231,10 @@ impl<T: Send + 'static> Writer<T> {
         };
         let passes_holds = !transactional_id.is_empty()
             && queue_rules::passes_holds(&self.node, &self.caller, &partition.topic, &accepted_queues);
-        let rules = Rules::new(&self.node, &partition, self.knows_only_murmur2);
+        let mut rules = Rules::new(&self.node, &partition, self.knows_only_murmur2);
+        if self.takes_any_time {
+            rules.lift_timestamp_limits();
+        }
         match rules.check_inline(&batch) {
             Some(Ok(valid)) => {
                 self.admit(Checked {
@@ -241,6 +255,7 @@ impl<T: Send + 'static> Writer<T> {
             }
             None => {
                 let (node, caller) = (Arc::clone(&self.node), self.caller.clone());
+                let header = BatchHeader::parse(&batch).ok();
                 self.preparing = Some(Preparing::Check(Box::pin(async move {
                     match check_aside(&node, move || rules.check(batch)).await.unwrap_or_else(|error| Err(error.into()))
                     {
@@ -255,8 +270,12 @@ impl<T: Send + 'static> Writer<T> {
                             valid,
                         }),
                         Err(refused) => {
-                            node.refusals.note(&caller, &partition, &refused.error);
-                            Err((sender, Refused { error: node.explain(refused.error, &partition), ..refused }))
+                            let aged = header.filter(|_| refused.has_old_record());
+                            let answer = refuse_unless_stored(&node, &caller, &partition, aged, refused).await;
+                            if answer.is_ok() {
+                                node.metrics.answered(Api::Produce, received, None);
+                            }
+                            Err((sender, answer))
                         }
                     }
                 })));
@@ -417,16 +436,33 @@ fn answer_by_schemas(
 ) -> Pending<EarlyAnswer> {
     let (batch, header) = (valid.batch.clone(), valid.header);
     Box::pin(async move {
-        let mut refused = check_schemas(&node, &caller, &partition, validation, batch, received).await.err()?;
-        if !refused.error.is_retriable() {
-            match stored_before::answer(&partition, header).await {
-                Ok(Some(duplicate)) => return Some(Ok(duplicate)),
-                Ok(None) => node.refusals.note(&caller, &partition, &refused.error),
-                Err(error) => refused = error.into(),
-            }
+        let refused = check_schemas(&node, &caller, &partition, validation, batch, received).await.err()?;
+        if refused.error.is_retriable() {
+            return Some(Err(Refused { error: node.explain(refused.error, &partition), ..refused }));
         }
-        Some(Err(Refused { error: node.explain(refused.error, &partition), ..refused }))
+        Some(refuse_unless_stored(&node, &caller, &partition, Some(header), refused).await)
     })
+}
+
+/// Returns the answer to a batch that has failed a check. `header` is set if the batch may have passed that check
+/// before. A retry of a stored batch then gets its offset.
+async fn refuse_unless_stored(
+    node: &Node,
+    caller: &Caller,
+    partition: &OpenPartition,
+    header: Option<BatchHeader>,
+    mut refused: Refused,
+) -> Result<Produced, Refused> {
+    let stored = match header {
+        Some(header) => stored_before::answer(partition, header).await,
+        None => Ok(None),
+    };
+    match stored {
+        Ok(Some(duplicate)) => return Ok(duplicate),
+        Ok(None) => node.refusals.note(caller, partition, &refused.error),
+        Err(error) => refused = error.into(),
+    }
+    Err(Refused { error: node.explain(refused.error, partition), ..refused })
 }
 
 /// Checks that the request and its batch agree on whether the batch is part of a transaction.

@@ -84,7 +84,7 @@ async fn change_through_grpc_replaces_the_given_text_and_cannot_set_one() {
     world.admin.alter_topic(request).await.expect("changed");
     assert_eq!(settings(client, ORDERS, FROM_TOPIC).await, ["cleanup.policy=compact", "flush.ms=5"]);
 
-    for key in ["flush.ms", "retention.ms:given"] {
+    for key in ["segment.jitter.ms", "retention.ms:given"] {
         let refused = world.create_with("other", 1, &[(key, "5")]).await.map(drop);
         assert_refused(refused, ErrorCode::InvalidConfig, "unknown topic config");
     }

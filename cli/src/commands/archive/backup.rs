@@ -134,8 +134,10 @@ async fn create(client: &Client, common: &Common) -> Outcome {
     }
     output::print_done(common.output, &backup)?;
     partial.map_or(Ok(()), |why| {
+        let lacking = view::lacking(&backup).map(|names| format!("; a restore would lack records of {names}"));
+        let lacking = lacking.unwrap_or_default();
         Err(Failure::failed(format!(
-            "backup {number} is only partial: {why}; see `flowstone cluster health`, then try again"
+            "backup {number} is only partial: {why}{lacking}; see `flowstone cluster health`, then try again"
         )))
     })
 }
@@ -148,6 +150,14 @@ async fn list(client: &Client, of: &OfCluster, common: &Common) -> Outcome {
             "note: cluster {cluster_id} has no backups, but the archive has some of {}; `flowstone cluster restore{}` \
              lists their ids",
             counted(others as u64, "other cluster"),
+            common.typed_flags()
+        ));
+    }
+    if let Some(older) = backups.iter().find(|backup| backup.lacking.is_none() && !backup.unreadable) {
+        say(format_args!(
+            "note: backup {} and earlier ones have not stored which topics they lack; `flowstone backup list --topic \
+             TOPIC{}` shows that for one topic",
+            older.number,
             common.typed_flags()
         ));
     }

@@ -8,6 +8,9 @@ use flowstone_client::archive::{
 };
 use serde::Serialize;
 
+/// Maximum number of topics that one line names.
+const NAMED_MAX: usize = 10;
+
 /// Describes a step of long work, such as `checking objects, 12 of 80`.
 pub(super) fn progress(progress: &Progress) -> String {
     let amount = |units: u64| if progress.in_bytes { output::bytes(units) } else { units.to_string() };
@@ -23,7 +26,30 @@ pub(super) fn content(backup: &Backup) -> String {
     if backup.unreadable {
         return state(backup);
     }
-    format!("{} as of {}", counted(backup.topics.into(), "topic"), moment::rfc3339(backup.at))
+    let all = format!("{} as of {}", counted(backup.topics.into(), "topic"), moment::rfc3339(backup.at));
+    match backup.lacking.as_ref().filter(|lacking| lacking.count > 0) {
+        Some(lacking) => format!(
+            "{} of {all}; a restore would lack the records of {}",
+            backup.topics.saturating_sub(lacking.count),
+            named(&lacking.names, lacking.count)
+        ),
+        None => all,
+    }
+}
+
+/// Names the topics whose records a restore of the backup would lack; `None` if none is known.
+pub(super) fn lacking(backup: &Backup) -> Option<String> {
+    backup.lacking.as_ref().filter(|lacking| lacking.count > 0).map(|lacking| named(&lacking.names, lacking.count))
+}
+
+/// Names the first of `count` topics, of which `names` may have only some.
+fn named(names: &[String], count: u32) -> String {
+    let shown = &names[..names.len().min(NAMED_MAX)];
+    match (count as usize).saturating_sub(shown.len()) {
+        _ if shown.is_empty() => counted(count.into(), "topic"),
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
 }
 
 /// Returns the lines that both `archive status` and `cluster health` show of an archive that is enabled.
@@ -42,6 +68,13 @@ pub(crate) fn headline(status: &ArchiveStatus) -> Vec<(&'static str, String)> {
         (Some(silent), bytes) => format!("at least {}: broker {} has not answered", output::bytes(bytes), silent.id),
     };
     let mut pairs = vec![("recovery point", recovery_point), ("waiting for upload", waiting)];
+    let not_archived =
+        (status.topics_not_archived > 0).then(|| named(&status.not_archived, status.topics_not_archived));
+    // The two differ until the next backup, if a topic has entered or left the archive.
+    let not_in_backup =
+        status.newest_complete.as_ref().and_then(lacking).filter(|names| not_archived.as_ref() != Some(names));
+    pairs.extend(not_archived.map(|names| ("not archived", format!("{names}; a restore would lack their records"))));
+    pairs.extend(not_in_backup.map(|names| ("not in the backup", format!("the records of {names}"))));
     if status.backups_damaged > 0 {
         pairs.push(("damaged backups", format!("{}, which `flowstone backup list` names", status.backups_damaged)));
     }
@@ -56,6 +89,15 @@ pub(crate) fn problems(status: &ArchiveStatus) -> String {
 
 fn state(backup: &Backup) -> String {
     backup.partial.as_ref().map_or_else(|| "complete".to_owned(), |why| format!("partial: {why}"))
+}
+
+/// Returns the state, and the topics that it does not cover.
+fn state_of_topics(backup: &Backup) -> String {
+    match (lacking(backup), &backup.partial) {
+        (None, _) => state(backup),
+        (Some(names), None) => format!("complete, without the records of {names}"),
+        (Some(names), Some(_)) => format!("{}; lacks records of {names}", state(backup)),
+    }
 }
 
 fn age(at: i64) -> String {
@@ -159,7 +201,7 @@ impl Row for Backup {
             known(self.topics.to_string()),
             known(self.partitions.to_string()),
             known(output::bytes(self.bytes)),
-            state(self),
+            state_of_topics(self),
             or_dash((!reasons.is_empty()).then(|| reasons.join(", "))),
         ]
     }

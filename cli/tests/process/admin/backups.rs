@@ -276,3 +276,24 @@ fn health_names_the_command_that_recovers_a_lost_only_replica() {
     assert_eq!(first.run(&["consume", "solo", "-e"]).text(), "a\n");
     first.run(&["cluster", "health", "--wait"]).ok();
 }
+
+#[test]
+fn complete_backup_names_the_topics_whose_records_it_lacks() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (broker, _) = backed_up(folder.path());
+    assert!(!broker.run(&["cluster", "health"]).text().contains("not archived"));
+    broker.run(&["topic", "create", "scratch", "-c", "remote.storage.enable=false"]).ok();
+    broker.run(&["topic", "create", "secret", "-c", "remote.log.copy.disable=true"]).ok();
+    broker.run(&["backup", "create"]).fails(0, &["is complete: 1 of 3 topics", "lack the records of scratch, secret"]);
+    let listed = broker.run(&["backup", "list"]).text();
+    let newest = listed.lines().nth(1).expect("a row");
+    assert!(newest.ends_with("complete, without the records of scratch, secret"), "{listed}");
+    let newest = &status(&broker)["newest_complete"];
+    assert_eq!(newest["partial"], Value::Null);
+    assert_eq!(newest["lacking"], json!({"count": 2, "names": ["scratch", "secret"]}));
+
+    broker.run(&["topic", "alter", "scratch", "-c", "remote.storage.enable=true"]).ok();
+    let health = broker.run(&["cluster", "health"]).text();
+    assert!(health.contains(" secret; a restore would lack their records"), "{health}");
+    assert!(health.contains("the records of scratch, secret"), "{health}");
+}

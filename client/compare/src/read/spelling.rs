@@ -2,6 +2,7 @@
 
 use flowstone_inventory::SettingGroup;
 use flowstone_protocol::pb;
+use flowstone_protocol::protection::PROTECTED;
 
 use crate::facts::{Facts, Value};
 use crate::options::View;
@@ -20,9 +21,14 @@ pub(super) fn maybe_hidden(things: &str, why: &str) -> String {
 }
 
 pub(super) fn topic_setting(facts: &mut Facts, view: View<'_>, [topic, key, value]: [&str; 3], is_default: bool) {
+    // A topic that was never protected does not list the setting.
+    if key == PROTECTED && value == "false" {
+        return;
+    }
     let has_one_meaning = match SettingGroup::of(key) {
         Some(SettingGroup::Keeping | SettingGroup::Tuning | SettingGroup::Validation) => true,
-        Some(SettingGroup::Keys | SettingGroup::Durability | SettingGroup::Archive) | None => false,
+        Some(SettingGroup::Keys | SettingGroup::Durability | SettingGroup::Archive | SettingGroup::Protection)
+        | None => false,
     };
     if view.meets_kafka && !has_one_meaning {
         if !is_default {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use flowstone_protocol::{Error, ErrorCode, Offset, pb};
 
 use super::pairing::ahead_of;
-use super::topic_settings::{follows_retention, for_mirror, lacks_partitioner};
+use super::topic_settings::{follows_retention, for_mirror, lacking_guard, lacks_partitioner};
 use super::trial::stop_planned;
 use super::{Follow, refusal_of};
 use crate::context::{Change, Context, Purpose};
@@ -29,6 +29,14 @@ impl Follow {
                     let text = format!(
                         "topic {} gets its source's `flowstone.key.partitioner` and key index only once the destination \
                          has feature level 4; upgrade it before a promotion, and run `flowstone cluster upgrade finish`",
+                        topic.name
+                    );
+                    cx.problem(Until::Look, text);
+                }
+                if let Some(guard) = lacking_guard(cx, settings) {
+                    let text = format!(
+                        "topic {} gets its source's `{guard}` only once the destination has feature level 6; upgrade it \
+                         before a promotion, and run `flowstone cluster upgrade finish`",
                         topic.name
                     );
                     cx.problem(Until::Look, text);

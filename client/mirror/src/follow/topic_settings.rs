@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use flowstone_coordination::config::guards::{self, Guard};
 use flowstone_coordination::config::topic::topic_key;
 use flowstone_inventory::{Answer, SettingGroup, TOPIC_SETTINGS, Way};
 use flowstone_protocol::partitioner::{KEY_PARTITIONER, KeyPartitioner};
+use flowstone_protocol::protection::PROTECTED;
 use flowstone_protocol::{Offset, TopicId, pb};
 
 use crate::context::Context;
@@ -18,7 +20,7 @@ pub(crate) const MIN_INSYNC: &str = "min.insync.replicas";
 
 /// Returns whether every copier sets or unsets the topic setting `name` by the source's topic.
 pub fn is_copied_setting(name: &str) -> bool {
-    SettingGroup::of(name).is_some_and(|group| is_followed(group, false))
+    name != PROTECTED && SettingGroup::of(name).is_some_and(|group| is_followed(group, false))
 }
 
 /// Returns whether a copier with or without `everything` carries the settings of `group`.
@@ -52,6 +54,8 @@ pub(super) fn for_mirror(cx: &Context, source: &[Setting]) -> Vec<(String, Optio
     };
     let groups = TOPIC_SETTINGS.iter().filter(|(group, _)| is_followed(*group, job.everything));
     let followed = groups.flat_map(|(_, names)| *names).filter(|name| !job.topic_settings.contains_key(**name));
+    // A protection is never ended: that may have been the first step of a mistake at the source.
+    let followed = followed.filter(|name| **name != PROTECTED || value(source, PROTECTED) == Some("true"));
     let followed = followed.map(|name| {
         let setting = source.iter().find(|setting| setting.name == *name && is_set(job, setting));
         let setting = setting.filter(|_| follows_retention(job) || !RETENTION.contains(name));
@@ -59,7 +63,7 @@ pub(super) fn for_mirror(cx: &Context, source: &[Setting]) -> Vec<(String, Optio
             KEY_PARTITIONER => !cx.stores_passes,
             // By murmur2, the index would look in the wrong partitions.
             KEY_INDEX => lacks_partitioner(cx, source),
-            _ => false,
+            _ => Guard::named(name).is_some() && (!cx.keeps_guards || is_dormant(source, name)),
         };
         ((*name).to_owned(), setting.filter(|_| !must_wait).map(fitting))
     });
@@ -69,6 +73,24 @@ pub(super) fn for_mirror(cx: &Context, source: &[Setting]) -> Vec<(String, Optio
 /// Returns whether the source's topic has a partitioner that the destination, below feature level 4, cannot store.
 pub(super) fn lacks_partitioner(cx: &Context, source: &[Setting]) -> bool {
     !cx.stores_passes && value(source, KEY_PARTITIONER).is_some_and(|name| name != KeyPartitioner::Murmur2.as_str())
+}
+
+/// Returns whether the source has no effect of the guard `name`, whatever value it shows. A copy of the value would make
+/// the standby refuse records that the source takes. Kafka honours all its settings, and Flowstone lists those that it does.
+fn is_dormant(source: &[Setting], name: &str) -> bool {
+    let is_listed = value(source, guards::IN_EFFECT).is_some_and(|list| list.split(',').any(|listed| listed == name));
+    value(source, "flowstone.flush").is_some() && !is_listed
+}
+
+/// Returns a guard of the source's topic that the destination, below feature level 6, cannot store.
+pub(super) fn lacking_guard<'a>(cx: &Context, source: &'a [Setting]) -> Option<&'a str> {
+    let is_wanted = |setting: &&Setting| {
+        Guard::named(&setting.name).is_some_and(|guard| guard.restricts(&setting.value))
+            && SettingGroup::of(&setting.name).is_some_and(|group| is_followed(group, cx.job.everything))
+            && is_set(&cx.job, setting)
+            && !is_dormant(source, &setting.name)
+    };
+    source.iter().filter(|_| !cx.keeps_guards).find(is_wanted).map(|setting| setting.name.as_str())
 }
 
 fn value<'a>(source: &'a [Setting], name: &str) -> Option<&'a str> {

@@ -78,7 +78,7 @@ impl Holdings {
             }
             Kind::Erasures if file.erasures && !self.cannot_erase => Vec::new(),
             Kind::Erasures | Kind::Pins => self.named(kind, answer, &|topic| file.topics.matches(topic)),
-            Kind::Quotas | Kind::AuditLog => unless(false),
+            Kind::Quotas | Kind::AuditLog | Kind::DeletedTopics => unless(false),
         }
     }
 

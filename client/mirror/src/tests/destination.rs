@@ -145,6 +145,7 @@ impl Destination {
             clock_ms,
             batch_bytes_max: self.batch_bytes_max as u64,
             stores_passed_at: self.stores_passed_at,
+            keeps_guards: self.stores_passed_at,
         };
         requests::Destination { cluster_id: "near".to_owned(), listed }
     }

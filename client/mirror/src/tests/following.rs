@@ -208,3 +208,24 @@ fn reports_and_offsets_of_a_large_mirror_are_split() {
         world.destination.topics["t"].partitions.iter().all(|it| !it.reported.stopped.is_empty())
     });
 }
+
+#[test]
+fn guard_is_copied_once_it_has_an_effect_at_the_source_and_the_destination_can_keep_it() {
+    const GUARD: &str = "message.timestamp.before.max.ms";
+    let mut world = World::new(1);
+    world.source.topic("t").settings.insert(GUARD, "5".to_owned());
+    world.start(Mode::Run);
+    world.sync();
+    world.pass(SECOND * 25);
+    assert!(settings(&world).is_empty() && world.has_noted("feature level 6"), "{:?}", world.notes);
+
+    world.destination.stores_passed_at = true;
+    world.pass(SECOND * 25);
+    assert_eq!(settings(&world), [format!("{GUARD}=5")], "Kafka honours it");
+    world.source.topic("t").settings.insert("flowstone.flush", "quorum".to_owned());
+    world.pass(SECOND * 25);
+    assert!(settings(&world).is_empty(), "Flowstone has only stored it");
+    world.source.topic("t").settings.insert("flowstone.guards.in.effect", GUARD.to_owned());
+    world.pass(SECOND * 25);
+    assert_eq!(settings(&world), [format!("{GUARD}=5")]);
+}

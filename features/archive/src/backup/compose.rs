@@ -131,6 +131,10 @@ impl Composed {
         if self.is_unpaused {
             reasons.push("a coordinator of transactions did not pause throughout".to_owned());
         }
+        // A restore would abort there what is committed in other topics.
+        if table.owed_markers().next().any(|(tp, _)| table.topic(tp.topic).is_some()) {
+            reasons.push("a topic was just undeleted, and still lacks the ends of transactions".to_owned());
+        }
         if let Some((broker, why)) = answers.failures.first_key_value().filter(|_| !reasons.is_empty()) {
             reasons.push(format!("broker {broker}: {why}"));
         }

@@ -23,7 +23,7 @@ use super::index::{Found, Index};
 use super::manifest::{Manifest, Summary};
 use super::participant::Participant;
 use super::save::Saver;
-use super::{expiry, keys};
+use super::{expiry, keys, lacking};
 use crate::env::{Env, blocking, timeout};
 use crate::loss::known::KnownLosses;
 use crate::loss::watch::Watch;
@@ -260,6 +260,8 @@ impl Controller {
             bytes: composed.parts.iter().flat_map(|part| part.partitions.values()).sum(),
             by_hand: matches!(purpose, Purpose::ByHand) && expiry::may_pin(&table),
             topic_deleted: None,
+            lacking: (table.feature_level() >= feature_level::LACKING_TOPICS.cast_signed())
+                .then(|| lacking::topics(&table, &composed.missing)),
         };
         let backups = expiry::note_deletions(index.backups, index.newest.as_ref(), &table, summary.clock);
         // The backups up to a stranger's may have the only copy of topics that this cluster has forgotten.

@@ -39,6 +39,7 @@ pub(crate) fn summary(number: u64) -> Summary {
         bytes: 7,
         by_hand: false,
         topic_deleted: None,
+        lacking: None,
     }
 }
 

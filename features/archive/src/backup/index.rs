@@ -190,6 +190,7 @@ fn unreadable(id: BackupId) -> Summary {
         bytes: 0,
         by_hand: false,
         topic_deleted: None,
+        lacking: None,
     }
 }
 

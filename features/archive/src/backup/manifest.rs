@@ -46,6 +46,8 @@ pub struct Summary {
     pub by_hand: bool,
     /// Set if this is the last backup with a topic that was deleted: the [`Self::clock`] of the first one without it.
     pub topic_deleted: Option<Duration>,
+    /// The topics whose records a restore would lack; `None` if the backup has not stored that.
+    pub lacking: Option<pb::LackingTopics>,
 }
 
 impl Summary {
@@ -91,6 +93,7 @@ impl Summary {
             has_deleted_topic: self.topic_deleted.is_some(),
             unreadable: self.partial == DAMAGED,
             topic: None,
+            lacking: self.lacking.clone(),
         }
     }
 }
@@ -213,6 +216,8 @@ struct SummaryMessage {
     by_hand: bool,
     #[prost(uint64, optional, tag = "11")]
     topic_deleted_ms: Option<u64>,
+    #[prost(message, optional, tag = "12")]
+    lacking: Option<pb::LackingTopics>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -250,6 +255,7 @@ fn show_summary(summary: &Summary) -> SummaryMessage {
         bytes: summary.bytes,
         by_hand: summary.by_hand,
         topic_deleted_ms: summary.topic_deleted.map(millis),
+        lacking: summary.lacking.clone(),
     }
 }
 
@@ -266,6 +272,7 @@ fn parse_summary(message: SummaryMessage) -> Result<Summary, Malformed> {
         bytes: message.bytes,
         by_hand: message.by_hand,
         topic_deleted: message.topic_deleted_ms.map(Duration::from_millis),
+        lacking: message.lacking,
     })
 }
 

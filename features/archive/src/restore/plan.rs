@@ -7,6 +7,8 @@ use flowstone_coordination::config::archive::ENABLE;
 use flowstone_coordination::config::clock;
 use flowstone_coordination::config::cluster::{ClusterConfig, NAME, REPLICATION_FACTOR, TOPIC};
 use flowstone_coordination::config::given;
+use flowstone_coordination::config::guards::COPY_DISABLE;
+use flowstone_coordination::config::protection::is_protected;
 use flowstone_coordination::config::topic::{TOPIC_KEYS, TopicConfig, TopicOverrides, effective, has_key_index};
 use flowstone_coordination::config::units::show_duration;
 use flowstone_coordination::coordinator::StateMachine;
@@ -190,6 +192,7 @@ impl<'a> Plan<'a> {
             (old.live_mirror().is_some() && !writers.promotes, "still read-only, as part of a mirror"),
             (old.live_mirror().is_some() && writers.promotes, "no longer part of a mirror, because of the new name"),
             (old.is_frozen, "still frozen"),
+            (is_protected(&old.overrides), "still protected"),
         ];
         for (_, warning) in warnings.into_iter().filter(|(applies, _)| *applies) {
             self.warnings.entry(warning).or_default().push(format!("`{name}`"));
@@ -240,6 +243,7 @@ impl<'a> Plan<'a> {
             let wanted = match key.name {
                 MIN_INSYNC if before.parse().is_ok_and(|count: u32| count > majority) => majority.to_string(),
                 ENABLE if has_records => "true".to_owned(),
+                COPY_DISABLE if has_records => "false".to_owned(),
                 _ => before.to_owned(),
             };
             if wanted != effective(self.defaults, &old.overrides, key.name) {

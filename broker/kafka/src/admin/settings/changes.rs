@@ -11,12 +11,13 @@ use flowstone_coordination::config::units::did_you_mean;
 use flowstone_coordination::config::{given, validation};
 use flowstone_kafka::messages::IncrementalAlterableConfig;
 use flowstone_protocol::partitioner::KEY_PARTITIONER;
+use flowstone_protocol::protection::PROTECTED;
 use flowstone_storage::feature_level;
 
 use super::key::{Key, Place};
 use super::stored::Stored;
 use super::value::{ValueType, elements};
-use super::{broker_keys, topic_keys};
+use super::{broker_keys, guards, topic_keys};
 use crate::admin::refusal::Refusal;
 
 // Operations in Kafka's protocol.
@@ -42,13 +43,15 @@ pub(super) struct Translator<'a> {
     stored: &'a Stored,
     /// Whether given texts are stored. If not, settings without effect are checked and dropped.
     stores_texts: bool,
+    is_internal: bool,
 }
 
 impl<'a> Translator<'a> {
     /// Creates a translator for the resource that has the settings `stored`. An internal topic stores no texts: its
     /// settings cannot change, but Kafka's tools set throttles for it too, and that must not fail.
     pub(super) fn new(node: &'a Node, stored: &'a Stored, is_internal: bool) -> Self {
-        Self { node, stored, stores_texts: !is_internal && given::is_stored(node.table.with(|it| it.feature_level())) }
+        let stores_texts = !is_internal && given::is_stored(node.table.with(|table| table.feature_level()));
+        Self { node, stored, stores_texts, is_internal }
     }
 
     pub(super) fn translate(&self, edits: &[Edit]) -> Result<Changes, Refusal> {
@@ -63,7 +66,8 @@ impl<'a> Translator<'a> {
                 continue;
             }
             let key = key.ok_or_else(|| self.unknown(name))?;
-            let setting = key.stored_name(self.stored.place).ok_or_else(|| {
+            let dormant = self.dormant(key);
+            let setting = dormant.clone().or_else(|| key.stored_name(self.stored.place)).ok_or_else(|| {
                 let text =
                     format!("`{name}` is the same on all brokers; change it for all of them, with `--entity-default`");
                 Refusal::invalid_config(text)
@@ -77,6 +81,12 @@ impl<'a> Translator<'a> {
                     Refusal::invalid_request(text)
                 }
             })?;
+            if dormant.is_some() {
+                guards::check_dormant(self.node, self.stored, key, &text, edits)?;
+                let text = checked.effective.filter(|_| !checked.keeps_text).unwrap_or(text);
+                changes.set.extend(self.stores_texts.then_some((setting, text)));
+                continue;
+            }
             // The level of given texts is also that of the archive. Below it, its settings are checked and dropped.
             if key.is_of_archive() && !self.stores_texts {
                 if checked.effective.as_deref() == Some("true") {
@@ -102,12 +112,16 @@ impl<'a> Translator<'a> {
 
     /// Returns the stored key to unset in order to reset `key`. The controller removes a setting's given text with it.
     fn removal(&self, key: &Key) -> Option<String> {
+        if let Some(text) = self.dormant(key) {
+            return self.stores_texts.then_some(text);
+        }
         let setting = key.stored_name(self.stored.place)?;
         let level = || self.node.table.with(|table| table.feature_level()).unsigned_abs();
         // Below their levels these settings are not set, and an older controller would refuse their names.
         if setting == KEY_PARTITIONER && level() < feature_level::KEY_PARTITIONER
             || validation::is_key(&setting) && level() < feature_level::SCHEMAS
             || setting == validation::FORMATS && level() < feature_level::SCHEMA_OPTIONS
+            || setting == PROTECTED && level() < feature_level::PROTECTION
         {
             return None;
         }
@@ -116,6 +130,12 @@ impl<'a> Translator<'a> {
             true => (self.stores_texts || key.in_topic.is_some() && !key.is_of_archive()).then_some(setting),
             false => self.stores_texts.then(|| given::key_of(&setting)),
         }
+    }
+
+    /// Returns the key of the text to store, if `key` is a guard that cannot take effect for this resource.
+    fn dormant(&self, key: &Key) -> Option<String> {
+        let text = key.dormant_key(self.stored.place)?;
+        (self.is_internal || !guards::can_hold(self.node, self.stored.place)).then_some(text)
     }
 
     /// Returns the text that a setting has after `edit`. A list that the resource does not set itself begins as the

@@ -12,6 +12,7 @@ use super::broker_keys;
 use super::census;
 use super::entry::{Entry, Form, entries};
 use super::groups;
+use super::guards;
 use super::key::Place;
 use super::lineage;
 use super::resources::{Owner, check_type};
@@ -65,7 +66,8 @@ fn settings(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Entry
             let topic = lookup::topic(call, &resource.resource_name)?;
             let cluster = inherited_by(node, caller, Resource::Topic(&topic.name))?;
             let stored = Stored::of_topic(&topic, cluster, node.id);
-            entries(node, &stored, Form::Printed).into_iter().chain(lineage::entries(&topic)).collect()
+            let for_copiers = lineage::entries(&topic).chain(guards::listing(&stored));
+            entries(node, &stored, Form::Printed).into_iter().chain(for_copiers).collect()
         }
         Owner::Known(place) => {
             let stored = Stored::new(place, inherited_by(node, caller, Resource::Cluster)?, node.id);

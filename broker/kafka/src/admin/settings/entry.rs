@@ -61,8 +61,8 @@ fn describe(key: &Key, stored: &Stored, default: Option<&str>, form: Form) -> Op
             None => Some(synonym(Source::Default, in_broker, default)),
         });
     }
-    // A setting with effect is the same on all brokers.
-    let read_only = matches!(stored.place, Place::Broker(_)) && key.has_effect();
+    // A setting with effect is the same on all brokers. One broker still takes a guard that no record needs.
+    let read_only = matches!(stored.place, Place::Broker(_)) && key.has_effect() && key.guard().is_none();
     Some(Entry { read_only, ..entry(name, key.value_type, key.doc, Some(value), synonyms) })
 }
 

@@ -3,9 +3,10 @@
 use std::ops::RangeInclusive;
 use std::sync::Once;
 
-use flowstone_coordination::config::archive;
 use flowstone_coordination::config::cluster::{self, TOPIC};
+use flowstone_coordination::config::guards::Guard;
 use flowstone_coordination::config::topic::{SEGMENT_MS_MIN, TopicKey, check_length};
+use flowstone_coordination::config::{archive, given};
 use flowstone_protocol::BrokerId;
 
 use super::value::{ValueType, elements};
@@ -72,9 +73,22 @@ impl Key {
         match (place, &self.effect) {
             (Place::Cluster, Effect::Topic(key)) => Some(format!("{TOPIC}{}", key.name)),
             (Place::Topic | Place::Cluster, _) => Some(name.to_owned()),
-            (Place::Broker(id), Effect::None { .. }) => Some(format!("broker.{id}.{name}")),
+            (Place::Broker(id), Effect::None { .. }) => Some(given::of_broker(id, name)),
             (Place::Broker(_), _) => None,
         }
+    }
+
+    pub(super) fn guard(&self) -> Option<&'static Guard> {
+        Guard::named(self.in_topic?)
+    }
+
+    /// Returns the key under which `place` stores the text of a guard that has no effect; `None` for other settings.
+    pub(super) fn dormant_key(&self, place: Place) -> Option<String> {
+        let name = self.guard().and(self.name(place))?;
+        Some(match place {
+            Place::Broker(id) => given::key_of(&given::of_broker(id, name)),
+            Place::Topic | Place::Cluster => given::key_of(name),
+        })
     }
 
     /// Returns the key under which `place` may hold the setting. Unlike [`Self::stored_name`], includes the cluster's

@@ -34,7 +34,9 @@ impl Stored {
         let places = [Place::Topic, Place::Broker(self.broker), Place::Cluster];
         places.into_iter().skip_while(|place| *place != self.place).filter_map(move |place| {
             let settings = if place == Place::Topic { &self.topic } else { self.cluster.settings() };
-            Some((place, given::text(settings, &key.read_name(place)?)?))
+            let text = key.read_name(place).and_then(|name| given::text(settings, &name));
+            let dormant = || settings.get(&key.dormant_key(place)?).map(String::as_str);
+            Some((place, text.or_else(dormant)?))
         })
     }
 }

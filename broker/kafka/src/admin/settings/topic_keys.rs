@@ -4,9 +4,11 @@ use std::sync::LazyLock;
 
 use flowstone_coordination::config::archive::{ENABLE, LOCAL_BYTES, LOCAL_MS};
 use flowstone_coordination::config::cluster::{NUM_PARTITIONS, REPLICATION_FACTOR};
-use flowstone_coordination::config::topic::{KEY_INDEX, TOPIC_KEYS, TopicKey};
+use flowstone_coordination::config::guards::{self, Guard};
+use flowstone_coordination::config::topic::{KEY_INDEX, TOPIC_KEYS, TopicKey, is_listed_if_set};
 use flowstone_coordination::config::validation::{self, CONFLUENT_KEY, CONFLUENT_VALUE};
 use flowstone_protocol::partitioner::KEY_PARTITIONER;
+use flowstone_protocol::protection::PROTECTED;
 
 use super::ignored_keys::IGNORED_KEYS;
 use super::key::{Effect, Key, Place};
@@ -32,13 +34,28 @@ fn size(name: &'static str, default: Option<&'static str>, doc: &'static str) ->
     Key { in_topic: None, in_broker: Some(name), value_type: Int, default, doc, effect: Effect::Cluster(name) }
 }
 
+fn of_guard(key: &'static TopicKey, guard: &Guard) -> Key {
+    Key {
+        in_topic: Some(key.name),
+        in_broker: guard.in_broker,
+        value_type: if key.name == guards::COPY_DISABLE { Boolean } else { Long },
+        // Kafka 4 has dropped this one, but tools for Kafka 3 send it.
+        default: (key.name != guards::DIFFERENCE_MAX).then_some(key.default),
+        doc: key.doc,
+        effect: Effect::Topic(key),
+    }
+}
+
 fn of_topics(key: &'static TopicKey) -> Key {
+    if let Some(guard) = Guard::named(key.name) {
+        return of_guard(key, guard);
+    }
     let (in_broker, value_type) = match key.name {
         "cleanup.policy" => ("log.cleanup.policy", List),
         "delete.retention.ms" => ("log.cleaner.delete.retention.ms", Long),
         LOCAL_BYTES => ("log.local.retention.bytes", Long),
         LOCAL_MS => ("log.local.retention.ms", Long),
-        ENABLE | KEY_INDEX | CONFLUENT_KEY | CONFLUENT_VALUE => (key.name, Boolean),
+        ENABLE | KEY_INDEX | PROTECTED | CONFLUENT_KEY | CONFLUENT_VALUE => (key.name, Boolean),
         "max.compaction.lag.ms" => ("log.cleaner.max.compaction.lag.ms", Long),
         "max.message.bytes" => ("message.max.bytes", Int),
         "message.timestamp.after.max.ms" => ("log.message.timestamp.after.max.ms", Long),
@@ -52,13 +69,13 @@ fn of_topics(key: &'static TopicKey) -> Key {
         "segment.ms" => ("log.roll.ms", Long),
         same => (same, Text),
     };
-    let is_own = [ENABLE, KEY_INDEX, KEY_PARTITIONER].contains(&key.name) || validation::is_key(key.name);
+    let is_own = [ENABLE, KEY_INDEX, KEY_PARTITIONER, PROTECTED].contains(&key.name) || validation::is_key(key.name);
     Key {
         in_topic: Some(key.name),
         // Kafka has no default of brokers for archiving, and a client that replaces their settings must not stop it.
         in_broker: (!is_own).then_some(in_broker),
         value_type,
-        default: (!validation::LISTED_IF_SET.contains(&key.name)).then_some(key.default),
+        default: (!is_listed_if_set(key.name)).then_some(key.default),
         doc: key.doc,
         effect: Effect::Topic(key),
     }

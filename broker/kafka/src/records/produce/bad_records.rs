@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use flowstone_broker_node::records::batch_rules::{BAD_RECORDS_MAX, BadRecord, Refused};
 use flowstone_kafka::messages::{BatchIndexAndErrorMessage, ProduceResponse};
-use flowstone_protocol::{BatchError, Error};
+use flowstone_protocol::{BatchError, Error, Timestamp};
 
 /// The bad records of one `Produce` request, at most [`BAD_RECORDS_MAX`].
 #[derive(Default)]
@@ -19,7 +19,8 @@ impl BadRecords {
     /// Remembers the bad records of the request's batch with the index `at`, and returns the error of the whole batch.
     pub(super) fn note(&mut self, at: usize, Refused { mut error, mut bad_records }: Refused) -> Error {
         // As in Kafka, one wrong timestamp decides the code.
-        let is_timestamp = |bad: &&BadRecord| matches!(bad, BadRecord::Rule(BatchError::Timestamp { .. }));
+        let is_timestamp =
+            |bad: &&BadRecord| matches!(bad, BadRecord::Rule(BatchError::Timestamp { .. } | BatchError::TooOld { .. }));
         if let Some(BadRecord::Rule(timestamp)) = bad_records.iter().find(is_timestamp) {
             error = if error.code == timestamp.code() { error } else { timestamp.clone().into() };
         }
@@ -53,14 +54,20 @@ fn described(bad: &BadRecord) -> Option<BatchIndexAndErrorMessage> {
         BadRecord::Rule(BatchError::MissingKey { record }) => {
             (record, "Compacted topic cannot accept message without key".to_owned())
         }
-        BadRecord::Rule(BatchError::Timestamp { record, timestamp, latest }) => (
-            record,
-            format!(
-                "Timestamp {timestamp} of message with offset {record} is out of range. The timestamp should be within \
-                 [0, {latest}]"
-            ),
-        ),
+        BadRecord::Rule(BatchError::Timestamp { record, timestamp, latest }) => {
+            (record, out_of_range(record, timestamp, Timestamp::new(0), latest))
+        }
+        BadRecord::Rule(BatchError::TooOld { record, timestamp, earliest, latest }) => {
+            (record, out_of_range(record, timestamp, earliest, latest))
+        }
         BadRecord::Rule(_) => return None,
     };
     Some(BatchIndexAndErrorMessage { batch_index, batch_index_error_message: Some(message.into()) })
+}
+
+fn out_of_range(record: i32, timestamp: Timestamp, earliest: Timestamp, latest: Timestamp) -> String {
+    format!(
+        "Timestamp {timestamp} of message with offset {record} is out of range. The timestamp should be within \
+         [{earliest}, {latest}]"
+    )
 }

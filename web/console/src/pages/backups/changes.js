@@ -11,6 +11,7 @@ import { commandLine } from '../../kit/shell.js';
 import { table } from '../../kit/table.js';
 import { prose } from '../../kit/prose.js';
 import { shown } from '../../kit/text.js';
+import { without } from './words.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Values } from '../../kit/dialog.js' */
@@ -35,9 +36,9 @@ export function createBackup() {
     intro: 'It has all records of archived topics that are committed by now. Clients continue to work.',
     command: () => commandLine('backup create', []),
     run: () => api.post('/backups'),
-    done: ({ number, partial }) => (partial === null
-      ? `Backup ${number} is complete`
-      : h('p', flag('warn', `Backup ${number} is only partial.`), ' ', prose(partial))),
+    done: (backup) => (backup.partial === null
+      ? `Backup ${backup.number} is complete${without(backup)}`
+      : h('p', flag('warn', `Backup ${backup.number} is only partial.`), ' ', prose(backup.partial + without(backup)))),
   });
 }
 

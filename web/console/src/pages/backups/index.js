@@ -12,7 +12,7 @@ import { localTable, table } from '../../kit/table.js';
 import { prose } from '../../kit/prose.js';
 import { shown } from '../../kit/text.js';
 import { createBackup, enableArchive, releaseHold, restoreTopic, verifyBackup } from './changes.js';
-import { ageOf, archiveCauses, step, waiting } from './words.js';
+import { ageOf, archiveCauses, someOf, step, waiting, without } from './words.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Page } from '../../kit/page.js' */
@@ -75,7 +75,7 @@ function details(archive) {
     ['Recovery point', backup && age !== null ? [ageOf(age), h('span.dim', ` · ${time(backup.at)}`)] : withoutRecoveryPoint(archive)],
     ['Waiting for upload', waiting(archive)],
     ['Schedule', `Every ${duration(archive.interval_ms)}, kept for ${duration(archive.retention_ms)}`],
-    ['Topics', [`${count(archive.topics_archived)} archived`, left > 0 && h('span.dim', ` · ${count(left)} not, and empty after a restore`)]],
+    ['Topics', [`${count(archive.topics_archived)} archived`, left > 0 && h('span.dim', ` · ${count(left)} not, and empty after a restore: ${someOf(archive.not_archived, left)}`)]],
     ['Files checked', archive.checked_at === null ? 'Not yet by this controller' : time(archive.checked_at)],
     archive.backups_damaged > 0 && ['Damaged', flag('warn', `${plural(archive.backups_damaged, 'backup lacks', 'backups lack')} files`)],
     archive.swept_at !== null && ['Last sweep', time(archive.swept_at)],
@@ -115,7 +115,7 @@ function backupTable(page, listed) {
       columns: [
         { title: 'Backup', sort: 'number', by: ({ number }) => number, cell: ({ number }) => number },
         { title: 'Recovery point', cell: ({ at, unreadable }) => (unreadable ? 'Unknown' : time(at)) },
-        { title: 'State', cell: ({ partial }) => (partial === null ? 'Complete' : flag('warn', `Partial: ${shown(partial)}`)) },
+        { title: 'State', cell: (backup) => (backup.partial === null ? `Complete${without(backup)}` : flag('warn', `Partial: ${shown(backup.partial)}${without(backup)}`)) },
         { title: 'Content', wide: true, cell: ({ topics, partitions, unreadable }) => !unreadable && `${plural(topics, 'topic')}, ${plural(partitions, 'partition')}` },
         { title: 'Size', right: true, wide: true, cell: (backup) => bytes(backup.unreadable ? null : backup.bytes) },
         { title: '', right: true, wide: true, cell: ({ number }) => backupMenu(number) },

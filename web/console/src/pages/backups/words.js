@@ -1,7 +1,7 @@
 // Turns the archive's state into sentences.
 
 import { href } from '../../kit/address.js';
-import { bytes, count, duration } from '../../kit/format.js';
+import { bytes, count, duration, plural } from '../../kit/format.js';
 import { sentence } from '../../kit/text.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
@@ -23,6 +23,19 @@ export function archiveCauses(archive) {
 export function summary({ backup_age_ms: age, pending_bytes: waiting }) {
   const backup = age === null ? 'no complete backup known' : `last backup ${ageOf(age)}`;
   return waiting ? `${backup}, ${bytes(waiting)} waiting` : backup;
+}
+
+/** a, b and 3 more @param {string[]} names Some of the topics. @param {number} total */
+export function someOf(names, total) {
+  const first = names.slice(0, 10);
+  if (first.length === 0) return plural(total, 'topic');
+  return total > first.length ? `${first.join(', ')} and ${count(total - first.length)} more` : first.join(', ');
+}
+
+/** Returns the end of a backup's state: the topics that it does not cover. @param {Schemas['Backup']} backup */
+export function without({ lacking, partial }) {
+  if (!lacking?.count) return '';
+  return `${partial === null ? ', without the' : '; lacks'} records of ${someOf(lacking.names, lacking.count)}`;
 }
 
 /** A broker that has not answered may have more. @param {Archive} archive */
