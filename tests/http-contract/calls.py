@@ -155,6 +155,22 @@ def topics_and_groups() -> None:
     call("describeMirror", "nothing", status=404)
 
 
+def deleted() -> None:
+    call("alterClusterConfig", body={"set": {"undelete.window": "1h"}})
+    call("createQueue", status=201, body={"name": "mail", "topics": ["jobs"]})
+    assert call("deleteQueue", "mail")["can_be_undone"]
+    [queue] = call("listDeletedQueues", queue="mail")["items"]
+    call("undeleteQueue", "mail", body={"id": queue["queue_id"], "as": "mail-old"})
+    call("deleteQueue", "mail-old")
+    call("purgeQueue", "mail-old", id=queue["queue_id"])
+    assert call("deleteTopic", "jobs")["can_be_undone"]
+    [topic] = call("listDeletedTopics", sort="-bytes")["items"]
+    call("undeleteTopic", "jobs", body={"id": topic["topic_id"], "as": "jobs-old"})
+    call("deleteTopic", "jobs-old")
+    call("purgeTopic", "jobs-old")
+    assert not call("deleteTopic", "jobs.dead", now=True)["can_be_undone"]
+
+
 def cluster() -> None:
     reads = ["contract", "getSession", "describeCluster", "clusterHealth", "replicaMap", "clusterConfig"]
     for operation in [*reads, "listBrokers", "listMoves"]:
@@ -218,7 +234,7 @@ def access() -> None:
     call("logOut", status=204)
 
 
-for part in records, keys, queues, topics_and_groups, cluster, archive, access:
+for part in records, keys, queues, topics_and_groups, deleted, cluster, archive, access:
     part()
 assert called == set(OPERATIONS), f"add calls of these operations: {sorted(set(OPERATIONS) - called)}"
 print(f"the generated client has called all {len(called)} operations")

@@ -17,6 +17,7 @@ const NAME: &str = "guarded";
 /// Method, path, body, the permissions needed, and the status with them. No request changes what a later one finds.
 /// `&` joins permissions. A `*` marks a list that leaves out what a user may not see, instead of refusing.
 /// `indexed`, `copy` and `dead` are further topics, and `queue` is a queue.
+/// A deleted topic and a deleted queue have the names of the living `guarded` and `queue`.
 /// A status after `/` is that of a refusal, if it is not 403.
 /// `role admin` is what no ACL gives. The cluster has no archive, so most of its routes end with 400.
 const REQUESTS: &str = r#"
@@ -75,6 +76,12 @@ POST   queues/queue/job                 | {"action":"drop","partition":0,"offset
 POST   queues/queue/retry               | {} | queue read | 400
 POST   queues/queue/take                | | queue read & topic read | 200
 POST   queues/queue/settle              | {"jobs":[{"receipt":"RECEIPT","outcome":"renew"}]} | queue read & topic read | 409
+GET    deleted/topics?topic=guarded     | | topic describe | *
+POST   deleted/topics/guarded/undelete  | {} | topic read & topic create | 409
+DELETE deleted/topics/guarded?id=00000000-0000-0000-0000-000000000001 | | topic delete | 404
+GET    deleted/queues?queue=queue       | | queue describe | *
+POST   deleted/queues/queue/undelete    | {} | queue read & queue alter-configs & topic read | 409
+DELETE deleted/queues/queue?id=1        | | queue delete | 404
 GET    transactions?match=guarded       | | transactional-id describe | *
 GET    transactions/guarded             | | transactional-id describe | 200
 POST   transactions/guarded/abort       | | cluster alter & transactional-id describe | 409
@@ -238,8 +245,11 @@ async fn every_route_needs_exactly_its_permissions() {
         "transactional-id all",
         "cluster all",
     ];
-    let cluster = Cluster::secure();
+    let cluster = Cluster::start(&["-n", "3", "--secure"]);
     let (admin, anonymous) = (cluster.api(2), cluster.anonymous(2));
+    admin.send_json("PATCH", "cluster/config", json!({"set": {"undelete.window": "1d"}})).await.ok();
+    admin.post("topics", json!({"name": NAME, "partitions": 1})).await.ok();
+    admin.delete("topics/guarded").await.ok();
     admin.post("topics", json!({"name": NAME, "partitions": 1})).await.ok();
     admin.post("users", json!({"user": NAME, "no_password": true})).await.ok();
     admin.post("topics/guarded/records", json!({"records": [{"key": "k", "value": "v"}]})).await.ok();
@@ -257,6 +267,8 @@ async fn every_route_needs_exactly_its_permissions() {
     let page = admin.get("topics/guarded/records").await.ok();
     let plan = admin.post("topics/guarded/resend/preview", json!({"to": "indexed"})).await.ok();
     admin.post("topics", json!({"name": "dead", "partitions": 1})).await.ok();
+    admin.post("queues", json!({"name": "queue", "topics": [NAME]})).await.ok();
+    admin.delete("queues/queue").await.ok();
     admin.post("queues", json!({"name": "queue", "topics": [NAME]})).await.ok();
     let taken = admin.send("POST", "queues/queue/take?wait=20s", "").await.ok();
     let tokens = [&page["cursor"], &plan["ticket"], &taken["jobs"][0]["receipt"]].map(|it| it.as_str().expect("text"));

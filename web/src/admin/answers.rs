@@ -31,11 +31,18 @@ pub(super) struct Setting {
 }
 
 /// Key, default and description of the cluster's settings that brokers list only while they are set.
-const OPTIONAL: [(&str, &str, &str); 4] = [
+const OPTIONAL: [(&str, &str, &str); 6] = [
     ("cluster.name", "", "Name by which people tell this cluster from others. It is shown before a login too."),
     ("default.replication.factor", "", "Number of replicas of a topic that is created without one. If unset: up to 3."),
+    ("delete.topic.enable", "true", "With `false`, no topic can be deleted."),
     ("num.partitions", "1", "Number of partitions of a topic that is created without one."),
     ("security.access", "open", "`open` ignores permissions, `observe` records denials, `enforce` refuses."),
+    (
+        "undelete.window",
+        "",
+        "How long a deleted topic or queue can come back, such as `1d`; `0s` removes it at once. If unset: a day, but \
+         `0s` in `flowstone dev` and in an upgraded cluster.",
+    ),
 ];
 
 pub(super) fn cluster_settings(configs: Vec<ConfigValue>) -> Vec<Setting> {

@@ -10,6 +10,7 @@ mod asking;
 mod autopilot;
 mod brokers;
 mod cluster;
+mod deleted;
 mod groups;
 mod history;
 mod list;
@@ -51,7 +52,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::POST, "topics", DRY_RUN, topics::create),
         Route::new(Method::GET, "topics/{topic}", NONE, topics::describe),
         Route::new(Method::PATCH, "topics/{topic}", DRY_RUN, topics::alter),
-        Route::new(Method::DELETE, "topics/{topic}", DRY_RUN, topics::delete),
+        Route::new(Method::DELETE, "topics/{topic}", &["dry_run", "now"], topics::delete),
         Route::new(Method::GET, "topics/{topic}/index", NONE, topics::key_index),
         Route::new(Method::POST, "topics/{topic}/trim", DRY_RUN, trim::trim),
         Route::new(Method::POST, "topics/{topic}/acknowledge-loss", &["dry_run", "partition"], losses::acknowledge),
@@ -69,11 +70,17 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::POST, "queues", DRY_RUN, queues::create),
         Route::new(Method::GET, "queues/{queue}", &["open"], queues::describe),
         Route::new(Method::PATCH, "queues/{queue}", DRY_RUN, queues::alter),
-        Route::new(Method::DELETE, "queues/{queue}", &["dry_run", "force"], queues::delete),
+        Route::new(Method::DELETE, "queues/{queue}", &["dry_run", "force", "now"], queues::delete),
         Route::new(Method::POST, "queues/{queue}/seek", &["dry_run", "force"], queues::seek),
         Route::new(Method::POST, "queues/{queue}/pause", DRY_RUN, queues::pause),
         Route::new(Method::POST, "queues/{queue}/resume", DRY_RUN, queues::resume),
         Route::new(Method::POST, "queues/{queue}/job", &[], queues::change_job),
+        Route::new(Method::GET, "deleted/topics", list!["topic"], deleted::list_topics),
+        Route::new(Method::DELETE, "deleted/topics/{topic}", &["id"], deleted::purge_topic),
+        Route::new(Method::POST, "deleted/topics/{topic}/undelete", NONE, deleted::undelete_topic),
+        Route::new(Method::GET, "deleted/queues", list!["queue"], deleted::list_queues),
+        Route::new(Method::DELETE, "deleted/queues/{queue}", &["id"], deleted::purge_queue),
+        Route::new(Method::POST, "deleted/queues/{queue}/undelete", NONE, deleted::undelete_queue),
         Route::new(Method::GET, "transactions", list!["open", "hanging"], transactions::list),
         Route::new(Method::GET, "transactions/{transaction}", NONE, transactions::describe),
         Route::new(Method::POST, "transactions/{transaction}/abort", DRY_RUN, transactions::abort),

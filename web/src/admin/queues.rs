@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use flowstone_client::admin::{ChangeJob, QueueDefinition, QueueDescription, QueueListing, QueuePosition};
 use flowstone_client::security::{Operation, Resource};
-use flowstone_client::{AlterQueue, ErrorCode, NewQueue, SeekQueue};
+use flowstone_client::{AlterQueue, DeleteQueue, ErrorCode, NewQueue, SeekQueue};
 use flowstone_notation::position;
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::answers::{done, ok, settings};
+use super::answers::{ok, settings};
 use super::asking::{Id, given, not_empty, read};
+use super::deleted::{can_be_undone, would_be_kept};
 use super::list::{Listed, Listing};
 use super::reset::Exact;
 use crate::call::Call;
@@ -216,15 +217,28 @@ pub(super) async fn alter(call: Call) -> Answer {
 
 pub(super) async fn delete(call: Call) -> Answer {
     call.has_no_body().await?;
-    let (admin, name, dry_run, force) =
-        (call.admin()?, call.name("queue"), call.is_dry_run()?, call.query.flag("force")?);
+    let admin = call.admin()?;
+    let name = call.name("queue");
+    let dry_run = call.is_dry_run()?;
+    let force = call.query.flag("force")?;
+    let now = call.query.flag("now")?;
     call.needs(Operation::Delete, &Resource::group(name))?;
-    if !dry_run {
-        admin.delete_queue(name, force).await.map_err(|error| with_remedy(name, error.into()))?;
-    } else if !admin.describe_queue(name, 0).await?.workers.is_empty() && !force {
-        return Err(has_workers(name));
-    }
-    done(name, "deleted", dry_run)
+    let kept = if dry_run {
+        if !admin.describe_queue(name, 0).await?.workers.is_empty() && !force {
+            return Err(has_workers(name));
+        }
+        would_be_kept(&admin, now).await
+    } else {
+        let deletion = admin.delete_queue_with(DeleteQueue::new(name).force(force).now(now)).await;
+        deletion.map_err(|error| with_remedy(name, error.into()))?.kept
+    };
+    ok(&json!({
+        "name": name,
+        "result": "deleted",
+        "can_be_undone": can_be_undone(kept),
+        "kept_until_ms": kept.until_ms(),
+        "dry_run": dry_run,
+    }))
 }
 
 pub(super) async fn seek(call: Call) -> Answer {

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use flowstone_client::archive::TopicOrigin;
 use flowstone_client::mirror::MirrorOrigin;
 use flowstone_client::security::{Operation, Resource};
-use flowstone_client::{AlterTopic, NewTopic, PartitionDescription, TopicDescription};
+use flowstone_client::{AlterTopic, DeleteTopic, NewTopic, PartitionDescription, TopicDescription};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::answers::{Setting, Totals, ok, settings};
 use super::asking::{given, read};
+use super::deleted::{can_be_undone, would_be_kept};
 use crate::call::Call;
 use crate::response::json;
 use crate::route::Answer;
@@ -50,6 +51,8 @@ struct Topic {
     origins: Vec<TopicOrigin>,
     mirror: Option<MirrorOrigin>,
     frozen: bool,
+    protected: bool,
+    deletion_disabled: bool,
     allowed: Vec<Operation>,
     /// Only in the dry run of a change.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -72,6 +75,8 @@ impl Topic {
             origins: topic.origins,
             mirror: topic.mirror,
             frozen: topic.frozen,
+            protected: topic.protected,
+            deletion_disabled: topic.deletion_disabled,
             losses: None,
             warning: None,
         }
@@ -117,12 +122,29 @@ pub(super) async fn alter(call: Call) -> Answer {
 
 pub(super) async fn delete(call: Call) -> Answer {
     call.has_no_body().await?;
-    let (admin, name, dry_run) = (call.admin()?, call.name("topic"), call.is_dry_run()?);
+    let admin = call.admin()?;
+    let name = call.name("topic");
+    let dry_run = call.is_dry_run()?;
+    let now = call.query.flag("now")?;
     call.needs(Operation::Delete, &Resource::topic(name))?;
-    let partitions = admin.describe_topic(name).await?.partitions;
-    if !dry_run {
-        admin.delete_topic(name).await?;
-    }
-    let records = Totals::of(&partitions).records;
-    ok(&json!({ "name": name, "partitions": partitions.len(), "records": records, "dry_run": dry_run }))
+    let topic = admin.describe_topic(name).await?;
+    let mut topic_id = topic.topic_id.clone();
+    let kept = if dry_run {
+        topic.check_may_delete()?;
+        would_be_kept(&admin, now).await
+    } else {
+        let deletion = admin.delete_topic_with(DeleteTopic::new(name).now(now)).await?;
+        // The name may have passed to another topic since the description.
+        topic_id = deletion.id.unwrap_or(topic_id);
+        deletion.kept
+    };
+    ok(&json!({
+        "name": name,
+        "topic_id": topic_id,
+        "partitions": topic.partitions.len(),
+        "records": Totals::of(&topic.partitions).records,
+        "can_be_undone": can_be_undone(kept),
+        "kept_until_ms": kept.until_ms(),
+        "dry_run": dry_run,
+    }))
 }

@@ -4,6 +4,7 @@ mod access;
 mod archive;
 mod autopilot;
 mod cluster;
+mod deleted;
 mod groups;
 mod losses;
 mod mirrors;

@@ -34,9 +34,33 @@ async fn topic_is_created_altered_and_deleted_but_not_by_dry_runs() {
     assert_eq!(setting(&altered, "retention.ms")["value"], retention["default"]);
 
     api.send("POST", &format!("{path}/value?key=k"), "v").await.ok();
-    assert_eq!(api.delete(&dry).await.ok(), json!({"name": name, "partitions": 3, "records": 1, "dry_run": true}));
+    let plan = json!({
+        "name": name, "topic_id": topic["topic_id"], "partitions": 3, "records": 1,
+        "can_be_undone": false, "kept_until_ms": null, "dry_run": true,
+    });
+    assert_eq!(api.delete(&dry).await.ok(), plan);
     assert_eq!(api.delete(&path).await.ok()["dry_run"], false);
     once(&api, &format!("topics?match={name}"), |list| list["total"] == 0).await;
+}
+
+#[tokio::test]
+async fn protected_topic_refuses_losses_and_their_dry_runs_with_409() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let path = format!("topics/{}", filled_topic(&api, 1, 1).await);
+    let protect = async |value: &str| {
+        api.send_json("PATCH", &path, json!({"set": {"flowstone.protected": value}})).await.ok();
+        once(&api, &path, |topic| topic["protected"] == (value == "true")).await;
+    };
+    protect("true").await;
+    for query in ["", "?dry_run=true"] {
+        let shorter = json!({"set": {"retention.ms": "1"}});
+        api.delete(&format!("{path}{query}")).await.fails(409, "TOPIC_PROTECTED");
+        api.post(&format!("{path}/trim{query}"), json!({"to": "end"})).await.fails(409, "TOPIC_PROTECTED");
+        api.send_json("PATCH", &format!("{path}{query}"), shorter).await.fails(409, "TOPIC_PROTECTED");
+    }
+    protect("false").await;
+    assert_eq!(api.delete(&path).await.ok()["records"], 1);
 }
 
 #[tokio::test]
@@ -48,6 +72,15 @@ async fn mistakes_are_refused_by_name_and_change_nothing() {
         ("DELETE", "topics/T?dryrun=true", "", 400, "`dryrun`"),
         ("DELETE", "topics/T?dry_run=1", "", 400, "`dry_run`"),
         ("DELETE", "topics/T", r#"{"dry_run":true}"#, 400, "body"),
+        ("DELETE", "topics/T?now=yes", "", 400, "`now`"),
+        ("DELETE", "deleted/topics/T", "", 404, "UNKNOWN_TOPIC"),
+        ("DELETE", "deleted/topics/T?id=", "", 400, "not the id of a topic"),
+        ("DELETE", "deleted/topics/T?dry_run=true", "", 400, "`dry_run`"),
+        ("DELETE", "deleted/topics/-?name=", "", 400, "empty"),
+        ("DELETE", "deleted/queues/q?id=", "", 400, "not the id of a queue"),
+        ("GET", "deleted/topics?topic=", "", 400, "`topic`"),
+        ("POST", "deleted/topics/T/undelete", r#"{"as":""}"#, 400, "`as`"),
+        ("POST", "deleted/queues/q/undelete", r#"{"accept_loss":true}"#, 400, "`accept_loss`"),
         ("DELETE", "topics/__consumer_offsets", "", 403, "INTERNAL_TOPIC"),
         ("POST", "topics", r#"{"name":"x","partition":3}"#, 400, "`partition`"),
         ("POST", "topics", r#"{"name":"x","#, 400, "column 12"),
