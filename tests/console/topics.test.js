@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 
 import { becomes, choose, stored, topicWith } from './records-support.js';
+import { fill, finish, press } from './support/dialogs.js';
 import { audit, test, unique, visit } from './support/harness.js';
 
 /** Returns the texts of the cells of a table's rows. */
@@ -44,12 +45,41 @@ test('a topic is created, given partitions and a setting, and deleted', async ({
 
   await choose(page, 'Change', 'Delete…');
   await dialog.getByText('Deletes 3 partitions').waitFor();
+  await dialog.getByText('This cannot be undone.').waitFor();
   assert.equal(await dialog.getByRole('button', { name: 'Delete topic' }).getAttribute('aria-disabled'), 'true');
   await dialog.getByLabel('to confirm').fill(topic);
   await dialog.getByRole('button', { name: 'Delete topic' }).click();
+  await page.getByText(`Deleted ${topic} for good`).waitFor();
   await page.getByRole('heading', { name: 'Topics', exact: true }).waitFor();
   await visit(page, `#/topics/${topic}`);
   await page.getByRole('heading', { name: 'No such topic' }).waitFor();
+});
+
+test('a protected topic says so, explains its refusals, and can be deleted once the protection is off', async ({ cluster, open }) => {
+  const topic = await topicWith(cluster, [{ value: 'a' }]);
+  const page = await open(`#/topics/${topic}/settings`);
+  const dialog = page.getByRole('dialog');
+  await choose(page, 'Change', 'Protect…');
+  await finish(page, cluster, 'Protect topic', 'command');
+  await page.locator('main header').getByText('protected').waitFor();
+  await page.getByText('This topic is protected. Nobody can delete').waitFor();
+  await audit(page);
+  for (const item of ['Trim…', 'Delete…']) {
+    assert.match(await page.locator('.panel').getByText(item).getAttribute('title'), /is protected/);
+  }
+
+  await press(page, 'Change retention.ms');
+  await fill(page, { Value: '1s' });
+  await press(dialog, 'Preview');
+  await dialog.getByRole('alert').getByText('protected').first().waitFor();
+  await press(dialog, 'Cancel');
+
+  await choose(page, 'Change', 'Stop protecting…');
+  await dialog.getByLabel('to confirm').fill(topic);
+  await finish(page, cluster, 'Stop protecting');
+  await page.getByText('This topic is protected. Nobody').waitFor({ state: 'detached' });
+  await choose(page, 'Change', 'Delete…');
+  await dialog.getByText('Deletes 1 partition with 1 record').waitFor();
 });
 
 test('a trim removes the records of its preview, and none that came later', async ({ cluster, open }) => {

@@ -25,6 +25,7 @@ export const PAGES = [
   { name: 'queues', title: 'Queues', section: 'Data', load: () => import('./pages/queues/index.js') },
   { name: 'transactions', title: 'Transactions', section: 'Data', load: () => import('./pages/transactions/index.js') },
   { name: 'erasures', title: 'Erasures', section: 'Data', load: () => import('./pages/erasures/index.js') },
+  { name: 'deleted', title: 'Deleted', section: 'Data', load: () => import('./pages/deleted/index.js') },
   { name: 'brokers', title: 'Brokers', section: 'Cluster', load: () => import('./pages/brokers/index.js') },
   { name: 'replicas', title: 'Replicas', section: 'Cluster', load: () => import('./pages/replicas/index.js') },
   { name: 'autopilot', title: 'Autopilot', section: 'Cluster', load: () => import('./pages/autopilot/index.js') },

@@ -3,19 +3,22 @@
 import { go, href } from '../../kit/address.js';
 import { api } from '../../kit/api.js';
 import { change } from '../../kit/dialog.js';
-import { h } from '../../kit/dom.js';
+import { h, redraw } from '../../kit/dom.js';
 import { check, choice, field } from '../../kit/fields.js';
 import { plural } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
 import { commandLine } from '../../kit/shell.js';
+import { loading } from '../../kit/states.js';
 import { table } from '../../kit/table.js';
 import { prose } from '../../kit/prose.js';
 import { shown } from '../../kit/text.js';
+import { deletedText, leaveDeleted, undoOutlook } from '../deleted/undo.js';
 import { targetField } from '../groups/changes.js';
 import { resetRequest } from '../groups/reset.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Values } from '../../kit/dialog.js' */
+/** @import { Deletion } from '../deleted/undo.js' */
 /** @typedef {Schemas['Queue']} Queue */
 
 /** The setting behind each field of a new queue. */
@@ -177,19 +180,25 @@ export function seekQueue({ queue: { name, topics } }) {
 }
 
 /** @param {Queue} described */
-export async function deleteQueue({ queue: { name } }) {
+export async function deleteQueue({ queue: { name, queue_id: id } }) {
+  const path = { queue: name };
+  /** @type {Deletion | undefined} It does not depend on the form, so the dialog has no step for a preview. */
+  let plan;
+  api.delete('/queues/{queue}', { path, query: { dry_run: true, force: true } })
+    .then((answer) => (plan = answer), () => (plan = { can_be_undone: null }))
+    .finally(redraw);
   const deleted = await change({
     title: `Delete queue ${name}`,
     verb: 'Delete queue',
     danger: true,
-    intro: 'Its settings, and what it knows of finished and open records, are lost for good. No record is deleted.',
-    fields: forceField,
+    intro: 'Deletes its settings, and what it knows of finished and open records. No record is deleted, but the queue holds none back from retention any more.',
+    fields: () => [plan ? h('p', undoOutlook('queue', plan)) : loading(), forceField()],
     confirm: name,
     command: ({ force }) => commandLine('queue delete', [name], { force: Boolean(force) }),
-    run: ({ force }) => api.delete('/queues/{queue}', { path: { queue: name }, query: { force: Boolean(force) } }).catch(explainWorkers),
-    done: () => `Queue ${shown(name)} was deleted`,
+    run: ({ force }) => api.delete('/queues/{queue}', { path, query: { force: Boolean(force) } }).catch(explainWorkers),
+    done: (deletion) => deletedText(name, deletion),
   });
-  if (deleted) go(href(['queues']));
+  if (deleted) leaveDeleted('queue', name, id, deleted);
 }
 
 /** @param {number | null} bytes */

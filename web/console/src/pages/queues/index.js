@@ -11,6 +11,7 @@ import { commandLine } from '../../kit/shell.js';
 import { empty, loaded } from '../../kit/states.js';
 import { listQuery, listTable } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
+import { undoAfterDeletion } from '../deleted/undo.js';
 import { createQueue } from './changes.js';
 import { queuePage } from './queue.js';
 import { ageOf, isUnsupported, lagOf, needsUpgrade, stateOf, workersOf } from './words.js';
@@ -30,6 +31,7 @@ export default function queues(page) {
     // A partition that is missing hides no queue.
     header('Queues', { facts: list.data && listed({ ...list.data, missing: [] }, 'queue') },
       updated(list), button('Create queue…', createQueue, { main: true })),
+    undoAfterDeletion(page, 'queue'),
     h('div.row', filterBox(page, { placeholder: 'Part of a name' })),
     card(null, loaded(list, (data) => listTable(page, data, {
       label: 'Queues',

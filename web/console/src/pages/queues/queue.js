@@ -10,6 +10,7 @@ import { card, causes, facts, header, tabs, updated } from '../../kit/layout.js'
 import { refusal } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
 import { denied, empty, loaded } from '../../kit/states.js';
+import { undoOffer } from '../deleted/undo.js';
 import { settingsTable } from '../settings/table.js';
 import { changeKeeping, changeTopics, deleteQueue, seekQueue } from './changes.js';
 import { charts } from './charts.js';
@@ -37,7 +38,7 @@ export function queuePage(page, name) {
     const { data, error } = described;
     if (isUnsupported(error)) return [header(name, { parent }), needsUpgrade()];
     if (error instanceof ApiError && error.status === 404) {
-      return [header(name, { parent }), card(null, empty('There is no such queue', 'It was deleted, or never created.'))];
+      return [header(name, { parent }), undoOffer(page, 'queue', name), card(null, empty('There is no such queue', 'It was deleted, or never created.'))];
     }
     if (!data) return [header(name, { parent }), card(null, loaded(described, () => null, { need }))];
     const summary = [plural(data.figures.partitions, 'partition'), data.queue.is_ordered && 'ordered by key'].filter(Boolean).join(' · ');

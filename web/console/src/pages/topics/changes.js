@@ -9,6 +9,7 @@ import { count, plural, zone } from '../../kit/format.js';
 import { commandLine } from '../../kit/shell.js';
 import { table } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
+import { deletedText, leaveDeleted, undoOutlook } from '../deleted/undo.js';
 import { positionAt } from '../records/selection.js';
 import { fromInput } from '../records/time-input.js';
 
@@ -133,14 +134,17 @@ export async function deleteTopic({ name }) {
       api.delete('/topics/{topic}', { path, query: { dry_run: true }, signal }),
       api.get('/groups', { query: { topic: name, limit: 1 }, signal }).catch(() => undefined),
     ]),
-    showPlan: ([{ partitions, records }, groups]) => h('p',
-      `Deletes ${plural(partitions, 'partition')} with ${records === null ? 'all records' : plural(records, 'record')}. This cannot be undone. `,
-      groups && groups.total > 0 && h('b', `${plural(groups.total, 'group reads', 'groups read')} this topic.`)),
+    showPlan: ([plan, groups]) => [
+      h('p',
+        `Deletes ${plural(plan.partitions, 'partition')} with ${plan.records === null ? 'all records' : plural(plan.records, 'record')}. `,
+        groups && groups.total > 0 && h('b', `${plural(groups.total, 'group reads', 'groups read')} this topic.`)),
+      h('p', undoOutlook('topic', plan)),
+    ],
     command: () => commandLine('topic delete', [name]),
     run: () => api.delete('/topics/{topic}', { path }),
-    done: () => `Deleted ${shown(name)}`,
+    done: (deletion) => deletedText(name, deletion),
   });
-  if (deleted) go(href(['topics']));
+  if (deleted) leaveDeleted('topic', name, deleted.topic_id, deleted);
 }
 
 /** @param {Values} values */

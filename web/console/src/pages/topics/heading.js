@@ -10,12 +10,14 @@ import { refusal } from '../../kit/session.js';
 import { empty, failure, loaded } from '../../kit/states.js';
 import { prose } from '../../kit/prose.js';
 import { sentence } from '../../kit/text.js';
+import { undoOffer } from '../deleted/undo.js';
 import { queuesLine } from '../queues/of-topic.js';
 import { subjectsLine } from '../schemas/of-topic.js';
 import { addPartitions, deleteTopic, trimTopic } from './changes.js';
 import { hasKeyIndex } from './key-index.js';
 import { lossNotice } from './losses.js';
 import { placementFact, placementNotice, pollPlacement } from './placement.js';
+import { protectedReason, protectionItem, protectionNotice, undeletableReason } from './protection.js';
 import { freezeTopic, isWritable, liveMirror, readOnlyNotice } from './writers.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
@@ -54,7 +56,7 @@ export function topicPage(page, described, view, { action, changed } = {}) {
   const status = error instanceof ApiError ? error.status : 0;
   if (error && status === 404) {
     const list = h('a', { href: href(['topics']) }, 'Show all topics');
-    return [header(name, { parent }), card(null, empty('No such topic', [prose(error.message), ' ', list]))];
+    return [header(name, { parent }), undoOffer(page, 'topic', name), card(null, empty('No such topic', [prose(error.message), ' ', list]))];
   }
   if (!topic || status === 403) {
     const need = { operation: tab ? 'describe' : 'read', topic: name };
@@ -71,6 +73,8 @@ export function topicPage(page, described, view, { action, changed } = {}) {
     lossNotice(topic, tab),
     placementNotice(topic, placement),
     readOnlyNotice(topic),
+    // The record browser needs the space, and the header says it too.
+    tab !== '' && protectionNotice(topic),
     subjectsLine(page, topic),
     queuesLine(page, topic),
     view(topic),
@@ -93,6 +97,7 @@ function factsOf(topic, placement) {
     policy.includes('compact') && 'compacted',
     policy.includes('delete') && (retention < 0 ? 'no age limit' : `kept ${duration(retention)}`),
     hasKeyIndex(topic) && 'key index',
+    topic.protected && 'protected',
     placementFact(placement),
     topic.mirror && !liveMirror(topic) && 'promoted mirror',
   ].filter(Boolean).join(' · ');
@@ -100,15 +105,16 @@ function factsOf(topic, placement) {
 
 /** @param {Topic} topic @param {() => void} [changed] */
 function changeMenu(topic, changed) {
-  /** @param {string} operation */
-  const needs = (operation) => ({ disabled: refusal(topic.allowed, { operation, topic: topic.name }) });
+  /** @param {string} operation @param {string | false} [obstacle] What refuses a user who has the permission. */
+  const needs = (operation, obstacle) => ({ disabled: refusal(topic.allowed, { operation, topic: topic.name }) ?? obstacle });
   const isFixed = (hasKeyIndex(topic) || !isWritable(topic)) && 'A mirror, a frozen topic and a topic with the key index take no more partitions.';
   return menu('Change', [
     ['Add partitions…', async () => (await addPartitions(topic)) && changed?.(), isFixed ? { disabled: isFixed } : needs('alter')],
     isWritable(topic) && ['Freeze…', () => freezeTopic(topic), needs('alter')],
-    ['Trim…', async () => (await trimTopic(topic)) && changed?.(), needs('delete')],
+    protectionItem(topic),
+    ['Trim…', async () => (await trimTopic(topic)) && changed?.(), needs('delete', protectedReason(topic))],
     ['Erase keys…', () => go(href(['erasures'], { topics: topic.name })), needs('delete')],
-    ['Delete…', () => deleteTopic(topic), { ...needs('delete'), danger: true }],
+    ['Delete…', () => deleteTopic(topic), { ...needs('delete', undeletableReason(topic)), danger: true }],
   ]);
 }
 

@@ -11,6 +11,7 @@ import { commandLine } from '../../kit/shell.js';
 import { empty, loaded } from '../../kit/states.js';
 import { listQuery, listTable } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
+import { undoAfterDeletion } from '../deleted/undo.js';
 import { lagTime } from '../groups/words.js';
 import { createTopic } from './changes.js';
 
@@ -47,6 +48,7 @@ export function topicList(page) {
     // An ACL can allow some names and not others, so the button is never disabled.
     header('Topics', { facts: list.data && `${plural(list.data.total, 'topic')}${isRestricted() ? ' that you may see' : ''}` },
       updated(list), button('Create topic…', createTopic, { main: true })),
+    undoAfterDeletion(page, 'topic'),
     h('div.row',
       filterBox(page, { placeholder: 'Part of a name' }),
       select('Which topics', kinds, page.get('internal'), (internal) => page.set({ internal, cursor: null }))),
