@@ -7,7 +7,7 @@
 //! - The leader epoch orders the leaders of one partition. Leaders need their own order, because brokers tell each
 //!   other of an election before the metadata log reports it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -185,8 +185,10 @@ impl Snapshot {
             self.brokers = brokers(&update.brokers, self.addressing).collect();
         }
         if !deleted.is_empty() {
-            self.topics.retain(|_, topic| !deleted.contains(&topic.id));
+            // A topic that is ahead of the update has been undeleted since.
+            self.topics.retain(|name, topic| !deleted.contains(&topic.id) || self.ahead.contains_key(name));
         }
+        self.forget_former_names(update);
         for topic in update.topics.iter().filter(|topic| topic.error.is_none()) {
             let mut info = TopicInfo::from_pb(topic);
             if let Some(known) = self.topics.get(&info.name).or_else(|| before.get(&info.name)) {
@@ -218,6 +220,7 @@ impl Snapshot {
             }
             return news;
         }
+        self.forget_former_names(answer);
         let mut news = false;
         for topic in &answer.topics {
             if topic.error.is_some() {
@@ -266,6 +269,19 @@ impl Snapshot {
         }
         self.ahead.insert(info.name.clone(), self.metadata_offset.saturating_add(1));
         self.topics.insert(info.name.clone(), Arc::new(info));
+    }
+
+    /// Removes the cached topics that `told` has under another name, because they were deleted and undeleted. Requests
+    /// name a topic by its id, so the old name would still lead to the topic.
+    fn forget_former_names(&mut self, told: &pb::MetadataResponse) {
+        let is_cached =
+            |topic: &pb::TopicMetadata| self.topic(&topic.name).is_some_and(|known| known.id == topic.topic_id);
+        let new_topics = told.topics.iter().filter(|topic| topic.error.is_none() && !is_cached(topic));
+        let new_ids: HashSet<&[u8]> = new_topics.map(|topic| &*topic.topic_id).collect();
+        if !new_ids.is_empty() {
+            let is_newer = |name: &str| self.ahead.get(name).is_some_and(|at| *at > told.metadata_offset);
+            self.topics.retain(|name, topic| !new_ids.contains(&*topic.id) || is_newer(name));
+        }
     }
 
     /// Updates the cached partition leaders from an otherwise outdated metadata response. Accepts a leader only if its
@@ -396,6 +412,22 @@ mod tests {
         assert!(snapshot.topic("b").is_none());
         snapshot.apply(&update(7, vec![topic("c", 3, &[1])]), &[], true);
         assert!(snapshot.topic("a").is_none() && snapshot.topic("c").is_some());
+    }
+
+    #[test]
+    fn undeleted_topic_is_known_only_under_its_present_name() {
+        let id = [Bytes::copy_from_slice(&[1; 16])];
+        for (name, deleted) in [("a", &id[..]), ("b", &id[..]), ("b", &[][..])] {
+            let mut snapshot = knowing(&update(5, vec![topic("a", 1, &[1])]));
+            snapshot.apply(&update(7, vec![topic(name, 1, &[2])]), deleted, false);
+            assert_eq!(snapshot.topics.keys().map(|known| &**known).collect::<Vec<_>>(), [name], "{deleted:?}");
+        }
+        let mut snapshot = knowing(&update(5, vec![topic("a", 1, &[1])]));
+        assert!(snapshot.learn(&update(7, vec![topic("b", 1, &[1])])));
+        assert!(snapshot.topic("a").is_none());
+        // The watch reports the deletion only now.
+        snapshot.apply(&update(6, vec![]), &id, false);
+        assert!(snapshot.topic("b").is_some());
     }
 
     #[test]

@@ -391,6 +391,18 @@ impl PartitionBatches {
         (self.next_sequence != Sequence::new(0)).then(|| (Arc::clone(&self.topic), self.partition))
     }
 
+    /// Returns whether this partition may have used the identity with which the producer's new queues start. Outside a
+    /// transaction it always may have, because a renewal resets the sequence.
+    pub(crate) fn may_have_written(&self) -> bool {
+        !self.settings.transactional || self.next_sequence != Sequence::new(0) || !self.is_idle()
+    }
+
+    /// Makes an idempotent producer request a new producer id for this partition before it sends the next batch.
+    pub(crate) fn require_new_id(&mut self) {
+        self.renew = true;
+        self.id_spent = true;
+    }
+
     /// Returns whether the batch with this number is still open for records.
     pub(crate) fn is_open(&self, number: u64) -> bool {
         self.open.as_ref().is_some_and(|open| open.batch.number == number)

@@ -11,6 +11,7 @@
 //! (`failure`). The lock of a link's unsent requests is only taken alone. No lock is held across an await.
 
 mod append;
+mod dropped;
 mod link_task;
 #[cfg(test)]
 mod tests;
@@ -78,6 +79,8 @@ pub(crate) struct ProducerCore {
     topic_added: Notify,
     /// One batch queue for each partition of every topic that this producer has used.
     queues: RwLock<Vec<Arc<PartitionQueue>>>,
+    /// Emptied when a transaction begins, since it has a new epoch. No other lock is taken under this one.
+    dropped: Mutex<dropped::DroppedTopics>,
     links: Mutex<HashMap<i32, Arc<Link>>>,
     /// Counter from which the ids of produce requests are drawn. The streams to all brokers share this counter, so that
     /// a late answer of an old leader cannot match a request to the new leader.
@@ -148,6 +151,7 @@ impl ProducerCore {
             topics: RwLock::default(),
             topic_added: Notify::new(),
             queues: RwLock::default(),
+            dropped: Mutex::default(),
             links: Mutex::default(),
             requests: AtomicU64::new(0),
             buffer_space: Semaphore::new(settings.buffer_bytes),
@@ -314,8 +318,31 @@ impl ProducerCore {
         for (leader, partition) in info.leaders.iter().zip(0..).skip(known) {
             queues.push(self.new_queue(&info, partition, *leader));
         }
+        if old.is_none() && self.may_have_written(&info.id) {
+            self.avoid_used_sequences(&info, &queues);
+        }
         self.queues.write().unwrap_or_else(PoisonError::into_inner).extend(queues[known..].iter().cloned());
         Arc::new(ProducerTopic { info, sticky, queues })
+    }
+
+    /// Returns whether earlier queues may have written to this topic with the identity that new queues start with.
+    fn may_have_written(&self, topic_id: &Bytes) -> bool {
+        // The queues come first: `drop_queues` remembers the topic before it removes them.
+        let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
+        let of_topic: Vec<_> = queues.iter().filter(|queue| queue.topic_id == *topic_id).cloned().collect();
+        drop(queues);
+        of_topic.iter().any(|queue| locked(&queue.state).batches.may_have_written())
+            || locked(&self.dropped).may_contain(topic_id)
+    }
+
+    /// Keeps the new `queues` of an undeleted topic from repeating sequence numbers; see [`dropped`].
+    fn avoid_used_sequences(&self, info: &TopicInfo, queues: &[Arc<PartitionQueue>]) {
+        if self.batching.transactional {
+            let message = "the topic was deleted and undeleted during the transaction";
+            self.require_abort(&Error::new(ErrorCode::TransactionAborted, message).at_topic(&info.name));
+        } else {
+            queues.iter().for_each(|queue| locked(&queue.state).batches.require_new_id());
+        }
     }
 
     fn new_queue(&self, info: &TopicInfo, partition: i32, leader: Option<i32>) -> Arc<PartitionQueue> {
@@ -558,6 +585,7 @@ impl ProducerCore {
         for queue in self.all_queues() {
             locked(&queue.state).batches.begin_transaction(identity);
         }
+        *locked(&self.dropped) = dropped::DroppedTopics::default();
     }
 
     /// Returns and clears the first error with which a record has failed since this function was last called.
@@ -620,6 +648,9 @@ impl ProducerCore {
         let error = Error::new(ErrorCode::UnknownTopic, why);
         for queue in &topic.queues {
             self.end_batches(queue, |batches| batches.fail_all(&error));
+        }
+        if topic.queues.iter().any(|queue| locked(&queue.state).batches.may_have_written()) {
+            locked(&self.dropped).insert(&topic.info.id);
         }
         let mut queues = self.queues.write().unwrap_or_else(PoisonError::into_inner);
         queues.retain(|queue| !topic.queues.iter().any(|gone| Arc::ptr_eq(gone, queue)));
