@@ -4,6 +4,7 @@ mod ask;
 mod autopilot;
 mod cancel;
 mod cluster_config;
+mod deleted;
 pub(crate) mod fields;
 mod groups;
 mod health;
@@ -12,6 +13,7 @@ mod limits;
 mod lost_ranges;
 mod operations;
 mod placement;
+mod protection;
 mod queues;
 mod recovery;
 mod retention;
@@ -39,6 +41,9 @@ pub use ask::BrokerAnswer;
 pub use autopilot::{Autopilot, AutopilotAction, AutopilotBroker, AutopilotMode, AutopilotObstacle, AutopilotStep};
 pub use cancel::{CancelOutcome, CancelledMove, CancelledMoves, WhichMoves};
 pub use cluster_config::AlterClusterConfig;
+pub use deleted::{
+    DeleteTopic, DeletedTopic, DeletedTopicState, DeletedTopics, Deletion, Kept, UndeleteTopic, UndeletedTopic,
+};
 pub use groups::{
     Boundary, CommittedOffset, GroupDescription, GroupMember, GroupState, GroupSummary, MemberPartition, OffsetChange,
     PartitionLag, ResetTo, SeekPlan, SeekTo, TopicLag,
@@ -52,9 +57,10 @@ pub use operations::{
     PartitionProblem, PlannedMove, RebalancePlan,
 };
 pub use queues::{
-    AlterQueue, ChangeJob, ChangedJob, NewQueue, OpenJob, OpenJobCounts, OpenJobState, QueueDefinition,
-    QueueDescription, QueueFigures, QueueListing, QueueMove, QueuePartition, QueuePosition, QueueProgress, QueueTopic,
-    QueueWorker, RefusedLetter, Retried, RetryPlan, SeekQueue,
+    AlterQueue, ChangeJob, ChangedJob, DeleteQueue, DeletedQueue, NewQueue, OpenJob, OpenJobCounts, OpenJobState,
+    QueueDefinition, QueueDescription, QueueFigures, QueueListing, QueueMove, QueuePartition, QueuePosition,
+    QueueProgress, QueueTopic, QueueWorker, RefusedLetter, Retried, RetryPlan, SeekQueue, UndeleteQueue,
+    UndeletedQueue,
 };
 pub use recovery::{RecoveredPartition, RecoveryOutcome};
 pub use retention::RetentionLoss;
@@ -141,6 +147,10 @@ pub struct TopicDescription {
     pub mirror: Option<MirrorOrigin>,
     /// Whether the topic is frozen, and so takes no records.
     pub frozen: bool,
+    /// Whether the topic has `flowstone.protected=true`. Set even if the user may not see `configs`.
+    pub protected: bool,
+    /// Whether the cluster has `delete.topic.enable=false`, so that no topic can be deleted.
+    pub deletion_disabled: bool,
 }
 
 /// The effective value of a configuration key.
@@ -335,6 +345,14 @@ impl AlterTopic {
     #[must_use]
     pub fn set(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.request.set.push(pb::ConfigEntry { key: key.into(), value: value.into() });
+        self
+    }
+
+    /// Marks the request as one of the copier of `mirror`, which may change the mirror's protected topics.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn by_copier_of(mut self, mirror: impl Into<String>) -> Self {
+        self.request.mirror = mirror.into();
         self
     }
 
@@ -540,61 +558,48 @@ impl Admin {
         })
     }
 
-    /// Deletes a topic with all its records.
-    ///
-    /// # Errors
-    /// `UNKNOWN_TOPIC`, `INTERNAL_TOPIC`.
-    pub async fn delete_topic(&self, name: &str) -> Result<()> {
-        self.delete_topic_boxed(name).await
-    }
-
-    #[inline(never)]
-    fn delete_topic_boxed<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let mut retried = false;
-            let deleted =
-                self.cluster.call_admin_once(&pb::DeleteTopicRequest { name: name.to_owned() }, &mut retried).await;
-            match deleted {
-                // The first attempt deleted the topic, but its answer was lost.
-                Err(error) if retried && error.code() == ErrorCode::UnknownTopic => {}
-                deleted => drop(deleted.map_err(|error| error.at_topic(name))?),
-            }
-            self.cluster.forget(name);
-            Ok(())
-        })
-    }
-
     /// Deletes the records of a partition before `offset`, and returns the new log start.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `INTERNAL_TOPIC`; `OFFSET_OUT_OF_RANGE` for an offset after the high
-    /// watermark.
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `INTERNAL_TOPIC`, `TOPIC_PROTECTED`; `OFFSET_OUT_OF_RANGE` for an offset
+    /// after the high watermark.
     pub async fn trim(&self, topic: &str, partition: i32, offset: i64) -> Result<i64> {
         if offset < 0 {
             let message =
                 format!("cannot trim to offset {offset}, which is negative; use trim_to_end to delete all records");
             return Err(Error::new(ErrorCode::InvalidRequest, message).at(topic, partition));
         }
-        self.trim_partition(topic, partition, offset).await
+        self.trim_partition(topic, partition, offset, "").await
     }
 
     /// Deletes all readable records of a partition, and returns the new log start.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `INTERNAL_TOPIC`.
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `INTERNAL_TOPIC`, `TOPIC_PROTECTED`.
     pub async fn trim_to_end(&self, topic: &str, partition: i32) -> Result<i64> {
-        self.trim_partition(topic, partition, -1).await
+        self.trim_partition(topic, partition, -1, "").await
+    }
+
+    /// Like [`Self::trim`], for the copier of `mirror`, which may trim the mirror's protected topics.
+    #[doc(hidden)]
+    pub async fn trim_as_copier(&self, mirror: &str, topic: &str, partition: i32, offset: i64) -> Result<i64> {
+        self.trim_partition(topic, partition, offset.max(0), mirror).await
     }
 
     #[inline(never)]
-    fn trim_partition<'a>(&'a self, topic: &'a str, partition: i32, offset: i64) -> BoxFuture<'a, Result<i64>> {
+    fn trim_partition<'a>(
+        &'a self,
+        topic: &'a str,
+        partition: i32,
+        offset: i64,
+        mirror: &'a str,
+    ) -> BoxFuture<'a, Result<i64>> {
         Box::pin(async move {
             let leader = self.leader(topic, partition).await?;
-            let response = self
-                .cluster
-                .call(leader.as_ref(), &pb::TrimPartitionRequest { topic: topic.to_owned(), partition, offset })
-                .await
-                .map_err(|error| error.at(topic, partition))?;
+            let request =
+                pb::TrimPartitionRequest { topic: topic.to_owned(), partition, offset, mirror: mirror.to_owned() };
+            let response =
+                self.cluster.call(leader.as_ref(), &request).await.map_err(|error| error.at(topic, partition))?;
             Ok(response.log_start)
         })
     }
@@ -718,6 +723,8 @@ fn description(topic: Option<pb::TopicDescription>) -> Result<TopicDescription> 
         origins: topic.origins.into_iter().map(TopicOrigin::from_pb).collect(),
         mirror: topic.mirror.map(MirrorOrigin::from_pb),
         frozen: topic.frozen,
+        protected: topic.protected,
+        deletion_disabled: topic.deletion_disabled,
         name: topic.name,
         replication_factor: topic.replication_factor,
         internal: topic.internal,

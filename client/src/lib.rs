@@ -120,12 +120,13 @@ pub use admin::{
     Admin, AlterClusterConfig, AlterQueue, AlterTopic, Autopilot, AutopilotAction, AutopilotBroker, AutopilotMode,
     AutopilotObstacle, AutopilotStep, Boundary, BrokerAnswer, BrokerDescription, BrokerHealth, BrokerRelease,
     BrokerStart, BrokerState, CancelOutcome, CancelledMove, CancelledMoves, ClusterDescription, ClusterHealth,
-    CommittedOffset, ConfigSource, ConfigValue, Gathered, GroupDescription, GroupMember, GroupState, GroupSummary,
-    HealthCause, HealthNote, History, HistoryItem, HistoryOf, HistorySpan, MemberPartition, MoveDescription, MovePhase,
-    NewQueue, NewTopic, NotedTopic, OffsetChange, OffsetInfo, OffsetSpec, PartitionDescription, PartitionHealth,
-    PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove, RebalancePlan, RecoveredPartition, RecoveryOutcome,
-    ResetTo, RetentionLoss, SeekPlan, SeekQueue, SeekTo, StopCheck, TopicDescription, TopicLag, TopicSummary,
-    TransactionDescription, TransactionState, TransactionSummary, Upgrade, UpgradeState, WhichMoves,
+    CommittedOffset, ConfigSource, ConfigValue, DeleteQueue, DeleteTopic, Gathered, GroupDescription, GroupMember,
+    GroupState, GroupSummary, HealthCause, HealthNote, History, HistoryItem, HistoryOf, HistorySpan, MemberPartition,
+    MoveDescription, MovePhase, NewQueue, NewTopic, NotedTopic, OffsetChange, OffsetInfo, OffsetSpec,
+    PartitionDescription, PartitionHealth, PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove,
+    RebalancePlan, RecoveredPartition, RecoveryOutcome, ResetTo, RetentionLoss, SeekPlan, SeekQueue, SeekTo, StopCheck,
+    TopicDescription, TopicLag, TopicSummary, TransactionDescription, TransactionState, TransactionSummary,
+    UndeleteQueue, UndeleteTopic, Upgrade, UpgradeState, WhichMoves,
 };
 pub use archive::Archive;
 pub use client::{Client, ClientBuilder};

@@ -32,6 +32,8 @@ const STOP_MAX: Duration = Duration::from_secs(1);
 
 /// A broker on the loopback interface, with ports chosen by the system and its data in a temporary directory. Dropping
 /// it stops the broker at once and removes the data.
+///
+/// Like `flowstone dev`, it removes a deleted topic at once, until the cluster's setting `undelete.window` is changed.
 #[derive(Debug)]
 pub struct TestBroker {
     /// The running broker. `None` only between a stop and a start.

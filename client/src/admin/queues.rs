@@ -1,6 +1,7 @@
-//! Creates, changes, moves, lists and deletes queues.
+//! Creates, changes, moves and lists queues.
 
 mod dead_letters;
+mod deleted;
 mod description;
 mod jobs;
 
@@ -9,9 +10,10 @@ use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 
 use super::Admin;
-use crate::error::{ErrorCode, Result};
+use crate::error::Result;
 
 pub use dead_letters::{RefusedLetter, Retried, RetryPlan};
+pub use deleted::{DeleteQueue, DeletedQueue, UndeleteQueue, UndeletedQueue};
 pub use description::{
     OpenJob, OpenJobCounts, OpenJobState, QueueDefinition, QueueDescription, QueueFigures, QueueListing, QueueMove,
     QueuePartition, QueueProgress, QueueTopic, QueueWorker,
@@ -194,26 +196,6 @@ impl Admin {
         Box::pin(async move {
             let response = self.cluster.call_admin(&request).await?;
             Ok(QueueDefinition { warnings: response.warnings, ..QueueDefinition::from_pb(response.queue)? })
-        })
-    }
-
-    /// Deletes a queue. Its topics keep their records. With `force`, its workers end with `UNKNOWN_QUEUE`.
-    ///
-    /// # Errors
-    /// `UNKNOWN_QUEUE`; without `force`, `GROUP_NOT_EMPTY` if the queue has workers.
-    pub async fn delete_queue(&self, name: &str, force: bool) -> Result<()> {
-        self.delete_queue_boxed(pb::DeleteQueueRequest { name: name.to_owned(), force }).await
-    }
-
-    #[inline(never)]
-    fn delete_queue_boxed(&self, request: pb::DeleteQueueRequest) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let mut retried = false;
-            match self.cluster.call_admin_once(&request, &mut retried).await {
-                // The first attempt deleted the queue, but its answer was lost.
-                Err(error) if retried && error.code() == ErrorCode::UnknownQueue => Ok(()),
-                deleted => deleted.map(drop),
-            }
         })
     }
 

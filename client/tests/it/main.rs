@@ -25,6 +25,7 @@ mod real_broker;
 mod schemas;
 mod security;
 mod transactions;
+mod undeleting;
 
 // The examples of `docs/client.md`, and the check that all public futures are `Send`.
 mod client_page;

@@ -476,6 +476,18 @@ async fn admin_request_with_lost_response_is_not_repeated() {
 }
 
 #[tokio::test]
+async fn broker_without_the_calls_keeps_no_deleted_topic() {
+    let (_cluster, client) = with_fault(AdminFault::LoseAnswer).await;
+    let admin = client.admin();
+    let deletion = admin.delete_topic_with(flowstone_client::DeleteTopic::new("old")).await.unwrap();
+    assert_eq!(deletion.kept, flowstone_client::admin::Kept::No);
+    assert!(admin.undelete_window().await.unwrap().is_zero());
+    let error = admin.undelete_topic(flowstone_client::UndeleteTopic::new("old")).await.unwrap_err();
+    assert_eq!(error.code(), ErrorCode::Unsupported);
+    assert!(error.message().contains("only from feature level 6"), "{error}");
+}
+
+#[tokio::test]
 async fn cancelled_move_with_lost_response_succeeds() {
     let (cluster, client) = with_fault(AdminFault::None).await;
     let admin = client.admin();

@@ -55,6 +55,10 @@ fn queues(client: Client) {
         admin.change_job(flowstone_client::admin::ChangeJob::drop("q", 0, 0)).await?;
         admin.retry_dead_letters(&admin.plan_retry("q", |_| true).await?).await?;
         admin.delete_queue("q", false).await?;
+        admin.delete_queue_with(flowstone_client::DeleteQueue::new("q")).await?;
+        admin.list_deleted_queues().await?;
+        admin.undelete_queue(flowstone_client::UndeleteQueue::new("q")).await?;
+        admin.purge_queue("q", None).await?;
         queue.take(1, SOON).await?;
         queue.settle(&[]).await?;
         let mut worker = queue.start().await?;
@@ -202,6 +206,11 @@ fn topics(admin: Admin) {
         admin.topic_offsets(&name, OffsetSpec::End).await?;
         admin.list_offsets(&[(&name, 0, OffsetSpec::End)]).await?;
         admin.list_offsets_linearizable(&[(&name, 0, OffsetSpec::End)]).await?;
+        admin.delete_topic_with(flowstone_client::DeleteTopic::new(&name)).await?;
+        admin.undelete_window().await?;
+        admin.list_deleted_topics(Some(&name)).await?;
+        admin.undelete_topic(flowstone_client::UndeleteTopic::new(&name)).await?;
+        admin.purge_topic(&name, None).await?;
         admin.delete_topic(&name).await
     });
 }

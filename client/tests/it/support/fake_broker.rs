@@ -955,7 +955,7 @@ impl Admin for Service {
         self.administer(|state| {
             let topic_id = described(state, &name)?.topic_id;
             state.topics.retain(|(known, ..)| *known != name);
-            Ok(pb::DeleteTopicResponse { topic_id })
+            Ok(pb::DeleteTopicResponse { topic_id, kept_until_ms: 0 })
         })
     }
 
@@ -1064,6 +1064,9 @@ impl Admin for Service {
 
     not_done! {
         list_topics: ListTopicsRequest -> ListTopicsResponse,
+        list_deleted_topics: ListDeletedTopicsRequest -> ListDeletedTopicsResponse,
+        undelete_topic: UndeleteTopicRequest -> UndeleteTopicResponse,
+        purge_topic: PurgeTopicRequest -> PurgeTopicResponse,
         trim_partition: TrimPartitionRequest -> TrimPartitionResponse,
         acknowledge_loss: AcknowledgeLossRequest -> AcknowledgeLossResponse,
         describe_cluster_config: DescribeClusterConfigRequest -> DescribeClusterConfigResponse,
