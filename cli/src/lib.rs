@@ -29,7 +29,7 @@ mod values;
 mod web;
 
 use command_line::args::Common;
-use command_line::{Cli, Command, similar_names};
+use command_line::{Cli, Command, deleted_names, similar_names};
 use commands::debug::DebugCommand;
 use commands::{
     acl, apply, archive, autopilot, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug,
@@ -72,7 +72,9 @@ fn run(cli: Cli) -> Outcome {
     }
     match dispatch(command, &common) {
         Err(Failure::Error { exit: Exit::NotFound, mut message }) if !names.is_empty() && asks_cluster => ask(async {
-            if let Some(name) = similar_names::meant(&common, &names, &message).await {
+            if let Some(remark) = deleted_names::remark(&common, &names, &message).await {
+                message.push_str(&format!("; {remark}"));
+            } else if let Some(name) = similar_names::meant(&common, &names, &message).await {
                 message.push_str(&format!("; did you mean `{name}`?"));
             }
             Err(Failure::new(Exit::NotFound, message))

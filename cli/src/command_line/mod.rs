@@ -2,6 +2,7 @@
 //! file.
 
 pub(crate) mod args;
+pub(crate) mod deleted_names;
 pub(crate) mod paths;
 pub(crate) mod similar_names;
 pub(crate) mod spelling;

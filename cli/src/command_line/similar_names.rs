@@ -8,7 +8,7 @@ use clap::ArgMatches;
 use std::time::Duration;
 
 /// Maximum wait for a list of names. The error is printed without a suggestion after that.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// Returns the names on the command line, each with its kind.
 pub(crate) fn typed(mut matches: &ArgMatches) -> Vec<(Kind, String)> {
@@ -54,7 +54,7 @@ pub(crate) async fn meant(common: &Common, typed: &[(Kind, String)], message: &s
 }
 
 /// Returns whether `message` contains `name`, and not just as a part of a longer name.
-fn mentions(message: &str, name: &str) -> bool {
+pub(super) fn mentions(message: &str, name: &str) -> bool {
     let is_of_name = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_');
     message
         .match_indices(name)

@@ -134,7 +134,8 @@ const TIPS: &[Tip] = &[
         "`flowstone topic alter NAME -c KEY=VALUE` changes its configuration, `--unset KEY` restores the default",
     ),
     Tip("topic", &["add-partitions"], "`flowstone topic alter NAME -p TOTAL` gives it more partitions"),
-    Tip("topic", &["purge", "truncate", "empty", "clear"], "`flowstone topic trim NAME all end` removes all records"),
+    Tip("topic", &["truncate", "empty", "clear"], "`flowstone topic trim NAME all end` removes all records"),
+    Tip("topic", &["undo", "undrop", "recover"], "`flowstone topic undelete NAME` brings a deleted topic back"),
     Tip("topic", &["produce"], "`flowstone produce TOPIC`"),
     Tip("topic", &["consume", "tail"], "`flowstone consume TOPIC`"),
     Tip("topic", &["offsets", "lag"], "`flowstone topic describe NAME` shows where its partitions begin and end"),
@@ -180,7 +181,7 @@ const TIPS: &[Tip] = &[
     ),
     Tip(
         "queue",
-        &["purge", "reset", "reset-offsets", "--reset-offsets"],
+        &["reset", "reset-offsets", "--reset-offsets"],
         "`flowstone queue seek QUEUE --to end` skips all unfinished records; --to start delivers all again",
     ),
     Tip("queue", &["lag", "status", "peek"], "`flowstone queue describe QUEUE --open`"),

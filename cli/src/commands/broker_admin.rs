@@ -1,5 +1,6 @@
 //! `flowstone broker-admin`: maintains, drains, removes and replaces brokers.
 
+mod deleted;
 mod known;
 mod maintain;
 
@@ -10,6 +11,7 @@ use crate::output::moves::{self, Awaited};
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Format, List};
 use clap::{Args, Subcommand};
+use deleted::warn_of_deleted_topics;
 use flowstone_client::Admin;
 use known::known;
 
@@ -152,6 +154,7 @@ async fn decommission(admin: &Admin, args: &DecommissionArgs, format: Format) ->
     let broker = known(admin, id).await?;
     // Report a refusal before asking for confirmation.
     admin.plan_decommission(id).await?;
+    warn_of_deleted_topics(admin, id).await;
     if args.dry_run {
         say(format_args!("broker {id} at {} would be removed", broker.address));
         return output::print_done(format, &List(vec![broker]));
@@ -190,6 +193,7 @@ async fn replace(admin: &Admin, args: &ReplaceArgs, format: Format) -> Outcome {
     known(admin, old).await?;
     known(admin, new).await?;
     let planned = admin.plan_replace(old, new).await?;
+    warn_of_deleted_topics(admin, old).await;
     output::full_disks::warn(admin, &planned).await;
     if args.dry_run {
         return moves::show_plan(planned, format);

@@ -29,6 +29,7 @@ pub(crate) mod schema;
 pub(crate) mod table;
 pub(crate) mod topic;
 pub(crate) mod txn;
+pub(crate) mod undoing;
 pub(crate) mod user;
 pub(crate) mod verify;
 pub(crate) mod whoami;

@@ -17,6 +17,7 @@ pub(crate) mod write;
 use crate::command_line::args::Common;
 use crate::commands::topic::retention::warn_of_small_local_limit;
 use crate::commands::topic::warn_of_few_replicas;
+use crate::commands::undoing::Prospect;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
 use crate::output;
@@ -121,13 +122,16 @@ pub(crate) async fn run(args: ApplyArgs, common: &Common) -> Outcome {
         if !planned.is_empty() {
             moves::tell_plan(&planned);
         }
+        if !plan.diff.deleted.is_empty() || !plan.diff.deleted_queues.is_empty() {
+            Prospect::of(&admin, false).await.tell();
+        }
         say(format_args!("dry run: {count} change(s) would be made"));
         return Ok(());
     }
     plan.check_permissions(&client.security()).await?;
-    confirm_deletions(&plan, args.yes)?;
+    confirm_deletions(&admin, &plan, args.yes).await?;
     let unfinished = "stopped before all changes were made (--dry-run shows the rest)";
-    plan.carry_out(&client).await.map_err(|failure| failure.context(unfinished))?;
+    plan.carry_out(&client, common).await.map_err(|failure| failure.context(unfinished))?;
     if !planned.is_empty() && !args.no_wait {
         moves::wait(&admin, Awaited::Resized(&planned)).await?;
     }
@@ -177,13 +181,17 @@ fn remark_on(admin: &flowstone_client::Admin, plan: &Plan) {
     }
 }
 
-fn confirm_deletions(plan: &Plan, yes: bool) -> Outcome {
-    let mut deleted = Vec::from_iter(plan.diff.deleted_queues.iter().map(|name| format!("the queue {name}")));
+async fn confirm_deletions(admin: &flowstone_client::Admin, plan: &Plan, yes: bool) -> Outcome {
+    let mut progress = Vec::new();
     for queue in &plan.diff.queues {
-        deleted.extend(queue.topics().1.iter().map(|topic| format!("the progress of queue {} in {topic}", queue.name)));
+        progress
+            .extend(queue.topics().1.iter().map(|topic| format!("the progress of queue {} in {topic}", queue.name)));
     }
-    deleted
-        .extend((!plan.diff.deleted.is_empty()).then(|| format!("{} with all records", plan.diff.deleted.join(", "))));
+    let queues = Vec::from_iter(plan.diff.deleted_queues.iter().map(|name| format!("the queue {name}")));
+    let topics = Vec::from_iter(
+        (!plan.diff.deleted.is_empty()).then(|| format!("{} with all records", plan.diff.deleted.join(", "))),
+    );
+    let deleted = [&queues[..], &progress[..], &topics[..]].concat();
     if !deleted.is_empty() {
         if !(yes || io::stdin().is_terminal() && io::stderr().is_terminal()) {
             return Err(Failure::usage(format!(
@@ -191,7 +199,14 @@ fn confirm_deletions(plan: &Plan, yes: bool) -> Outcome {
                 deleted.join(", ")
             )));
         }
-        confirm(&format!("Delete {} permanently?", deleted.join(", ")), yes)?;
+        let whole = [queues, topics].concat();
+        if !whole.is_empty() {
+            confirm(&Prospect::for_question(admin, false, yes).await.question(&whole.join(", ")), yes)?;
+        }
+        // The cluster keeps only what is deleted whole.
+        if !progress.is_empty() {
+            confirm(&Prospect::Final.question(&progress.join(", ")), yes)?;
+        }
     }
     if plan.altered.iter().any(|topic| topic.drops_replicas()) {
         confirm("Keep fewer replicas, as shown?", yes)?;

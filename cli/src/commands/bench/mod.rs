@@ -19,7 +19,7 @@ use crate::output::{self, Format};
 use crate::values::moment::parse_span;
 use crate::values::size;
 use clap::{Args, Subcommand};
-use flowstone_client::{Admin, Client, Compression, ErrorCode, NewTopic};
+use flowstone_client::{Admin, Client, Compression, DeleteQueue, DeleteTopic, ErrorCode, NewTopic};
 use report::{Measured, Report, Setting};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -181,19 +181,19 @@ pub(crate) async fn run(command: BenchCommand, common: &Common) -> Outcome {
         _ = tokio::signal::ctrl_c() => Err(Failure::failed("interrupted")),
     };
     if matches!(command, BenchCommand::Queue(_))
-        && let Err(error) = admin.delete_queue(&queue, true).await
+        && let Err(error) = admin.delete_queue_with(DeleteQueue::new(&queue).force(true).now(true)).await
         && !matches!(error.code(), ErrorCode::UnknownQueue | ErrorCode::Unsupported)
     {
         say(format_args!("warning: cannot remove the temporary queue {queue}: {}", chain(&error)));
     }
     if let BenchCommand::Queue(args) = &command
         && let Some(outputs) = args.outputs(&queue)
-        && let Err(error) = admin.delete_topic(&outputs).await
+        && let Err(error) = admin.delete_topic_with(DeleteTopic::new(&outputs).now(true)).await
         && !error.is_not_found()
     {
         say(format_args!("warning: cannot remove the temporary topic {outputs}: {}", chain(&error)));
     }
-    if temporary && let Err(error) = admin.delete_topic(&topic.name).await {
+    if temporary && let Err(error) = admin.delete_topic_with(DeleteTopic::new(&topic.name).now(true)).await {
         // A missing permission does not fail the run, and a failure of the run takes precedence.
         if measured.is_ok() && exit_of(&error) != Exit::Denied {
             return Err(Failure::from(error).context(format_args!("cannot remove topic {}", topic.name)));

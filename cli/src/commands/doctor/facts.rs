@@ -51,6 +51,8 @@ pub(crate) struct Facts {
     pub(crate) few_replicas: FewReplicas,
     /// How the keys of topics are placed.
     pub(crate) keys: Samples,
+    /// Whether the cluster is known to remove deleted topics at once only because it was upgraded.
+    pub(crate) lacks_undelete_window: bool,
 }
 
 /// Sorted names of the topics that have a partition with exactly one replica, and with exactly two.
@@ -258,6 +260,8 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
     };
     let (servers, brokers, health, hanging, few_replicas, keys) =
         status::during("waiting for the brokers' answers", asking).await;
+    // Without a controller, the question would only use up another timeout.
+    let lacks_undelete_window = health.is_ok() && lacks_undelete_window(&admin).await;
     let credentials = &common.login.credentials;
     let presented = brokers.iter().filter(|broker| broker.asked.told.is_ok()).map(|broker| {
         let days = broker.metric("flowstone_tls_certificate_expiry_days");
@@ -265,7 +269,22 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
     });
     let certificates =
         join_all(presented).await.into_iter().flatten().chain(certificates::of_files(credentials)).collect();
-    Ok(Facts { origin: common.origin.to_string(), servers, brokers, health, hanging, certificates, few_replicas, keys })
+    Ok(Facts {
+        origin: common.origin.to_string(),
+        servers,
+        brokers,
+        health,
+        hanging,
+        certificates,
+        few_replicas,
+        keys,
+        lacks_undelete_window,
+    })
+}
+
+async fn lacks_undelete_window(admin: &Admin) -> bool {
+    // No deleted topic has this name, so no further broker is asked.
+    admin.list_deleted_topics(Some("__cluster_metadata")).await.is_ok_and(|listed| listed.is_window_from_upgrade)
 }
 
 /// Returns the topics that have a partition with one or two replicas. Stops looking after `timeout`.

@@ -2,6 +2,7 @@
 
 mod command;
 mod define;
+mod deleted;
 mod interruption;
 mod job;
 pub(crate) mod losses;
@@ -47,6 +48,8 @@ pub(crate) enum QueueCommand {
     Retry(retry::RetryArgs),
     Seek(seek::SeekArgs),
     Delete(remove::DeleteArgs),
+    Undelete(deleted::UndeleteArgs),
+    Purge(deleted::PurgeArgs),
     Take(take::TakeArgs),
     Work(work::WorkArgs),
 }
@@ -55,6 +58,7 @@ pub(crate) async fn run(command: QueueCommand, common: &Common) -> Outcome {
     match command {
         QueueCommand::Create(args) => define::create(&args, common).await,
         QueueCommand::Alter(args) => define::alter(&args, common).await,
+        QueueCommand::List(args) if args.deleted => deleted::list(&args.queues, common).await,
         QueueCommand::List(args) => view::list(&args, common).await,
         QueueCommand::Describe(args) => view::describe(&args, common).await,
         QueueCommand::Pause(args) => pause::run(&args, true, common).await,
@@ -65,6 +69,8 @@ pub(crate) async fn run(command: QueueCommand, common: &Common) -> Outcome {
         QueueCommand::Retry(args) => retry::run(&args, common).await,
         QueueCommand::Seek(args) => seek::run(&args, common).await,
         QueueCommand::Delete(args) => remove::run(&args, common).await,
+        QueueCommand::Undelete(args) => deleted::undelete(&args, common).await,
+        QueueCommand::Purge(args) => deleted::purge(&args, common).await,
         QueueCommand::Take(args) => take::run(&args, common).await,
         QueueCommand::Work(args) => work::run(&args, common).await,
     }

@@ -2,20 +2,24 @@
 
 use super::view::warn_of_topics;
 use crate::command_line::args::Common;
+use crate::commands::undoing::{Prospect, Thing};
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
 use crate::output::stdio::{confirm, say};
-use crate::output::{self, Done, List, counted};
+use crate::output::{self, Done, List, Row, counted};
 use clap::Args;
-use flowstone_client::ErrorCode;
 use flowstone_client::admin::QueueDescription;
+use flowstone_client::{DeleteQueue, ErrorCode};
+use serde::Serialize;
 
 /// Delete queues. Their topics and dead letters stay
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   flowstone queue delete mail --dry-run    Show how many records are not finished
-  flowstone queue delete mail --force      Also end its workers")]
+  flowstone queue delete mail --force      Also end its workers
+
+For the time of the cluster's setting undelete.window, `flowstone queue undelete QUEUE` brings a queue back.")]
 pub(crate) struct DeleteArgs {
     /// Names of the queues
     #[arg(required = true, value_name = "QUEUE")]
@@ -26,12 +30,38 @@ pub(crate) struct DeleteArgs {
     /// Skip the queues that do not exist
     #[arg(long)]
     if_exists: bool,
+    /// Remove the progress at once, so that the deletion cannot be undone
+    #[arg(long)]
+    now: bool,
     /// Delete nothing, and show what would be deleted
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation. Without a terminal nothing is asked
     #[arg(short, long)]
     yes: bool,
+}
+
+/// Output of `queue delete` for one queue.
+#[derive(Debug, Serialize)]
+struct Deleted {
+    #[serde(flatten)]
+    done: Done,
+    /// Until when the queue can come back. JSON has it only if the queue is known to be kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kept_until_ms: Option<i64>,
+}
+
+impl Row for Deleted {
+    const HEADINGS: &'static [&'static str] = Done::HEADINGS;
+    const NARROW: usize = Done::NARROW;
+
+    fn cells(&self) -> Vec<String> {
+        self.done.cells()
+    }
+
+    fn name(&self) -> String {
+        self.done.name()
+    }
 }
 
 pub(super) async fn run(args: &DeleteArgs, common: &Common) -> Outcome {
@@ -61,15 +91,24 @@ pub(super) async fn run(args: &DeleteArgs, common: &Common) -> Outcome {
         ));
     }
     if !args.dry_run && !names.is_empty() {
-        confirm(&format!("Delete {} permanently? The topics keep their records.", whats.join(", ")), args.yes)?;
+        let question = Prospect::for_question(&admin, args.now, args.yes).await.question(&whats.join(", "));
+        confirm(&format!("{question} The topics keep their records."), args.yes)?;
     }
     let mut done = Vec::new();
     for (name, what) in names.into_iter().zip(whats) {
-        if !args.dry_run {
-            admin.delete_queue(name, args.force).await?;
+        let mut kept_until_ms = None;
+        if args.dry_run {
+            say(format_args!("{what} would be deleted"));
+        } else {
+            let deletion = admin.delete_queue_with(DeleteQueue::new(name).force(args.force).now(args.now)).await?;
+            say(format_args!("{what} deleted"));
+            Thing::Queue.tell_undo(name, &deletion, common);
+            kept_until_ms = deletion.kept.until_ms();
         }
-        say(format_args!("{what} {}", if args.dry_run { "would be deleted" } else { "deleted" }));
-        done.push(Done::new(name, "deleted", args.dry_run));
+        done.push(Deleted { done: Done::new(name, "deleted", args.dry_run), kept_until_ms });
+    }
+    if args.dry_run && !done.is_empty() {
+        Prospect::of(&admin, args.now).await.tell();
     }
     output::print_done(common.output, &List(done))
 }

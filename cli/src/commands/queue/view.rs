@@ -24,11 +24,15 @@ const COUNT_MAX: Duration = Duration::from_secs(2);
 #[command(after_help = "\
 Examples:
   flowstone queue list                     With workers, lag and the age of the oldest unfinished record
-  flowstone queue list 'mail.*' -o name    Names that match, for a script")]
+  flowstone queue list 'mail.*' -o name    Names that match, for a script
+  flowstone queue list --deleted           Those that `flowstone queue undelete` can bring back")]
 pub(crate) struct ListArgs {
     /// Only these queues: names, or patterns such as 'mail.*'
     #[arg(value_name = "QUEUE")]
-    queues: Vec<String>,
+    pub(super) queues: Vec<String>,
+    /// List the deleted queues that can still come back, instead of the living ones
+    #[arg(long)]
+    pub(super) deleted: bool,
 }
 
 /// Show queues: their settings, lag and workers, and why a partition does not go on
@@ -54,13 +58,7 @@ pub(crate) struct DescribeArgs {
 
 pub(super) async fn list(args: &ListArgs, common: &Common) -> Outcome {
     let mut queues = connect(common).await?.admin().list_queues(common.output != output::Format::Name).await?;
-    if !args.queues.is_empty() {
-        // The name of a queue may contain any character. So an argument is a pattern only if no queue has it as its name.
-        let patterns = args.queues.iter().filter(|argument| queues.iter().all(|it| it.queue.name != **argument));
-        let patterns = patterns.filter_map(|it| name_pattern::parse(it).transpose()).collect::<Outcome<Vec<_>>>()?;
-        queues
-            .retain(|it| args.queues.contains(&it.queue.name) || patterns.iter().any(|of| of.is_match(&it.queue.name)));
-    }
+    keep_named(&mut queues, &args.queues, |listing| &listing.queue.name)?;
     let queues = List(queues);
     output::print(common.output, &queues)?;
     queues.0.iter().for_each(|it| warn_of_topics(&it.queue));
@@ -72,6 +70,19 @@ pub(super) async fn list(args: &ListArgs, common: &Common) -> Outcome {
             common.typed_flags()
         ));
     }
+    Ok(())
+}
+
+/// Keeps the `queues` that the `arguments` name or match; all if there are no arguments.
+pub(super) fn keep_named<T>(queues: &mut Vec<T>, arguments: &[String], name_of: fn(&T) -> &String) -> Outcome {
+    if arguments.is_empty() {
+        return Ok(());
+    }
+    // The name of a queue may contain any character. So an argument is a pattern only if no queue has it as its name.
+    let patterns = arguments.iter().filter(|argument| queues.iter().all(|queue| name_of(queue) != *argument));
+    let patterns = patterns.filter_map(|text| name_pattern::parse(text).transpose()).collect::<Outcome<Vec<_>>>()?;
+    let is_wanted = |name: &String| arguments.contains(name) || patterns.iter().any(|pattern| pattern.is_match(name));
+    queues.retain(|queue| is_wanted(name_of(queue)));
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 mod alter;
 pub(crate) mod change;
+mod deleted;
 mod describe;
 mod freeze;
 mod lost;
@@ -30,6 +31,7 @@ Examples:
   flowstone topic describe orders
   flowstone topic alter orders -c retention.ms=7d
   flowstone topic delete orders bills
+  flowstone topic undelete orders
 
 A name with one of * + ? [ ] ( ) { } | is a regular expression for whole names; quote it.";
 
@@ -45,7 +47,8 @@ const LIST_EXAMPLES: &str = "\
 Examples:
   flowstone topic list
   flowstone topic list 'orders.*' 'eu-(bills|users)'
-  flowstone topic list -o name";
+  flowstone topic list -o name
+  flowstone topic list --deleted";
 
 const DESCRIBE_EXAMPLES: &str = "\
 Examples:
@@ -67,7 +70,10 @@ const DELETE_EXAMPLES: &str = "\
 Examples:
   flowstone topic delete orders
   flowstone topic delete orders bills --yes
-  flowstone topic delete 'test-.*' --dry-run";
+  flowstone topic delete 'test-.*' --dry-run
+  flowstone topic delete scratch --now
+
+For the time of the cluster's setting undelete.window, `flowstone topic undelete NAME` brings a topic back.";
 
 const TRIM_EXAMPLES: &str = "\
 Examples:
@@ -90,6 +96,10 @@ pub(crate) enum TopicCommand {
     Alter(AlterArgs),
     /// Delete topics with all their records
     Delete(DeleteArgs),
+    /// Bring a deleted topic back, while the cluster still keeps it
+    Undelete(deleted::UndeleteArgs),
+    /// Remove the files of deleted topics now, so that they cannot come back
+    Purge(deleted::PurgeArgs),
     /// Remove the oldest records of partitions
     Trim(TrimArgs),
     /// Send records of a topic again, such as dead letters to the topic that they came from
@@ -139,6 +149,9 @@ pub(crate) struct ListArgs {
     /// List the cluster's own topics too
     #[arg(long)]
     internal: bool,
+    /// List the deleted topics that can still come back, instead of the living ones
+    #[arg(long, conflicts_with = "internal")]
+    deleted: bool,
 }
 
 #[derive(Args, Debug)]
@@ -188,6 +201,9 @@ pub(crate) struct DeleteArgs {
     /// Ignore topics that do not exist
     #[arg(long)]
     if_exists: bool,
+    /// Remove the files at once, so that the deletion cannot be undone
+    #[arg(long)]
+    now: bool,
     /// Do not ask for confirmation; it is only asked on a terminal
     #[arg(short, long)]
     yes: bool,
@@ -228,6 +244,7 @@ pub(crate) async fn run(command: TopicCommand, common: &Common) -> Outcome {
     let client = connect(common).await?;
     match command {
         TopicCommand::Create(args) => create(&client.admin(), &args, common.output).await,
+        TopicCommand::List(args) if args.deleted => deleted::list(&client.admin(), &args.names, common).await,
         TopicCommand::List(args) => list(&client.admin(), &args, common.output).await,
         TopicCommand::Describe(args) => {
             let mut described = Vec::new();
@@ -237,7 +254,9 @@ pub(crate) async fn run(command: TopicCommand, common: &Common) -> Outcome {
             output::print(common.output, &as_asked(&args.names, described))
         }
         TopicCommand::Alter(args) => alter::run(&client, &args, common.output).await,
-        TopicCommand::Delete(args) => remove::delete(&client, &args, common.output).await,
+        TopicCommand::Delete(args) => remove::delete(&client, &args, common).await,
+        TopicCommand::Undelete(args) => deleted::undelete(&client.admin(), &args, common).await,
+        TopicCommand::Purge(args) => deleted::purge(&client.admin(), &args, common).await,
         TopicCommand::Trim(args) => remove::trim(&client, &args, common.output).await,
         TopicCommand::Resend(args) => resend::run(&client, *args, common).await,
         TopicCommand::Freeze(args) => freeze::run(&client, &args, true, common.output).await,

@@ -21,7 +21,7 @@ use crate::signals::StopSignals;
 use crate::values::moment;
 use clap::{Args, Subcommand, ValueEnum};
 use flowstone_checker::{Anomaly, History, LogId, Offset, Verdict, payload};
-use flowstone_client::{Admin, Client, ErrorCode, NewTopic, OffsetSpec, TopicDescription};
+use flowstone_client::{Admin, Client, DeleteTopic, ErrorCode, NewTopic, OffsetSpec, TopicDescription};
 use serde::Serialize;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -188,7 +188,7 @@ pub(crate) async fn run(args: &VerifyArgs, common: &Common) -> Outcome {
     let (topic, temporary) = topic(&admin, args).await?;
     let outcome = verify(args, common, &client, &topic, &mut signals).await;
     if temporary && !args.keep {
-        let removed = admin.delete_topic(&topic.name).await.map_err(Failure::from);
+        let removed = admin.delete_topic_with(DeleteTopic::new(&topic.name).now(true)).await.map_err(Failure::from);
         // A failure of the workload is reported first.
         if let (Ok(_), Err(failure)) = (&outcome, removed) {
             let failure = failure.context(format_args!("warning: cannot remove topic {}", topic.name));

@@ -13,7 +13,7 @@ use flowstone_checker::{
     Isolation, Kind, Offset, ReaderId, SenderId, SenderKind, TransactionEnd, TransactionId, ValueId,
 };
 use flowstone_client::{
-    Ack, Client, ErrorKind, GroupConsumer, NewTopic, Record, RecordBatch, TopicDescription, Transaction,
+    Ack, Client, DeleteTopic, ErrorKind, GroupConsumer, NewTopic, Record, RecordBatch, TopicDescription, Transaction,
     TransactionalProducer,
 };
 use flowstone_random::Random;
@@ -111,7 +111,7 @@ impl Workers {
 }
 
 async fn remove_topic(client: &Client, name: &str) {
-    if let Err(error) = client.admin().delete_topic(name).await {
+    if let Err(error) = client.admin().delete_topic_with(DeleteTopic::new(name).now(true)).await {
         say(format_args!("warning: cannot remove topic {name}: {error}"));
     }
 }

@@ -32,6 +32,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     cluster::notes(facts, &mut findings);
     keys::partitioners(facts, &mut findings);
     cluster::backups(facts, &mut findings);
+    cluster::deletions(facts, &mut findings);
     brokers::restores(facts, &mut findings);
     brokers::readiness(facts, &mut findings);
     cluster::versions(facts, &mut findings);

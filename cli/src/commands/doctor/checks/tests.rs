@@ -54,6 +54,7 @@ fn sound() -> Facts {
         hanging: Ok(Vec::new()),
         certificates: Vec::new(),
         few_replicas: Default::default(),
+        lacks_undelete_window: false,
         keys: Samples::default(),
     }
 }

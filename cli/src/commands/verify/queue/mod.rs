@@ -18,7 +18,7 @@ use crate::values::moment;
 use clap::Args;
 use flowstone_checker::queue::{History, Place, Rules};
 use flowstone_checker::{ValueId, payload};
-use flowstone_client::{Client, NewQueue, NewTopic, Record, RecordMetadata};
+use flowstone_client::{Client, DeleteQueue, DeleteTopic, NewQueue, NewTopic, Record, RecordMetadata};
 use flowstone_random::{Random, mix};
 use futures::stream::{FuturesUnordered, StreamExt};
 use report::Report;
@@ -200,8 +200,10 @@ async fn create(args: &QueueArgs, bench: &Workbench, client: &Client, created: &
 
 async fn remove(client: &Client, created: &Created) {
     let admin = client.admin();
-    let queues = futures::future::join_all(created.queues.iter().map(|name| admin.delete_queue(name, true))).await;
-    let topics = futures::future::join_all(created.topics.iter().map(|name| admin.delete_topic(name))).await;
+    let delete_queue = |name: &String| admin.delete_queue_with(DeleteQueue::new(name).force(true).now(true));
+    let delete_topic = |name: &String| admin.delete_topic_with(DeleteTopic::new(name).now(true));
+    let queues = futures::future::join_all(created.queues.iter().map(delete_queue)).await;
+    let topics = futures::future::join_all(created.topics.iter().map(delete_topic)).await;
     for (name, removed) in created.queues.iter().zip(queues).chain(created.topics.iter().zip(topics)) {
         match removed {
             Err(error) if !error.is_not_found() => say(format_args!("warning: cannot remove {name}: {error}")),

@@ -1,0 +1,147 @@
+//! Tests the commands that undo deletions, and what other commands say about them.
+
+use crate::daemon::Daemon;
+use crate::running::Ended;
+use flowstone_broker::{Broker, Config, Listeners};
+use flowstone_test_support::LIGHT_SETTINGS;
+use flowstone_test_support::blocking::until;
+use serde_json::Value;
+use std::path::Path;
+use std::time::Duration;
+use tempfile::TempDir;
+
+/// A broker of a new cluster, with one record in the topic `orders`.
+struct Site {
+    broker: Daemon,
+    _folder: TempDir,
+}
+
+impl Site {
+    fn new() -> Site {
+        Site::in_folder(tempfile::tempdir().expect("a temporary folder"))
+    }
+
+    fn in_folder(folder: TempDir) -> Site {
+        let site = Site { broker: Daemon::start(&folder.path().join("data")), _folder: folder };
+        site.run("topic create orders").ok();
+        site.broker.feed(&["produce", "orders"], b"apples\n").ok();
+        site
+    }
+
+    #[track_caller]
+    fn run(&self, line: &str) -> Ended {
+        self.broker.run(&Vec::from_iter(line.split(' ')))
+    }
+
+    /// Returns the finding of `doctor` about deletions. The command must exit with 0.
+    #[track_caller]
+    fn finding(&self) -> Option<Value> {
+        let report = self.run("doctor -o json").json();
+        report["checks"].as_array().expect("a list").iter().find(|finding| finding["check"] == "deletions").cloned()
+    }
+}
+
+/// Forms a cluster in `data_dir` as a release with feature level 5 does, and stops it.
+fn form_at_level_5(data_dir: &Path) {
+    let mut config = Config::dev(data_dir, 0);
+    LIGHT_SETTINGS.iter().for_each(|(key, value)| config.set_key(key, value).expect("a setting"));
+    tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
+        let listeners = Listeners::bind(&config).await.expect("free ports");
+        Broker::start_as(config, listeners, 5).await.expect("it starts").shutdown(Duration::from_secs(5)).await;
+    });
+}
+
+#[test]
+fn deleted_topic_is_listed_and_comes_back_under_another_name() {
+    let site = Site::new();
+    site.run("topic delete orders --dry-run").fails(0, &["could be undone for up to 1d"]);
+    site.run("topic delete orders --dry-run --now").fails(0, &["cannot be undone"]);
+    let deleted = site.run("topic delete orders --yes");
+    assert!(deleted.stdout.is_empty());
+    deleted.fails(0, &["`flowstone topic undelete orders", "brings it back until 2"]);
+    site.run("consume orders -e").fails(3, &["the topic was deleted, and `flowstone topic undelete orders"]);
+
+    let listed = site.run("topic list --deleted -o json").json();
+    assert_eq!((&listed[0]["name"], &listed[0]["state"]), (&"orders".into(), &"whole".into()), "{listed}");
+    assert!(site.run("topic list --deleted").text().starts_with("NAME    STATE  PARTITIONS"));
+    assert_eq!(site.run("topic list --deleted bills.* -o name").text(), "");
+
+    site.run("topic create orders").ok();
+    site.run("topic undelete orders").fails(1, &["topic undelete orders --as NEW"]);
+    let undeleted = site.run("topic undelete orders --as old -o json").json();
+    assert_eq!((&undeleted["name"], &undeleted["topic_id"]), (&"old".into(), &listed[0]["topic_id"]));
+    assert_eq!(site.run("consume old -e").text(), "apples\n");
+    site.run("topic undelete orders --as older").fails(3, &["orders"]);
+}
+
+#[test]
+fn purge_and_now_are_final_and_spare_the_living_topic() {
+    let site = Site::new();
+    site.run("topic purge orders --yes").fails(3, &["topic trim NAME all end"]);
+    let deleted = site.run("topic delete orders -o json").json();
+    assert!(deleted[0]["kept_until_ms"].is_i64(), "{deleted}");
+    site.run("topic create orders").ok();
+    site.run("topic purge orders --dry-run").fails(0, &["would be purged"]);
+    site.run("topic purge orders --id 17").fails(3, &["with the id 17"]);
+    assert_eq!(site.run("topic purge orders --yes -o name").text(), "orders\n");
+    site.run("topic describe orders").ok();
+
+    let said = site.run("topic delete orders --now").fails(0, &["deleted"]);
+    assert!(!said.contains("undelete"), "{said}");
+    site.run("topic list --deleted orders").fails(3, &["no deleted topic orders"]);
+    site.run("topic undelete orders").fails(3, &["orders"]);
+}
+
+#[test]
+fn deleted_queue_comes_back_with_its_progress() {
+    let site = Site::new();
+    site.run("queue create mail --topic orders").ok();
+    site.run("queue seek mail --to end").ok();
+    site.broker.feed(&["produce", "orders"], b"pears\n").ok();
+    site.run("queue delete mail").fails(0, &["`flowstone queue undelete mail", "brings it back until 2"]);
+    site.run("queue describe mail").fails(3, &["the queue was deleted, and `flowstone queue undelete mail"]);
+    assert_eq!(site.run("queue list --deleted -o name").text(), "mail\n");
+    assert_eq!(site.run("queue undelete mail --as post -o json").json()["name"], "post");
+    assert_eq!(site.run("queue take post -n 1").text(), "pears\n");
+
+    site.run("queue delete post --force").ok();
+    assert_eq!(site.run("queue purge post --yes -o name").text(), "post\n");
+    site.run("queue purge post --yes").fails(3, &["queue seek QUEUE --to end"]);
+    site.run("queue create mail --topic orders").ok();
+    site.run("queue delete mail --now").ok();
+    assert_eq!(site.run("queue list --deleted -o name").text(), "");
+}
+
+#[test]
+fn apply_says_how_to_undo_and_bench_keeps_no_topic() {
+    let site = Site::new();
+    site.run("bench produce --records 10").ok();
+    let prune = |flag| site.broker.feed(&["apply", "-f", "-", "--prune", "topics", flag], b"[topics]");
+    prune("--dry-run").fails(0, &["could be undone for up to 1d"]);
+    prune("--yes").fails(0, &["`flowstone topic undelete orders"]);
+    assert_eq!(site.run("topic list --deleted -o name").text(), "orders\n");
+    assert_eq!(site.finding(), None);
+}
+
+#[test]
+fn upgraded_cluster_keeps_deleted_topics_once_its_window_is_set() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    form_at_level_5(&folder.path().join("data"));
+    let site = Site::in_folder(folder);
+    let finding = until("the advice", || {
+        // It is refused until the broker has reported its new release.
+        drop(site.run("cluster upgrade finish --yes"));
+        site.finding()
+    });
+    assert_eq!(finding["result"], "warning");
+    site.run("topic delete orders --dry-run").fails(0, &["cannot be undone"]);
+
+    site.run("cluster config set undelete.window=0s").ok();
+    assert_eq!(site.finding(), None);
+    let advised = "cluster config set undelete.window=1d";
+    assert!(finding["remedy"].to_string().contains(advised), "{finding}");
+    site.run(advised).ok();
+    site.run("topic delete orders").ok();
+    site.run("topic undelete orders").ok();
+    assert_eq!(site.finding(), None);
+}
