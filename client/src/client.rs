@@ -140,6 +140,15 @@ impl Client {
         Copies::of(&self.cluster, topic, erased).await
     }
 
+    /// Returns the deleted and the renamed topics that an erasure does not reach. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub async fn mark_deleted_topics(
+        &self,
+        request: &flowstone_protocol::pb::MarkDeletedTopicsRequest,
+    ) -> Result<Copies> {
+        Copies::of_deleted(&self.cluster, request).await
+    }
+
     /// Returns the API of the schema registry.
     pub fn schemas(&self) -> Schemas {
         self.schemas.clone()

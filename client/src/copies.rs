@@ -1,10 +1,10 @@
-//! The copies of erased records outside a topic's replicas: in backups, under holds, and in mirrors.
+//! The copies of erased records outside a topic's replicas: in backups, under holds, in mirrors, and in deleted topics.
 
 use flowstone_protocol::pb;
 use serde::Serialize;
 
 use crate::cluster::Cluster;
-use crate::error::Result;
+use crate::error::{ErrorCode, Result};
 
 /// The erasures in one partition whose copies are looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,9 +22,11 @@ impl ErasedPartition {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Copies {
-    /// All known mirrors, and those places of the archive that may still have the records or their tombstones.
+    /// All known mirrors, and those deleted topics and places of the archive that may still have the records or their
+    /// tombstones.
     pub places: Vec<Place>,
-    /// Topics of this cluster that share records with this one through a restore. They need erasures of their own.
+    /// Topics of this cluster that share records with this one through a restore, or had its name before they were
+    /// undeleted. They need erasures of their own.
     pub related_topics: Vec<String>,
     /// For people: other clusters that may have the records, and of which this one learns nothing.
     pub out_of_reach: Vec<String>,
@@ -64,6 +66,8 @@ pub enum PlaceKind {
     Mirror,
     /// A kind that only a newer release knows.
     Other,
+    /// A deleted topic that can still come back. The place's name is its id.
+    DeletedTopic,
 }
 
 /// Whether something is gone from a [`Place`].
@@ -91,6 +95,17 @@ impl Copies {
         let pb::DescribeCopiesResponse { places, related_topics, out_of_reach } = cluster.call_admin(&request).await?;
         Ok(Self { places: places.into_iter().map(Place::from_pb).collect(), related_topics, out_of_reach })
     }
+
+    /// Returns the deleted topics as places, and the renamed ones as related topics.
+    pub(crate) async fn of_deleted(cluster: &Cluster, request: &pb::MarkDeletedTopicsRequest) -> Result<Self> {
+        let pb::MarkDeletedTopicsResponse { places, renamed_topics } = match cluster.call_admin(request).await {
+            // A cluster with such a broker keeps no deleted topics.
+            Err(error) if error.code() == ErrorCode::Unsupported => return Ok(Self::default()),
+            response => response?,
+        };
+        let places = places.into_iter().map(Place::from_pb).collect();
+        Ok(Self { places, related_topics: renamed_topics, out_of_reach: Vec::new() })
+    }
 }
 
 impl Place {
@@ -100,6 +115,7 @@ impl Place {
             pb::CopyKind::Hold => PlaceKind::Hold,
             pb::CopyKind::ReplacedObjects => PlaceKind::ReplacedObjects,
             pb::CopyKind::Mirror => PlaceKind::Mirror,
+            pb::CopyKind::DeletedTopic => PlaceKind::DeletedTopic,
             pb::CopyKind::Unspecified => PlaceKind::Other,
         };
         let [records, all] = [place.records(), place.all()].map(|state| match state {
@@ -119,6 +135,7 @@ impl PlaceKind {
             Self::Hold => "hold",
             Self::ReplacedObjects => "replaced_objects",
             Self::Mirror => "mirror",
+            Self::DeletedTopic => "deleted_topic",
             Self::Other => "other",
         }
     }

@@ -12,12 +12,20 @@ flowstone_broker_node::broker_calls! {
     RegisterMirrors(pb::RegisterMirrorRequest) -> (), Harmless, "copies.register";
     /// Has the controller forget mirrors.
     ForgetMirrors(pb::RegisterMirrorRequest) -> (), Harmless, "copies.forget";
+    /// Has the controller store that deleted topics have missed an erasure.
+    MissErasure(Topics) -> (), Harmless, "copies.missed";
     /// Asks a broker about the erasures of its replicas.
     AskReplicas(Question) -> Replicas, Harmless, "copies.replicas";
 }
 
 fn malformed(_call: &str, reason: String) -> Error {
     invalid(format!("another broker's message about erasures is malformed: {reason}"))
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Topics {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub(crate) topic_ids: Vec<Bytes>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -13,7 +13,7 @@ use flowstone_storage::{ErasedKey, ErasureChange};
 
 use crate::replicas::Answers;
 use crate::status::mirrors;
-use crate::{Answer, Copies, invalid, topic};
+use crate::{Answer, Copies, deleted, invalid, topic};
 
 pub fn repeat<'a>(
     copies: &'a Copies,
@@ -41,6 +41,7 @@ pub fn repeat<'a>(
             // The audit log must not keep the hashes.
             let detail = format!("RepeatErasuresRequest {{ partition: {}, keys: {} }}", tp.partition, keys.len());
             caller.check_change(Operation::Delete, Resource::Topic(&partition.topic), &format_args!("{detail}"))?;
+            copies.mark_kin_of(&partition.topic).await?;
             let now = node.clock.earliest_or_never();
             let begun = partition.replica.change_erasures(ErasureChange::BeginAll { now, keys }).await;
             begun.map_err(|error| node.explain(error, &partition))?;
@@ -93,12 +94,13 @@ pub fn progress<'a>(
         // The replicas come first. Once they call the current objects erased, the archive gets no further copy.
         let before = copies.ask(&[topic], Vec::new()).await;
         let keepers = copies.archive.kept(&table, topic).await.keepers;
+        let has_deleted_kin = !deleted::kin(&table, &topic.name).is_empty();
         let floors = Vec::from_iter(topic.entries().filter_map(|(tp, _)| {
             // A recovery may have lost all erasures. The copier must learn of it.
             let latest = before.latest(tp).filter(|it| it.last_index > 0 || it.history > 0)?;
             let current = Step { history: latest.history, index: latest.archived_to };
             let floor = keepers.iter().filter_map(|keeper| keeper.erased_to(tp.partition)).fold(current, Step::min);
-            let index = if floor.history == current.history { floor.index } else { 0 };
+            let index = if floor.history == current.history && !has_deleted_kin { floor.index } else { 0 };
             Some(pb::LatestErasure { partition: latest.partition, history: latest.history, index })
         }));
         let answers = copies.ask(&[topic], floors.clone()).await;

@@ -6,6 +6,7 @@
 //! | [`status`] | lists the backups, holds and mirrors that may have erased records |
 //! | [`source`] | registers mirrors, and hands them the erasures |
 //! | [`destination`] | repeats a source's erasures, and says how far that has come |
+//! | [`deleted`] | marks and lists the deleted topics that an erasure does not reach |
 //! | [`recorded`] | erases keys, and tells the archive before it answers |
 //! | `replicas`, `broker_calls` | ask all replicas how far they have erased |
 
@@ -13,6 +14,7 @@
 #![allow(missing_docs, reason = "only the broker's other crates use this one")]
 
 mod broker_calls;
+pub mod deleted;
 pub mod destination;
 pub mod recorded;
 mod replicas;

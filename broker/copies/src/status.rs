@@ -9,6 +9,7 @@ use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::pb::{CopyKind, CopyPlace, CopyState, KnownMirror};
 use flowstone_protocol::{PartitionId, Timestamp, TopicId, TopicPartition, pb};
 
+use crate::deleted::{kin, place};
 use crate::{Answer, Copies, invalid, topic};
 
 /// Number of deleted topics that a status names.
@@ -44,11 +45,8 @@ pub fn describe<'a>(
         let kept = copies.archive.kept(&table, topic).await;
         let mut places = of_archive(kept.keepers, &needed);
         places.extend(mirrors(&table, topic).map(|mirror| of_mirror(mirror, &needed)));
-        let shown = |name: &str| match caller.may(Operation::Describe, Resource::Topic(name)) {
-            true => name.to_owned(),
-            false => "(a topic that this user may not describe)".to_owned(),
-        };
-        let related_topics = related(&table, topic).map(|other| shown(&other.name)).collect();
+        places.extend(kin(&table, &topic.name).iter().map(|deleted| place(&table, deleted, caller)));
+        let related_topics = related(&table, topic).map(|other| shown(&other.name, caller)).collect();
         let out_of_reach = source(&table, topic).into_iter().chain(deleted(&kept.deleted_topics, caller)).collect();
         Ok(pb::DescribeCopiesResponse { places, related_topics, out_of_reach })
     })
@@ -60,12 +58,24 @@ pub(crate) fn mirrors<'a>(table: &'a MetadataTable, topic: &Topic) -> impl Itera
     table.known_mirrors().of(topic.id).filter(move |mirror| TopicId::from_slice(&mirror.mirror_topic_id) != source)
 }
 
-/// Returns the other topics that have the same origin as `topic`, or are its origin.
+/// Returns a topic's `name`, unless `caller` may not know it.
+pub(crate) fn shown(name: &str, caller: &Caller) -> String {
+    match caller.may(Operation::Describe, Resource::Topic(name)) {
+        true => name.to_owned(),
+        false => "(a topic that this user may not describe)".to_owned(),
+    }
+}
+
+/// Returns whether two topics have the same origin, or one is the origin of the other.
+pub(crate) fn shares_records(topic: &Topic, other: &Topic) -> bool {
+    let continues = |topic: &Topic, id| topic.id == id || topic.origins.iter().any(|origin| origin.topic == id);
+    continues(other, topic.id) || topic.origins.iter().any(|origin| continues(other, origin.topic))
+}
+
+/// Returns the other topics that share records with `topic`, or have had its name.
 fn related<'a>(table: &'a MetadataTable, topic: &'a Topic) -> impl Iterator<Item = &'a Topic> {
-    let line = |topic: &Topic| Vec::from_iter(topic.origins.iter().map(|origin| origin.topic).chain([topic.id]));
-    let own = line(topic);
     let others = table.topics().map(|other| &**other).filter(|other| other.id != topic.id);
-    others.filter(move |other| line(other).iter().any(|id| own.contains(id)))
+    others.filter(move |other| shares_records(topic, other) || other.had_name(&topic.name))
 }
 
 /// Names the topic from which `topic` was copied, unless that has become its mirror.

@@ -1,6 +1,6 @@
 //! The service `flowstone.v1.Copies`. [`flowstone_broker_copies`] has the functions behind the calls.
 
-use flowstone_broker_copies::{destination, source, status};
+use flowstone_broker_copies::{deleted, destination, source, status};
 use flowstone_broker_node::metrics::Api;
 
 use crate::calls::{Call, unary_calls};
@@ -8,6 +8,7 @@ use crate::calls::{Call, unary_calls};
 pub(crate) const CALLS: &[Call] = unary_calls! {
     Api::Admin, copies:
     DescribeCopiesRequest => status::describe,
+    MarkDeletedTopicsRequest => deleted::mark,
     RegisterMirrorRequest => source::register,
     ForgetMirrorRequest => source::forget,
     ReadErasuresRequest => source::read,

@@ -151,7 +151,10 @@ impl Indexes {
             self.keys.node.replicas.get(tp),
             Some(LocalReplica::Open(partition)) if Arc::ptr_eq(&partition, &indexed.partition)
         );
-        indexed.index.stop(if is_open { Stop::Remove } else { Stop::Leave });
+        // A deleted topic leaves the metadata before its replicas close. It needs its index if it comes back.
+        let is_turned_off = (self.keys.node.table)
+            .with(|table| table.topic(tp.topic).is_some_and(|topic| !has_key_index(&topic.overrides)));
+        indexed.index.stop(if is_open && is_turned_off { Stop::Remove } else { Stop::Leave });
         self.stopping.insert(tp);
         self.keys.counters.retire(&self.keys, indexed);
     }

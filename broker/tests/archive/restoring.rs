@@ -8,6 +8,7 @@ mod records;
 mod salvaging;
 mod schemas;
 mod topics;
+mod undeleted;
 
 use std::time::Duration;
 

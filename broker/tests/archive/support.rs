@@ -144,6 +144,12 @@ pub(crate) async fn create(
     Ok(Topic { name: topic.name, id: topic.topic_id })
 }
 
+/// Deletes a topic so that it cannot come back.
+pub(crate) async fn delete_now(world: &World, name: &str) {
+    let request = pb::DeleteTopicRequest { name: name.into(), now: true };
+    soon("delete", world.any().admin.delete_topic(request)).await.expect("deleted");
+}
+
 /// Waits until the partition's leader has no segment with an offset below `end`.
 pub(crate) async fn offloaded(world: &World, topic: &str, partition: usize, end: i64) {
     until("offloaded segments", async || {

@@ -12,7 +12,7 @@ use crate::archive::support::{Fault, TestArchive, backup, calls, cluster_id, con
 use crate::archive::world::{World, error_of, present, soon, until};
 
 /// Settings with which backups expire at once, and garbage lasts two seconds.
-const HASTY: [(&str, &str); 2] = [("backup.retention", "0s"), ("archive.sweep_interval", "1s")];
+pub(super) const HASTY: [(&str, &str); 2] = [("backup.retention", "0s"), ("archive.sweep_interval", "1s")];
 
 fn id_of(world: &World) -> ClusterId {
     cluster_id(world).parse().expect("an id")
@@ -27,7 +27,7 @@ async fn orphan(archive: &TestArchive, store: &dyn Store, cluster: ClusterId, to
 }
 
 /// Waits until `count` sweeps have ended, and returns the status after the last.
-async fn sweeps(world: &World, count: usize) -> pb::ArchiveStatus {
+pub(super) async fn sweeps(world: &World, count: usize) -> pb::ArchiveStatus {
     let mut ends = Vec::new();
     until("sweeps", async || {
         let status = status(world).await;
@@ -48,7 +48,7 @@ async fn stopped_by(world: &World, text: &str) -> String {
 }
 
 /// Waits until `left` are the only files whose paths contain `part`.
-async fn only(archive: &TestArchive, part: &str, left: &[PathBuf]) {
+pub(super) async fn only(archive: &TestArchive, part: &str, left: &[PathBuf]) {
     until("a swept archive", async || {
         let files = archive.files(part);
         if files == left { Ok(()) } else { Err(format!("{files:?}")) }
@@ -61,7 +61,7 @@ async fn adopt(world: &World, cluster: ClusterId, validate_only: bool) -> Result
     soon("adopt", calls(world).adopt_cluster(request)).await.map(tonic::Response::into_inner).map_err(error_of)
 }
 
-async fn release(world: &World, hold: &str, force: bool, validate_only: bool) -> Result<(), Error> {
+pub(super) async fn release(world: &World, hold: &str, force: bool, validate_only: bool) -> Result<(), Error> {
     let request = pb::ReleaseHoldRequest { hold: hold.to_owned(), force, validate_only, ..Default::default() };
     soon("release", calls(world).release_hold(request)).await.map(drop).map_err(error_of)
 }

@@ -7,9 +7,11 @@ mod calls;
 mod erasing_many;
 mod erasure;
 mod placement;
+mod protection;
 mod restarts;
 mod support;
 mod transactions;
+mod undeleted;
 mod writers;
 
 use flowstone_test_worlds::cluster as world;

@@ -68,7 +68,13 @@ impl Options {
             | Kind::Erasures
             | Kind::LostRanges
             | Kind::Pins => true,
-            Kind::Users | Kind::Roles | Kind::Acls | Kind::Quotas | Kind::ClusterSettings | Kind::AuditLog => false,
+            Kind::Users
+            | Kind::Roles
+            | Kind::Acls
+            | Kind::Quotas
+            | Kind::ClusterSettings
+            | Kind::AuditLog
+            | Kind::DeletedTopics => false,
         });
     }
 

@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use crate::calls::{self, error, several};
+use crate::deleted::Deleted;
 use crate::evidence::{Ends, Evidence, had_records};
 use crate::key::Key;
 use crate::places;
@@ -110,6 +111,8 @@ impl Eraser {
 
     async fn run(&mut self, dry_run: bool) -> Report {
         let (mut topics, mut doubts, mut warnings) = (Vec::new(), Vec::new(), self.scope.warnings.clone());
+        let deleted = Deleted::mark(&self.client, &self.scope, dry_run).await;
+        warnings.extend(deleted.warnings(&self.scope));
         for topic in &self.scope.topics {
             let name = topic.name.clone();
             let mut search = match self.searches.remove(&name) {
@@ -128,7 +131,9 @@ impl Eraser {
             }
             warnings.extend(search.limitation().filter(|_| error.is_none()));
             doubts.extend(search.undecoded().into_iter().chain(search.similar()));
-            let (error, found) = (error.or_else(|| search.gap()).or(late), search.found());
+            let error = error.map(|error| deleted.explain(&name, error)).or_else(|| search.gap());
+            let error = error.or(late).or_else(|| deleted.error(&name));
+            let found = search.found();
             if found.is_empty() && error.is_none() {
                 let mut unsearched = places::unsearched(&self.client, &name).await;
                 unsearched.retain(|warning| !warnings.contains(warning));
@@ -143,6 +148,11 @@ impl Eraser {
                 None => _ = self.failed.remove(&name),
             }
             topics.push(TopicReport { topic: name, dead_letters_of: topic.sources.clone(), found, error });
+        }
+        for topic in self.scope.deleted.iter().cloned() {
+            if let Some(error) = deleted.error(&topic) {
+                topics.push(TopicReport { topic, dead_letters_of: Vec::new(), found: Vec::new(), error: Some(error) });
+            }
         }
         for topic in self.scope.unmatched.iter().cloned() {
             topics.push(TopicReport { topic, dead_letters_of: Vec::new(), found: Vec::new(), error: Some(no_match()) });
@@ -211,13 +221,15 @@ impl Eraser {
         receipt.warnings.clone_from(&self.scope.warnings);
         let asking = self.scope.topics.iter().map(|topic| self.evidence(&topic.name)).collect();
         let all = several(asking).await;
+        // After the replicas, so that a topic which is deleted meanwhile is listed.
+        let deleted = Deleted::mark(&self.client, &self.scope, true).await;
         let searches = searches
             && all.iter().flatten().all(|it| it.awaited().is_none())
             && all.iter().flatten().any(|it| !it.erasures.is_empty());
         for (topic, evidence) in self.scope.topics.iter().zip(all) {
             let counts = match evidence {
                 Ok(evidence) => self.check_topic(topic, evidence, searches, &mut receipt).await,
-                Err(error) => Err(error),
+                Err(error) => Err(deleted.explain(&topic.name, error)),
             };
             let (missed_records, newer_records) = counts.as_ref().ok().copied().flatten().unzip();
             let error = self.failed.get(&topic.name).cloned().or(counts.err());
@@ -227,6 +239,7 @@ impl Eraser {
             let error = Some(no_match());
             receipt.topics.push(TopicReceipt { topic, missed_records: None, newer_records: None, error });
         }
+        receipt.places.extend(deleted.places());
         places::add_unreached(&self.scope, &mut receipt);
         receipt.add_up();
         receipt

@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 mod calls;
+mod deleted;
 mod eraser;
 mod evidence;
 mod forms;

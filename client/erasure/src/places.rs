@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flowstone_client::Client;
-use flowstone_client::copies::{ErasedPartition, PlaceState};
+use flowstone_client::copies::{ErasedPartition, PlaceKind, PlaceState};
 use flowstone_client::keys::ErasureState::{self, Done, Pending, Unknown};
 
 use crate::evidence::Evidence;
@@ -30,13 +30,17 @@ pub(crate) async fn add_copies(client: &Client, scope: &Scope, topic: &str, evid
             return;
         }
     };
-    to.places.extend(copies.places.into_iter().map(|it| Place {
+    // `Deleted` adds the deleted topics, also those of a name that no living topic has.
+    let places = copies.places.into_iter().filter(|place| place.kind != PlaceKind::DeletedTopic);
+    to.places.extend(places.map(|it| Place {
         records: state(it.records),
         until_ms: it.until_ms,
         ..Place::new(topic, it.kind.as_str(), &it.name, state(it.all), it.detail)
     }));
-    for related in copies.related_topics.iter().filter(|name| scope.topics.iter().all(|it| it.name != **name)) {
-        let detail = format!("it shares records with {topic} through a restore; name both topics");
+    for related in copies.related_topics.iter().filter(|name| !scope.has(name)) {
+        let detail = format!(
+            "it shares records with {topic} through a restore, or had that name before it was undeleted; name both topics"
+        );
         to.places.push(Place::new(topic, "topic", related, Pending, detail));
     }
     to.out_of_reach.extend(copies.out_of_reach);
@@ -46,7 +50,8 @@ pub(crate) async fn add_copies(client: &Client, scope: &Scope, topic: &str, evid
 pub(crate) async fn unsearched(client: &Client, topic: &str) -> Vec<String> {
     // This only adds to a report. A receipt shows such a failure.
     let Ok(copies) = client.erasure_copies(topic, &[]).await else { return Vec::new() };
-    let kept = copies.places.iter().find(|it| it.records != PlaceState::Done);
+    let kept =
+        copies.places.iter().find(|place| place.records != PlaceState::Done && place.kind != PlaceKind::DeletedTopic);
     let kept = kept.map(|it| format!("copies of {topic} such as {} {}: {}", it.kind.as_str(), it.name, it.detail));
     kept.into_iter().chain(copies.out_of_reach).map(|place| format!("the search does not cover {place}")).collect()
 }

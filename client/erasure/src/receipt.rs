@@ -5,6 +5,7 @@ use flowstone_client::keys::ErasureState::{self, Done, Pending, Unknown};
 use flowstone_client::keys::ReplicaErasure;
 use serde::Serialize;
 
+use crate::deleted;
 use crate::key::Key;
 use crate::report::code_and_message;
 
@@ -34,7 +35,8 @@ pub struct Receipt {
     pub topics: Vec<TopicReceipt>,
     /// The replicas of each partition that has an erasure. Each has the worst state of all keys, and the highest end.
     pub replicas: Vec<Replica>,
-    /// The backups and holds that still have something, the mirrors, and topics that share records by a restore.
+    /// The backups and holds that still have something, the mirrors, the deleted topics that can come back, and topics
+    /// that share records or have had the same name.
     pub places: Vec<Place>,
     /// Sentences that name the copies which the cluster can neither erase nor check.
     pub out_of_reach: Vec<String>,
@@ -90,7 +92,8 @@ pub struct Replica {
 pub struct Place {
     /// The topic whose records it has.
     pub topic: String,
-    /// `backup`, `hold`, `replaced_objects`, `mirror`, `topic`, or `unknown` for copies that could not be checked.
+    /// `backup`, `hold`, `replaced_objects`, `mirror`, `topic`, `deleted_topic`, or `unknown` for copies that could not
+    /// be checked.
     pub kind: &'static str,
     /// Its name or number.
     pub name: String,
@@ -108,6 +111,12 @@ impl Receipt {
     /// Returns whether the cluster is known to have no erasure of any key in any topic.
     pub fn is_never_erased(&self) -> bool {
         self.replicas.is_empty() && self.topics.iter().all(|topic| topic.error.is_none())
+    }
+
+    /// Returns a sentence for each deleted topic that may have the records, with its time and the command that purges it.
+    pub fn deleted_topics(&self) -> impl Iterator<Item = String> {
+        let places = self.places.iter().filter(|place| place.kind == deleted::KIND);
+        places.map(|place| deleted::sentence(place.until_ms, &place.detail))
     }
 
     /// Leaves the keys' own bytes out. Their hashes stay.

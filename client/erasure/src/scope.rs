@@ -17,6 +17,9 @@ pub(crate) struct Scope {
     pub(crate) topics: Vec<Topic>,
     /// The patterns that match no topic.
     pub(crate) unmatched: Vec<String>,
+    /// The names of deleted topics that a pattern matches, and that no living topic has.
+    pub(crate) deleted: BTreeSet<String>,
+    pub(crate) has_dead_letters: bool,
     /// The dead-letter topics that the request leaves out.
     pub(crate) left_out: BTreeSet<String>,
     pub(crate) origins: Origins,
@@ -34,7 +37,7 @@ pub(crate) struct Topic {
 
 impl Scope {
     pub(crate) async fn of(client: &Client, request: &Request) -> Result<Self> {
-        let mut scope = Self::default();
+        let mut scope = Self { has_dead_letters: request.has_dead_letters, ..Self::default() };
         let named = scope.named(client, &request.topics).await?;
         let mut sources: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         sources.extend(named.iter().cloned().zip(std::iter::repeat(BTreeSet::new())));
@@ -68,7 +71,13 @@ impl Scope {
             scope.topics.push(Topic { is_named: named.contains(&name), name, sources: Vec::from_iter(of) });
         }
         scope.topics.sort_by_key(|topic| topic.sources.len());
+        scope.deleted.retain(|name| scope.topics.iter().all(|topic| topic.name != *name));
         Ok(scope)
+    }
+
+    /// Returns whether the keys are erased in the topic `name`.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.topics.iter().any(|topic| topic.name == name)
     }
 
     async fn named(&mut self, client: &Client, arguments: &[String]) -> Result<BTreeSet<String>> {
@@ -83,12 +92,20 @@ impl Scope {
             topics.retain(|topic| pattern.is_match(&topic.name));
             self.unmatched.extend(topics.is_empty().then(|| argument.clone()));
             named.extend(topics.into_iter().map(|topic| topic.name));
+            self.deleted.extend(deleted_names(client).await?.into_iter().filter(|name| pattern.is_match(name)));
         }
         let user = client.security().who_am_i().await?;
         if user.access == AccessMode::Enforce && !user.memberships.iter().any(|role| role == "Role:admin") {
             self.warnings.push(format!("any {hidden} {} may not describe are left out", user.principal));
         }
         Ok(named)
+    }
+}
+
+async fn deleted_names(client: &Client) -> Result<Vec<String>> {
+    match client.admin().list_deleted_topics(None).await {
+        Err(error) if error.code() == ErrorCode::Unsupported => Ok(Vec::new()),
+        listed => Ok(listed?.topics.into_iter().map(|topic| topic.name).collect()),
     }
 }
 

@@ -42,6 +42,8 @@ pub(crate) struct MirrorTopic {
     /// The source that the destination has stored.
     pub(crate) source: pb::MirrorSource,
     pub(crate) standing: Standing,
+    /// The name that the source's topic has now, if it was undeleted under another one.
+    pub(crate) renamed_to: Option<Arc<str>>,
     pub(crate) created_at: Timestamp,
     pub(crate) compaction: Compaction,
     /// The settings that the destination was last asked to have, unless that has failed.
@@ -107,11 +109,21 @@ impl Compaction {
 impl MirrorTopic {
     /// Returns why the whole topic is stopped, if it is.
     pub(crate) fn stopped(&self) -> Option<String> {
+        if let Some(name) = &self.renamed_to
+            && matches!(self.standing, Standing::Foreign(_) | Standing::Missing { gone: true, .. })
+        {
+            return Some(format!(
+                "topic {} was deleted at the source, and has come back as {name}, which gets a mirror of its own; \
+                 promote this mirror topic with `--force`, or delete it",
+                self.source.topic
+            ));
+        }
         match &self.standing {
             Standing::Foreign(why) => Some(why.clone()),
             Standing::Missing { gone: true, .. } => Some(format!(
                 "topic {} was deleted at the source, or the copier's user may no longer describe it; promote the \
-                 mirror topic with `--force`, or delete it",
+                 mirror topic with `--force`, or delete it. Copying goes on if `topic undelete` brings the source back \
+                 under its name",
                 self.source.topic
             )),
             _ => None,

@@ -12,6 +12,7 @@ use serde::Serialize;
 use super::calls::Target;
 use super::index::{address_of, status, topic_with_replicas};
 use crate::connection::any_call::AnyCall;
+use crate::copies::Copies;
 use crate::error::{Error, ErrorCode, Result};
 
 /// Time after which a broker that does not answer counts as unknown.
@@ -101,7 +102,12 @@ impl ReplicaErasure {
 pub(super) fn erase(target: &Target, key: Bytes, validate_only: bool) -> BoxFuture<'_, Result<Erased>> {
     Box::pin(async move {
         let (cluster, name) = (&target.cluster, &target.topic);
-        let topic = cluster.ask_for_topic(name).await?;
+        let topic = match cluster.ask_for_topic(name).await {
+            Err(error) if error.code() == ErrorCode::UnknownTopic => {
+                return Err(with_deleted_topics(target, validate_only, error).await);
+            }
+            topic => topic?,
+        };
         let erase_in = |partition: i32| {
             let request =
                 pb::EraseKeyRequest { topic_id: topic.id.clone(), partition, key: key.clone(), validate_only };
@@ -132,6 +138,18 @@ pub(super) fn erase(target: &Target, key: Bytes, validate_only: bool) -> BoxFutu
         }
         Ok(Erased { had_records })
     })
+}
+
+/// Marks the deleted topics with the name of a missing one, and names them in its `error`.
+async fn with_deleted_topics(target: &Target, validate_only: bool, error: Error) -> Error {
+    let request =
+        pb::MarkDeletedTopicsRequest { topic: target.topic.to_string(), has_dead_letters: false, validate_only };
+    // The erasure has failed in any case.
+    let deleted = Copies::of_deleted(&target.cluster, &request).await.unwrap_or_default();
+    match deleted.places.first() {
+        Some(place) => error.adding(&place.detail),
+        None => error,
+    }
 }
 
 pub(super) async fn call_leader<R: Unary>(target: &Target, partition: i32, request: &R) -> Result<R::Response> {

@@ -67,13 +67,20 @@ impl Topic {
 /// Fails unless `topic` is the one that the table has read.
 pub(crate) fn check_id(topic: &TopicDescription, progress: &Progress) -> Result<()> {
     let (name, ours) = (&topic.name, &progress.topic);
+    if name != ours && topic.topic_id == progress.topic_id {
+        return Err(ErrorKind::Stopped.because(format!(
+            "the table's topic {ours} was undeleted as {name}; `flowstone table resume` with `--topic {name} --at same` \
+             goes on with it"
+        )));
+    }
     if name != ours {
         let message = format!("the table has the records of {ours}, and not of {name}; choose another with `--table`");
         return Err(ErrorKind::Stopped.because(message));
     }
     if topic.topic_id != progress.topic_id {
         return Err(diverged(&format!(
-            "{name} has the id {}, and the table has read {}: it was restored, created again, or is in another cluster",
+            "{name} has the id {}, and the table has read {}: it was restored, created again, or is in another cluster \
+             (`flowstone topic undelete` may bring a deleted one back)",
             topic.topic_id, progress.topic_id
         )));
     }
@@ -111,7 +118,11 @@ pub(crate) fn cursor(position: Position) -> Cursor {
 pub(crate) fn of_cluster(error: flowstone_client::Error) -> Error {
     let kind = match error.code() {
         ErrorCode::LogDiverged => return diverged(&error.to_string()),
-        ErrorCode::UnknownTopic => ErrorKind::NotFound,
+        ErrorCode::UnknownTopic => {
+            let hint =
+                "if it was deleted by mistake, `flowstone topic undelete` may bring it back, and the table goes on";
+            return ErrorKind::NotFound.because(format!("{error}; {hint}"));
+        }
         ErrorCode::PermissionDenied | ErrorCode::Unauthenticated => ErrorKind::Denied,
         // The next check of the topic names the offsets, unless another writer has committed them.
         ErrorCode::OffsetOutOfRange | ErrorCode::UnknownPartition | ErrorCode::TimedOut => ErrorKind::Unavailable,

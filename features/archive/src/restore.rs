@@ -114,7 +114,9 @@ impl Restorer {
         let table = self.controller.table();
         // The sweeps of another cluster do not know this cluster's backups, so a hold on its backup stays.
         let own = table.archive().holds().filter(|hold| Some(hold.id.backup.cluster) == table.cluster_id());
-        for hold in own.filter(|hold| hold.after_backup < newest_whole).copied().collect::<Vec<_>>() {
+        let needless =
+            own.filter(|hold| hold.after_backup < newest_whole && !backup::hold::is_awaited(&table, hold.id));
+        for hold in needless.copied().collect::<Vec<_>>() {
             backup::delete_hold_in(&*self.store, hold.id.backup.cluster, hold.id).await?;
             self.controller.command(MetadataCommand::Archive(ArchiveCommand::ForgetHold(hold.id))).await?;
         }

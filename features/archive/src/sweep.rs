@@ -8,6 +8,9 @@
 //! 4. It deletes the objects that nothing names, if the previous sweep found them unnamed too. A reader or a replica
 //!    that lags thus has an interval in which its objects stay.
 //!
+//! A deleted topic that can come back has no leaders to ask. So all objects in its folder, and in those of its origins,
+//! stay until it is purged. The backup's metadata has each topic as a living or a deleted one, whenever that changes.
+//!
 //! No step compares clocks. What is garbage stays garbage, so a controller that is deposed meanwhile does no harm.
 
 mod erasures;
@@ -168,9 +171,10 @@ async fn read_named(controller: &Controller, prefixes: &[Prefix], taken: &Taken,
 
 /// Returns the topics whose erasures a restore may need.
 fn restorable_topics(named: &Named, taken: &Taken, swept: &[ClusterId]) -> BTreeSet<TopicId> {
-    let origins = taken.table.topics().flat_map(|topic| topic.origins.iter());
+    let topics = || taken.table.topics().chain(taken.table.deleted_topics().all().map(|deleted| &deleted.topic));
+    let origins = topics().flat_map(|topic| topic.origins.iter());
     let foreign = origins.filter(|origin| !swept.contains(&origin.backup.cluster)).map(|origin| origin.topic);
-    taken.table.topics().map(|topic| topic.id).chain(foreign).chain(named.topics.iter().copied()).collect()
+    topics().map(|topic| topic.id).chain(foreign).chain(named.topics.iter().copied()).collect()
 }
 
 fn unreadable(error: Error) -> Error {

@@ -9,6 +9,9 @@ const AUDIT: Answer = LeftOut("each cluster has its own; to keep them, read `__a
 const ERASURES: Answer = Partly(
     "a key that was erased after the backup is back if that was below feature level 5, or with `--without-erasures`",
 );
+const DELETED: Answer = LeftOut(
+    "only their own cluster can undelete them; `flowstone topic restore` takes one from a backup before its deletion",
+);
 const PINS: Answer = LeftOut("restored partitions get other brokers; `flowstone partition move` pins them again");
 
 pub(crate) fn backup(kind: Kind) -> Answer {
@@ -30,6 +33,7 @@ pub(crate) fn backup(kind: Kind) -> Answer {
         | Kind::Pins => Carried,
         Kind::Records => ARCHIVED,
         Kind::AuditLog => AUDIT,
+        Kind::DeletedTopics => DELETED,
     }
 }
 
@@ -55,6 +59,7 @@ pub(crate) fn cluster_restore(kind: Kind) -> Answer {
         Kind::Erasures => ERASURES,
         Kind::Pins => PINS,
         Kind::AuditLog => AUDIT,
+        Kind::DeletedTopics => DELETED,
     }
 }
 
@@ -73,7 +78,7 @@ pub(crate) fn topic_restore(kind: Kind) -> Answer {
             "the registry belongs to the whole cluster; `flowstone schema import --from URL` copies another one",
         ),
         Kind::Acls => LeftOut("the ACLs that this cluster has for the topic's name apply; see `flowstone acl list`"),
-        Kind::Users | Kind::Roles | Kind::Quotas | Kind::ClusterSettings | Kind::AuditLog => {
+        Kind::Users | Kind::Roles | Kind::Quotas | Kind::ClusterSettings | Kind::AuditLog | Kind::DeletedTopics => {
             LeftOut("they belong to the whole cluster")
         }
         Kind::Erasures => ERASURES,
@@ -85,6 +90,10 @@ pub(crate) fn restored_setting(group: SettingGroup) -> Answer {
     match group {
         SettingGroup::Keeping => Partly("`retention.ms` is raised if it would delete restored records at once"),
         SettingGroup::Durability => Partly("`min.insync.replicas` is lowered to the majority of the new replicas"),
-        SettingGroup::Tuning | SettingGroup::Keys | SettingGroup::Validation | SettingGroup::Archive => Carried,
+        SettingGroup::Tuning
+        | SettingGroup::Keys
+        | SettingGroup::Validation
+        | SettingGroup::Archive
+        | SettingGroup::Protection => Carried,
     }
 }

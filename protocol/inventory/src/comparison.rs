@@ -22,7 +22,7 @@ pub(crate) fn answer(kind: Kind) -> Answer {
         Kind::ClusterSettings => Partly("`cluster.name` may differ"),
         Kind::Pins => Partly("the pinned partitions are compared, but not their brokers"),
         Kind::Records => Partly("without `--records`, only the first and last offsets are compared"),
-        Kind::AuditLog => LeftOut("each cluster has its own"),
+        Kind::AuditLog | Kind::DeletedTopics => LeftOut("each cluster has its own"),
     }
 }
 
@@ -33,6 +33,7 @@ pub(crate) fn setting(group: SettingGroup) -> Answer {
         | SettingGroup::Keys
         | SettingGroup::Validation
         | SettingGroup::Durability
-        | SettingGroup::Archive => Carried,
+        | SettingGroup::Archive
+        | SettingGroup::Protection => Carried,
     }
 }

@@ -12,7 +12,8 @@ pub(crate) fn answer(kind: Kind) -> Answer {
         | Kind::QueueProgress
         | Kind::Erasures
         | Kind::LostRanges
-        | Kind::AuditLog => LeftOut("the file describes a set-up, and is no backup"),
+        | Kind::AuditLog
+        | Kind::DeletedTopics => LeftOut("the file describes a set-up, and is no backup"),
         Kind::Schemas => LeftOut("the file cannot keep their ids; `flowstone schema import` does"),
         Kind::SchemaSettings => Partly("the file has only the levels of compatibility"),
         Kind::Users => LeftOut("the file has no passwords; use `flowstone user create`"),

@@ -27,6 +27,9 @@ pub(crate) fn copier(kind: Kind) -> Answer {
         ),
         Kind::Pins => LeftOut("they name the brokers of one cluster"),
         Kind::AuditLog => LeftOut("each cluster has its own"),
+        Kind::DeletedTopics => {
+            LeftOut("only their own cluster can undelete them; a mirror topic stays when its source is deleted")
+        }
     }
 }
 
@@ -52,9 +55,10 @@ pub fn removal(kind: Kind) -> Answer {
         Kind::Users | Kind::Roles | Kind::Acls | Kind::Quotas => {
             Partly("the copier removes its copies, and leaves what is the destination's own")
         }
-        Kind::TopicSettings | Kind::Queues | Kind::QueueProgress | Kind::SchemaSettings | Kind::LostRanges => Carried,
+        Kind::TopicSettings => Partly("a protected copy stays protected"),
+        Kind::Queues | Kind::QueueProgress | Kind::SchemaSettings | Kind::LostRanges => Carried,
         Kind::ClusterSettings => LeftOut("the copier never relaxes `security.access`"),
-        Kind::Erasures | Kind::Pins | Kind::AuditLog => copier(kind),
+        Kind::Erasures | Kind::Pins | Kind::AuditLog | Kind::DeletedTopics => copier(kind),
     }
 }
 
@@ -69,5 +73,6 @@ pub(crate) fn setting(group: SettingGroup) -> Answer {
             "`everything = true` in the copier's file copies them, and lowers `min.insync.replicas` to a majority",
         ),
         SettingGroup::Archive => LeftOut("each cluster has its own archive; `topic` in the copier's file sets them"),
+        SettingGroup::Protection => Partly("the copier turns it on, but never off, since that may begin the disaster"),
     }
 }

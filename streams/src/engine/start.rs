@@ -70,7 +70,12 @@ pub(super) fn position(
         }
         Some(record) if record.topic_id != layout.topic_id(topic) && restored_end.is_none() => {
             let what = "the topic was deleted and created again".to_owned();
-            return stop(what, &format!("keep the state and read the new topic: {accept}"));
+            let way = format!(
+                "keep the state and read the new topic: {accept}; or delete the new topic, and bring the old one back \
+                 with `topic undelete --id {}`",
+                record.topic_id
+            );
+            return stop(what, &way);
         }
         Some(record) if group.is_current && group.cursor.map(|cursor| cursor.offset) != Some(record.offset) => {
             let theirs = match group.cursor {

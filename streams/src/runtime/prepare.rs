@@ -159,7 +159,11 @@ async fn sources(client: &Client, plan: &Plan) -> Result<BTreeMap<String, Existi
     }
     let commands: String =
         missing.iter().map(|topic| format!("\n  flowstone topic create {}", quoted(topic))).collect();
-    let message = format!("app `{}` needs topics that do not exist. Create them:{commands}", plan.name);
+    let message = format!(
+        "app `{}` needs topics that do not exist. If one was deleted by mistake, `flowstone topic undelete` may bring it \
+         back, and the app goes on. Otherwise create them:{commands}",
+        plan.name
+    );
     Err(Error::new(ErrorKind::Setup, message))
 }
 

@@ -64,6 +64,10 @@ async fn held(client: &Client, topics: &[TopicDescription], kind: Kind) -> Resul
         }
         Kind::LostRanges => partitions(|partition| !partition.lost.is_empty()),
         Kind::Pins => partitions(|partition| partition.pinned),
+        Kind::DeletedTopics => match admin.list_deleted_topics(None).await {
+            Err(error) if error.code() == flowstone_client::ErrorCode::Unsupported => None,
+            listed => some_of(std::collections::BTreeSet::from_iter(listed?.topics.iter().map(|topic| &topic.name))),
+        },
         Kind::AuditLog => {
             some_of(admin.list_all_topics().await?.iter().map(|it| &it.name).filter(|it| *it == "__audit"))
         }

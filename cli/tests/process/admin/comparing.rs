@@ -121,7 +121,7 @@ fn case(kind: Kind) -> Option<(&'static str, &'static str, &'static str)> {
             "holed/0",
         ),
         Kind::Pins => ("describe --topic jobs", "b partition move jobs 0 --to 1", "jobs/0"),
-        Kind::AuditLog => return None,
+        Kind::AuditLog | Kind::DeletedTopics => return None,
     })
 }
 

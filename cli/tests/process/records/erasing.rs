@@ -17,6 +17,44 @@ fn one_command_erases_a_person_from_all_places() {
     frozen_topic_is_named_and_the_rest_is_erased(&broker);
     encoded_keys_are_found_and_a_missed_one_is_not_called_done(&broker);
     dead_letters_of_other_topics_stay_and_are_named(&broker);
+    deleted_topics_are_marked_and_named_until_their_purge(&broker);
+}
+
+fn deleted_topics_are_marked_and_named_until_their_purge(broker: &Daemon) {
+    broker.run(&["cluster", "config", "set", "undelete.window=1d"]).ok();
+    let deleted = ["crm-again", "crm-gone", "letters", "named"];
+    for topic in deleted {
+        broker.run(&["topic", "create", topic, "-p", "1"]).ok();
+        broker.feed(&["produce", topic, "-k", ":"], b"ann:secret\n").ok();
+    }
+    broker.run(&["topic", "delete", "crm-again", "crm-gone", "named", "--yes"]).ok();
+    broker.run(&["topic", "create", "crm-again", "-p", "1"]).ok();
+    broker.feed(&["produce", "crm-again", "-k", ":"], b"ann:secret\n").ok();
+    broker.run(&["queue", "create", "crm", "--topic", "crm-again", "--dead-letters", "letters"]).ok();
+    broker.run(&["topic", "delete", "letters", "--yes"]).ok();
+    let erase = |topics: &str, more: &[&str]| broker.run(&[&["key", "erase", topics, "ann"], more].concat());
+
+    erase("crm-.*", &["--dry-run"]).fails(0, &["topic purge crm-again", "topic purge crm-gone", "topic purge letters"]);
+    broker.run(&["topic", "undelete", "crm-gone"]).ok();
+    broker.run(&["topic", "delete", "crm-gone", "--yes"]).ok();
+    erase("crm-.*", &["--yes", "--wait"]).ok();
+    erase("named", &["--yes"]).fails(3, &["topic purge named"]);
+    for topic in deleted {
+        broker.run(&["topic", "undelete", topic, "--as", "back"]).fails(1, &["--without-erasures"]);
+    }
+
+    let listed = || {
+        let receipt = erase("crm-.*", &["--status", "-o", "json"]).json();
+        let places = receipt["places"].as_array().expect("a list").iter();
+        places.filter(|place| place["kind"] == "deleted_topic" && place["all"] == "pending").count()
+    };
+    assert_eq!(listed(), 3);
+    broker.run(&["topic", "undelete", "crm-again", "--as", "sibling", "--without-erasures"]).ok();
+    for topic in ["crm-gone", "letters"] {
+        broker.run(&["topic", "purge", topic, "--yes"]).ok();
+    }
+    assert_eq!(listed(), 0);
+    erase("crm-again", &["--dry-run"]).fails(0, &["sibling was called crm-again"]);
 }
 
 fn dead_letters_of_other_topics_stay_and_are_named(broker: &Daemon) {

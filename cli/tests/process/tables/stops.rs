@@ -34,6 +34,27 @@ fn retention_and_another_topic_id_stop_until_resume() {
 }
 
 #[test]
+fn table_goes_on_with_an_undeleted_topic_also_under_another_name() {
+    let site = Site::new("-p 1");
+    site.run("cluster config set undelete.window=1d").ok();
+    site.produce(2);
+    site.copy();
+    site.produce(3);
+    site.run("topic delete t --yes").ok();
+    site.run("table run t --once").fails(3, &["topic undelete"]);
+    site.run("topic undelete t").ok();
+    assert_eq!(site.copy(), 3);
+
+    site.produce(4);
+    site.run("topic delete t --yes").ok();
+    site.run("topic undelete t --as u").ok();
+    site.run("table run u --table t --once").fails(1, &["--topic u --at same"]);
+    site.run("table resume t --topic u --at same --yes").ok();
+    site.run("table run u --table t --once").ok();
+    assert_eq!(site.describe()["rows"], 9);
+}
+
+#[test]
 fn log_that_has_lost_copied_records_stops_until_resume() {
     let mut site = Site::new("-p 1");
     let shell = |site: &mut Site, script: &str| {

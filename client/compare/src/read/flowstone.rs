@@ -66,7 +66,7 @@ impl<'a> Reader<'a> {
                 _ => Err(format!("losses are not recorded below feature level {LOST_RANGES_LEVEL}")),
             },
             (Kind::Pins, _) => Ok(topics.pins()),
-            (Kind::AuditLog, _) => Err("it is not read".to_owned()),
+            (Kind::AuditLog | Kind::DeletedTopics, _) => Err("it is not read".to_owned()),
         }
     }
 

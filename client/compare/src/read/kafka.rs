@@ -77,7 +77,7 @@ impl<'a> Reader<'a> {
             (Kind::Roles | Kind::Pins, _) => self.of_kafka(Facts::absent(Absent::Kind("Kafka has none"))),
             (Kind::ClusterSettings, _) => self.of_kafka(Facts::absent(Absent::Kind("Kafka has other settings"))),
             (Kind::Erasures | Kind::LostRanges, _) => self.of_kafka(Facts::default()),
-            (Kind::AuditLog, _) => Err("it is not read".to_owned()),
+            (Kind::AuditLog | Kind::DeletedTopics, _) => Err("it is not read".to_owned()),
         }
     }
 

@@ -64,6 +64,7 @@ pub(super) fn take_mirror(cx: &mut Context, topics: &mut Topics, destination: &D
             name: listed.name.as_str().into(),
             source: source.clone(),
             standing: Standing::Waiting,
+            renamed_to: None,
             created_at: Timestamp::new(origin.created_at_ms),
             compaction: Compaction::default(),
             settings: None,
@@ -123,6 +124,7 @@ pub(super) fn take_source(cx: &mut Context, topics: &mut Topics, listing: &Listi
             topic.partitions.iter_mut().for_each(|partition| partition.copy.forget_end());
         }
         topic.standing = standing;
+        topic.renamed_to = renamed_to(topic, &listing.cluster);
         let found = found.filter(|_| matches!(topic.standing, Standing::Copied(_)));
         if let Some((source, Some(settings))) = found {
             topic.compaction.note(cx, tombstone_time(settings), has_other_gaps(settings));
@@ -151,6 +153,17 @@ pub(super) fn take_source(cx: &mut Context, topics: &mut Topics, listing: &Listi
             cx.is_outdated |= source.is_some_and(|source| source.leader.is_none());
         }
     }
+}
+
+/// Returns the name under which the source's topic of a stopped `mirror` was undeleted.
+fn renamed_to(mirror: &MirrorTopic, cluster: &Cluster) -> Option<Arc<str>> {
+    let is_stopped = matches!(mirror.standing, Standing::Missing { .. } | Standing::Foreign(_));
+    if !is_stopped || *cluster.id != mirror.source.cluster_id {
+        return None;
+    }
+    let id = TopicId::from_slice(&mirror.source.topic_id)?;
+    let renamed = cluster.topics.iter().find(|topic| topic.id == id && *topic.name != mirror.source.topic)?;
+    Some(Arc::clone(&renamed.name))
 }
 
 fn standing(

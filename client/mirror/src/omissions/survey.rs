@@ -153,6 +153,8 @@ impl Survey {
                 // The listings have shown these.
                 Kind::Topics | Kind::TopicSettings | Kind::Records | Kind::LostRanges => continue,
                 Kind::GroupOffsets | Kind::Queues | Kind::QueueProgress => continue,
+                // A Flowstone cluster that keeps deleted topics has a census.
+                Kind::DeletedTopics => Some(false),
                 Kind::Schemas => has_registry.then_some(true),
                 Kind::SchemaSettings | Kind::ClusterSettings => None,
                 Kind::Users => link.password_users().await.ok().map(|users| !users.is_empty()),

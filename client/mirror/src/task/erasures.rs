@@ -141,7 +141,7 @@ impl Erasures {
     async fn pass(&self) -> Result<Pass, Failure> {
         let (mut topics, mut pass) = (self.topics.lock().await, Pass::default());
         let to = self.destination.client().await?;
-        let mut mirrors = self.mirrors(to).await?;
+        let mirrors = self.mirrors(to).await?;
         if mirrors.is_empty() {
             return Ok(pass);
         }
@@ -149,8 +149,10 @@ impl Erasures {
         let Some(from) = self.source.client(&cluster, self.timeout).await? else {
             return Ok(Pass { is_unsupported: true, ..pass });
         };
-        let listed: BTreeSet<Option<TopicId>> = cluster.topics.iter().map(|topic| Some(topic.id)).collect();
-        mirrors.retain(|(_, mirror)| listed.contains(&TopicId::from_slice(&mirror.topic_id)));
+        // A topic that was undeleted under another name still has its id, and its old mirror still has its keys.
+        let names: BTreeMap<TopicId, &str> = cluster.topics.iter().map(|topic| (topic.id, &*topic.name)).collect();
+        let named = |mirror: pb::KnownMirror| Some((*names.get(&TopicId::from_slice(&mirror.topic_id)?)?, mirror));
+        let mirrors: Vec<_> = mirrors.into_iter().filter_map(named).collect();
         let present: BTreeSet<_> = mirrors.iter().map(|(_, mirror)| ids(mirror)).collect();
         topics.retain(|ids, _| present.contains(ids));
         let copying = from.mirrors().copying();
@@ -173,14 +175,14 @@ impl Erasures {
         Ok(pass)
     }
 
-    /// Returns the mirror's topics, each with its name at the source.
-    async fn mirrors(&self, to: &Client) -> Result<Vec<(String, pb::KnownMirror)>, Failure> {
+    /// Returns the mirror's topics.
+    async fn mirrors(&self, to: &Client) -> Result<Vec<pb::KnownMirror>, Failure> {
         let request = pb::ListMirrorsRequest { name: self.file.name.clone(), with_partitions: false };
         let listed = to.mirrors().copying().list(request).await?.mirrors;
         let mirrors = listed.into_iter().flat_map(|mirror| mirror.topics).filter_map(|topic| {
             let origin = topic.origin?;
             let source = origin.source?;
-            let mirror = pb::KnownMirror {
+            Some(pb::KnownMirror {
                 topic_id: source.topic_id,
                 cluster_id: to.cluster_id(),
                 mirror: origin.mirror,
@@ -189,8 +191,7 @@ impl Erasures {
                 repeats: self.file.erasures,
                 is_promoted: origin.promoted_at_ms != 0,
                 ..Default::default()
-            };
-            Some((source.topic, mirror))
+            })
         });
         Ok(mirrors.collect())
     }
@@ -227,7 +228,7 @@ fn ids(mirror: &pb::KnownMirror) -> (Bytes, Bytes) {
 }
 
 fn registration(
-    mirrors: &[(String, pb::KnownMirror)],
+    mirrors: &[(&str, pb::KnownMirror)],
     topics: &BTreeMap<(Bytes, Bytes), TopicErasures>,
 ) -> pb::RegisterMirrorRequest {
     let with_progress = mirrors.iter().map(|(_, mirror)| {

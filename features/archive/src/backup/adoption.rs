@@ -1,7 +1,10 @@
 //! The two calls by which an operator lets sweeps delete more: adopting a cluster, and releasing a hold.
 
+use std::collections::BTreeSet;
+
 use flowstone_coordination::metadata::archive::Hold;
 use flowstone_coordination::metadata::commands::ArchiveCommand;
+use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, Timestamp, pb};
 
 use super::controller::{Controller, Purpose};
@@ -196,6 +199,15 @@ pub(super) async fn release(
     Ok(response)
 }
 
+/// Returns the name of a deleted topic that was restored from another cluster's objects under `hold`.
+fn deleted_user(table: &MetadataTable, own: ClusterId, hold: &HoldFile) -> Option<String> {
+    let foreign = hold.objects.iter().filter(|name| name.cluster != own);
+    let held: BTreeSet<_> = foreign.map(|name| name.tp.topic).collect();
+    let mut deleted = table.deleted_topics().all().map(|deleted| &deleted.topic);
+    let user = deleted.find(|topic| topic.origins.iter().any(|origin| held.contains(&origin.topic)))?;
+    Some(user.name.clone())
+}
+
 /// Refuses if this cluster needs a hold. `taken` is what its metadata knows of the hold, and `file` is the hold unless
 /// that is damaged.
 async fn check_needless(
@@ -212,6 +224,11 @@ async fn check_needless(
         return Err(refused(
             "this cluster needs the hold until it has a complete backup; run `flowstone backup create`",
         ));
+    }
+    if let Some(topic) = file.and_then(|file| controller.with_table(|table| deleted_user(table, own, file))) {
+        return Err(refused(format!(
+            "the deleted topic `{topic}` needs the hold if it comes back; run `flowstone topic purge {topic} --yes` first"
+        )));
     }
     // This cluster's backups keep objects only from its own sweeps.
     let ids = backups.iter().map(|it| it.id).collect();

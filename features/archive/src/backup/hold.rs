@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use flowstone_coordination::metadata::archive::HoldId;
+use flowstone_coordination::metadata::archive::{BackupId, HoldId};
+use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{ClusterId, Error, Offset, Timestamp, TopicPartition, pb};
 use flowstone_storage::ObjectName;
 use prost::Message;
@@ -33,6 +34,16 @@ pub struct HoldFile {
     pub objects: Vec<ObjectName>,
     /// What the restore has gone without. A controller that takes the restore over reports it from here.
     pub omissions: Omissions,
+}
+
+/// Returns whether a partition has yet to begin from the files that `hold` keeps. A complete backup does not rule that
+/// out, since it leaves out the topics that are deleted at its time.
+pub(crate) fn is_awaited(table: &MetadataTable, hold: HoldId) -> bool {
+    let deleted = table.deleted_topics().all().map(|deleted| &deleted.topic);
+    let mut entries = table.topics().chain(deleted).flat_map(|topic| topic.entries());
+    // A backup may take a cut from the files of an earlier one, which has a lower number.
+    let is_held = |cut: &BackupId| cut.cluster == hold.backup.cluster && cut.number <= hold.backup.number;
+    entries.any(|(_, entry)| entry.leader().is_none() && entry.restored().is_some_and(|cut| is_held(&cut.backup)))
 }
 
 /// What the archive has lost of a backup that is restored.

@@ -69,17 +69,21 @@ pub struct Kept {
 #[derive(Clone, Debug)]
 struct Kinship {
     name: String,
+    former_names: Arc<[String]>,
     /// The topic's id, and those of its origins.
     ids: Vec<TopicId>,
 }
 
 impl Kinship {
     fn of(topic: &Topic) -> Self {
-        Self { name: topic.name.clone(), ids: topic.origins.iter().map(|it| it.topic).chain([topic.id]).collect() }
+        let ids = topic.origins.iter().map(|origin| origin.topic).chain([topic.id]).collect();
+        Self { name: topic.name.clone(), former_names: Arc::clone(&topic.former_names), ids }
     }
 
     fn matches(&self, other: &Self) -> bool {
-        self.name == other.name || self.ids.iter().any(|id| other.ids.contains(id))
+        self.name == other.name
+            || self.former_names.contains(&other.name)
+            || self.ids.iter().any(|id| other.ids.contains(id))
     }
 }
 
@@ -149,6 +153,11 @@ impl Keepers {
                 deleted_topics.insert(deleted.map(|it| it.name));
             }
         }
+        // Sweeps leave the objects of a deleted topic, and those of its origins, while it can come back.
+        let kin = table.deleted_topics().all().filter(|deleted| Kinship::of(&deleted.topic).matches(&search.kinship));
+        if let Some(purged_at) = kin.map(|deleted| deleted.deletion.until).max() {
+            replaced.until = search.swept_after(purged_at);
+        }
         keepers.push(replaced);
         Ok(Kept { keepers, deleted_topics })
     }
@@ -159,6 +168,7 @@ impl Keepers {
         let folders = search.store.folders(&prefix).await?;
         let mut ids: BTreeSet<TopicId> = folders.iter().filter_map(|name| name.parse().ok()).collect();
         let mut seen = self.seen.lock();
+        seen.extend(search.table.deleted_topics().all().map(|deleted| (deleted.topic.id, Kinship::of(&deleted.topic))));
         seen.retain(|id, _| ids.contains(id));
         for topic in search.table.topics() {
             Kinship::of(topic).ids.iter().for_each(|id| _ = ids.remove(id));

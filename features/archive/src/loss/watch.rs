@@ -113,6 +113,8 @@ impl Watch {
     fn add_backup(&self, contents: &Contents) {
         if let Some(findings) = &mut *self.findings.lock() {
             findings.lacks.insert(contents.id, contents.lack(&findings.names));
+            // An undeleted topic may need objects that were lost while no partition did.
+            findings.awaits_backup |= !contents.among(&findings.names).is_empty();
             // Either there is one more damaged backup, or retention, a trim or a deletion has ended the loss.
             findings.awaits_backup |= findings.basis.objects > 0;
         }

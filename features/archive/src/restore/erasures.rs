@@ -62,7 +62,9 @@ impl Restorer {
         }
         let from = source.loaded.manifest.summary.id.cluster;
         let is_deleted = table.cluster_id() == Some(from) && topic.is_some_and(|id| table.topic(id).is_none());
-        if is_deleted && !Folder::Erasures(from).list(&*self.store, None).await?.is_empty() {
+        let deleted = topic.and_then(|id| table.deleted_topics().get(id));
+        let has_missed = deleted.is_some_and(|deleted| deleted.missed_erasure_at.is_some());
+        if has_missed || (is_deleted && !Folder::Erasures(from).list(&*self.store, None).await?.is_empty()) {
             let text = "this cluster has erased keys, and erasures do not reach a deleted topic; repeat in the restored \
                         topic those that came after its deletion";
             source.omissions.warnings.push(text.to_owned());
@@ -109,7 +111,9 @@ impl Restorer {
                 let damage = match read_erasures(&*self.store, &*self.env, &file.key).await {
                     Err(error) if error.code == ErrorCode::CorruptLog => Some(error),
                     keys => {
-                        for erased in lacking(cut, file.step.history, keys?) {
+                        let mut keys = keys?;
+                        keys.retain(|erased| !is_overtaken(erased, backup.0, file.tp.topic));
+                        for erased in lacking(cut, file.step.history, keys) {
                             later.keys.entry(file.tp).or_default().push(for_copy(erased, self.env.now()));
                         }
                         None
@@ -158,6 +162,16 @@ pub(super) fn left_out(loaded: &Loaded, topic: Option<TopicId>) -> impl Iterator
 
 fn names<'a>(loaded: &Loaded, partitions: impl Iterator<Item = &'a TopicPartition>) -> Option<String> {
     some_of(partitions.filter_map(|tp| Some(&loaded.table.topic(tp.topic)?.name)).collect::<BTreeSet<_>>())
+}
+
+/// Returns whether `erased` is from a time in which `topic` was deleted, and the backup from after its return.
+///
+/// A restored topic erases all offsets of its deleted origin. An administrator can still bring that origin back, with
+/// `--without-erasures`. The key may then get new records, which the erasure must not take.
+fn is_overtaken(erased: &ErasedKey, loaded: &Loaded, topic: TopicId) -> bool {
+    erased.end == Offset::new(i64::MAX)
+        && loaded.table.topic(topic).is_some_and(|topic| !topic.former_names.is_empty())
+        && erased.finding.at.is_some_and(|at| at < loaded.manifest.summary.at)
 }
 
 /// Returns what `cut` lacks of `keys`, which were erased in the history `of`.

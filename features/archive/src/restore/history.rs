@@ -79,10 +79,12 @@ impl Restorer {
         let scanned = self.scan(&backups, &describe, progress).await?;
         // Of another cluster, only the newest backup says which topics exist.
         let table = self.controller.table();
-        let present = match table.cluster_id() == Some(cluster) {
-            true => named(&table, name).map(|topic| topic.id),
-            false => (scanned.iter().find_map(|(_, read)| read.as_ref().ok()).and_then(Option::as_ref))
-                .and_then(|topic| TopicId::from_slice(&topic.topic_id)),
+        let newest = scanned.iter().find_map(|(_, read)| read.as_ref().ok()).and_then(Option::as_ref);
+        let newest = newest.and_then(|topic| TopicId::from_slice(&topic.topic_id));
+        // An undeleted topic may have another name by now.
+        let exists = |id: TopicId| match table.cluster_id() == Some(cluster) {
+            true => table.topic(id).is_some(),
+            false => newest == Some(id),
         };
         let mut topics = BTreeMap::new();
         for (number, read) in scanned {
@@ -93,7 +95,11 @@ impl Restorer {
         }
         list.backups.retain_mut(|backup| {
             backup.topic = topics.remove(&backup.number);
-            backup.topic.as_mut().map(|it| it.deleted = TopicId::from_slice(&it.topic_id) != present).is_some()
+            backup
+                .topic
+                .as_mut()
+                .map(|it| it.deleted = !TopicId::from_slice(&it.topic_id).is_some_and(exists))
+                .is_some()
         });
         list.topic = name.to_owned();
         Ok(())

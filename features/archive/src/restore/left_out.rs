@@ -42,6 +42,9 @@ pub(super) fn of_cluster(table: &MetadataTable, old: &MetadataTable, settings: &
         Kind::Erasures => later_erasures(old, topics()),
         Kind::Pins => pins(topics()),
         Kind::AuditLog => some_of(old.topic_named(AUDIT_TOPIC).map(|topic| &topic.name)),
+        Kind::DeletedTopics => {
+            some_of(BTreeSet::from_iter(old.deleted_topics().all().map(|deleted| &deleted.topic.name)))
+        }
         // The plan has warnings of its own for these, with each topic's cause.
         Kind::Topics | Kind::TopicSettings | Kind::Records => None,
         Kind::GroupOffsets
@@ -94,6 +97,7 @@ pub(super) fn of_topic(table: &MetadataTable, loaded: &Loaded, old: &Topic, name
         // The plan has warnings of its own for the first three, and the answer counts the groups.
         Kind::Topics | Kind::TopicSettings | Kind::Records | Kind::GroupOffsets | Kind::LostRanges => None,
         // These are no part of a topic.
+        Kind::DeletedTopics => None,
         Kind::SchemaSettings | Kind::Users | Kind::Roles | Kind::Quotas | Kind::ClusterSettings | Kind::AuditLog => {
             None
         }

@@ -135,6 +135,13 @@ impl Restorer {
             ..plan.summary()
         };
         summary.warnings.extend(left_out::of_topic(table, loaded, old, target.name));
+        summary.warnings.extend(table.deleted_topics().get(old.id).map(|deleted| {
+            format!(
+                "the cluster still keeps the deleted topic, which also has the records from after the backup; \
+                 `flowstone topic undelete {} --id {}` brings it back, with `--as NAME` if its name is taken",
+                deleted.topic.name, old.id
+            )
+        }));
         (command, summary)
     }
 }

@@ -9,7 +9,7 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::named::Named;
 use crate::backup::controller::Taken;
-use crate::backup::hold::HoldFile;
+use crate::backup::hold::{HoldFile, is_awaited};
 
 /// The objects that existed before a sweep's backup, with their sizes.
 pub(super) type Listing = BTreeMap<ObjectName, u64>;
@@ -20,19 +20,23 @@ pub(super) struct Judged {
     own: ClusterId,
     /// Partitions that exist, and whose leaders were not confirmed.
     unconfirmed: BTreeSet<TopicPartition>,
-    /// Topics from which a partition that missed the backup was restored. It uses objects in their folders.
+    /// Topics whose folders may have objects that a partition uses, and that the backup lacks. They are the origins of
+    /// the topics that missed it, the deleted topics that can come back, and their origins.
     continued: BTreeSet<TopicId>,
 }
 
 impl Judged {
     pub(super) fn new(taken: &Taken) -> Self {
-        let partitions = taken.table.entries().map(|(_, tp, _)| tp);
-        let missing = taken.missing.iter().filter_map(|tp| taken.table.topic(tp.topic));
-        Self {
-            own: taken.manifest.summary.id.cluster,
-            unconfirmed: partitions.filter(|tp| !taken.confirmed.contains(tp)).collect(),
-            continued: missing.flat_map(|topic| topic.origins.iter().map(|origin| origin.topic)).collect(),
-        }
+        let table = &taken.table;
+        let partitions = table.entries().map(|(_, tp, _)| tp);
+        let unconfirmed: BTreeSet<_> = partitions.filter(|tp| !taken.confirmed.contains(tp)).collect();
+        // A topic that is deleted during the backup is not `missing`, but it may come back.
+        let uncut = unconfirmed.iter().filter_map(|tp| table.topic(tp.topic)).filter(|topic| topic.had_local_limit);
+        let missing = taken.missing.iter().filter_map(|tp| table.topic(tp.topic));
+        let deleted = || table.deleted_topics().all().map(|deleted| &deleted.topic);
+        let origins = missing.chain(uncut).chain(deleted()).flat_map(|topic| topic.origins.iter());
+        let continued = origins.map(|origin| origin.topic).chain(deleted().map(|topic| topic.id)).collect();
+        Self { own: taken.manifest.summary.id.cluster, unconfirmed, continued }
     }
 
     /// Returns the listed objects that nothing names, and that no partition can be using.
@@ -48,7 +52,8 @@ impl Judged {
 /// Returns whether `hold` is this cluster's, and the backup `taken` names all that the restored partitions still use.
 pub(super) fn is_covered(hold: &HoldFile, taken: &Taken) -> bool {
     let (number, mut holds) = (taken.manifest.summary.id.number, taken.table.archive().holds());
-    taken.missing.is_empty() && holds.any(|own| own.id == hold.id && own.after_backup < number)
+    let is_older = holds.any(|own| own.id == hold.id && own.after_backup < number);
+    taken.missing.is_empty() && is_older && !is_awaited(&taken.table, hold.id)
 }
 
 /// Returns the partitions that have objects, although their topics are not archived any more.

@@ -74,6 +74,21 @@ async fn source_made_again_stops_the_app_with_both_ways_out() {
     assert_says(&soon("the failure", running.failed()).await, ErrorKind::Setup, &["flowstone topic create words"]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn app_goes_on_with_its_undeleted_source_and_counts_each_record_once() {
+    let scene = three_of_four().await;
+    scene.command("flowstone cluster config set undelete.window=1d");
+    let running = scene.start(counting(scene.app("state"))).await;
+    scene.expect_of(&running, &counts(&[("a", 4)])).await;
+    scene.command("flowstone topic delete words --yes");
+    assert_says(&soon("the failure", running.failed()).await, ErrorKind::Setup, &["flowstone topic undelete"]);
+
+    scene.command("flowstone topic undelete words");
+    until("the topic", async || scene.brokers.client.topic_id("words").await.is_ok()).await;
+    scene.send(["a"]).await;
+    scene.run_to(counting(scene.app("state")), &counts(&[("a", 5)])).await;
+}
+
 /// Retention moves the start of a log as a trim does.
 #[tokio::test(flavor = "multi_thread")]
 async fn unread_records_that_are_gone_stop_the_app_and_are_named() {

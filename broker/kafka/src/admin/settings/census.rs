@@ -99,5 +99,6 @@ fn held(call: &Call, kind: Kind, in_registry: InRegistry<'_>) -> Vec<String> {
             pinned.filter_map(|topic| shown(&topic.name)).collect()
         }
         Kind::AuditLog => unnamed(node.table.with(|table| table.topic_named(AUDIT_TOPIC).is_some())),
+        Kind::DeletedTopics => unnamed(node.table.with(|table| table.deleted_topics().all().next().is_some())),
     }
 }

@@ -96,6 +96,10 @@ impl Run {
 
     async fn status(&self) -> Outcome {
         let receipt = self.look(!self.args.no_search).await;
+        if receipt.replicas.is_empty() {
+            // Such a receipt is not printed.
+            warn(receipt.deleted_topics());
+        }
         if receipt.is_never_erased() {
             let message = format!(
                 "records of {} were never erased from {}; --dry-run shows whether there are any",

@@ -1,0 +1,93 @@
+//! The deleted topics that an erasure covers. It cannot reach their records, so it marks and names them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flowstone_client::copies::Copies;
+use flowstone_client::keys::ErasureState::{Pending, Unknown};
+use flowstone_client::{Client, Error, ErrorCode, Result};
+use flowstone_notation::moment::rfc3339;
+use flowstone_protocol::pb;
+use futures::FutureExt;
+
+use crate::calls::several;
+use crate::receipt::Place;
+use crate::scope::Scope;
+
+/// The kind of their places in a receipt.
+pub(crate) const KIND: &str = "deleted_topic";
+
+/// The cluster's answer for each name that a request covers.
+pub(crate) struct Deleted(BTreeMap<String, Result<Copies>>);
+
+impl Deleted {
+    /// Looks the deleted topics up. Unless `dry_run` is set, only an administrator can bring them back afterwards.
+    pub(crate) async fn mark(client: &Client, scope: &Scope, dry_run: bool) -> Self {
+        let names: BTreeSet<&String> = scope.topics.iter().map(|topic| &topic.name).chain(&scope.deleted).collect();
+        let mut calls = Vec::new();
+        for name in names {
+            let has_dead_letters = scope.has_dead_letters;
+            let request =
+                pb::MarkDeletedTopicsRequest { topic: name.clone(), has_dead_letters, validate_only: dry_run };
+            calls.push(async move { (name.clone(), client.mark_deleted_topics(&request).await) }.boxed());
+        }
+        Self(several(calls).await.into_iter().collect())
+    }
+
+    /// Returns why the deleted topics of `name` are unknown, or are not marked.
+    pub(crate) fn error(&self, name: &str) -> Option<Error> {
+        self.0.get(name)?.as_ref().err().cloned()
+    }
+
+    /// Adds the deleted topics of `name` to an `error` that says that there is no such topic.
+    pub(crate) fn explain(&self, name: &str, error: Error) -> Error {
+        let Some(Ok(copies)) = self.0.get(name).filter(|_| error.code() == ErrorCode::UnknownTopic) else {
+            return error;
+        };
+        let Some(newest) = copies.places.iter().max_by_key(|place| place.until_ms) else { return error };
+        let message = format!("{}; {}", error.message(), sentence(newest.until_ms, &newest.detail));
+        flowstone_protocol::Error::new(flowstone_protocol::ErrorCode::UnknownTopic, message).with_topic(name).into()
+    }
+
+    /// Returns a place for each deleted topic, and for each name whose deleted topics are unknown.
+    pub(crate) fn places(&self) -> Vec<Place> {
+        let mut places = Vec::<Place>::new();
+        let mut ids = BTreeSet::new();
+        for (name, answer) in &self.0 {
+            match answer {
+                Ok(copies) => {
+                    for place in copies.places.iter().filter(|place| ids.insert(place.name.clone())) {
+                        let pending = Place::new(name, KIND, &place.name, Pending, place.detail.clone());
+                        places.push(Place { until_ms: place.until_ms, ..pending });
+                    }
+                }
+                Err(error) => {
+                    let detail = format!("deleted topics cannot be listed: {}", error.message());
+                    places.push(Place::new(name, "unknown", "deleted topics", Unknown, detail));
+                }
+            }
+        }
+        places
+    }
+
+    /// Names the deleted topics, and the renamed ones that `scope` lacks.
+    pub(crate) fn warnings(&self, scope: &Scope) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for place in self.places().iter().filter(|place| place.kind == KIND) {
+            warnings.push(sentence(place.until_ms, &place.detail));
+        }
+        for (name, copies) in self.0.iter().filter_map(|(name, answer)| Some((name, answer.as_ref().ok()?))) {
+            for renamed in copies.related_topics.iter().filter(|renamed| !scope.has(renamed)) {
+                warnings.push(format!("{renamed} was called {name} before it was undeleted; name both topics"));
+            }
+        }
+        warnings
+    }
+}
+
+/// Joins a place's `detail` and its time.
+pub(crate) fn sentence(until_ms: Option<i64>, detail: &str) -> String {
+    match until_ms {
+        Some(until_ms) => format!("until {}, {detail}", rfc3339(until_ms)),
+        None => detail.to_owned(),
+    }
+}
