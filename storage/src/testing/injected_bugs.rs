@@ -326,11 +326,18 @@ pub enum Bug {
     DeleteByOwnClock,
     /// Injected bug: a restart ends the wait after a leap of the clock.
     RestartEndsClockWait,
+    /// Injected bug: the controller confirms the markers for a deleted topic without storing them.
+    DropOwedMarkers,
+    /// Injected bug: a producer's later batches and markers do not wait for those that it owes to a partition.
+    OvertakeOwedMarkers,
 }
 
 impl Bug {
     /// The bugs that let a wrong clock decide. The simulator's runs with wrong clocks must find them.
     pub const OF_CLOCKS: [Self; 2] = [Self::DeleteByOwnClock, Self::RestartEndsClockWait];
+
+    /// The bugs that lose the end of a transaction in a deleted topic. The simulator's runs with undelete must find them.
+    pub const OF_UNDELETE: [Self; 2] = [Self::DropOwedMarkers, Self::OvertakeOwedMarkers];
 
     /// The bugs that show when all brokers are slow.
     pub const OF_SLOWNESS: [Self; 2] = [Self::FixedElectionTimeout, Self::HeartbeatWaitsForDisk];

@@ -446,8 +446,9 @@ impl Running {
                     local.is_closing = true;
                     let closed = self.outbox.reply(move |()| Out::Closed { tp });
                     // The files are deleted only if no new replica of the partition follows, because that one may
-                    // continue to use them.
-                    self.shards.shards().close(tp, wanted.is_none(), closed);
+                    // continue to use them. So may the replica of a deleted topic that comes back.
+                    let is_kept = self.view.as_ref().is_some_and(|view| view.keeps_deleted(tp.topic));
+                    self.shards.shards().close(tp, wanted.is_none() && !is_kept, closed);
                 }
             }
             (None, None) => {}
@@ -469,7 +470,7 @@ impl Running {
             }
             (Kind::Metadata, Some(view)) => (LogMachine::metadata_again(view), View::None),
             (Kind::Metadata, None) => {
-                let (machine, view) = LogMachine::metadata(self.release);
+                let (machine, view) = LogMachine::metadata(self.release, plan.undelete_window());
                 self.view = Some(view);
                 (machine, View::None)
             }

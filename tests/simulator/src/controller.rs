@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::coordination::{Command, ControllerUpkeep, METADATA, MetadataView, ReplicaPlace};
-use flowstone_coordination::metadata::commands::MetadataCommand;
+use flowstone_coordination::metadata::commands::{DeletedCommand, MetadataCommand};
 use flowstone_protocol::{BrokerId, DirectoryId, LeaderEpoch, ReplicaId, TopicPartition};
 use flowstone_replication::{Health, Role};
 use flowstone_storage::feature_level;
@@ -12,6 +12,7 @@ use super::broker::broker_id;
 use super::groups::{Kind, ReplicaLocation};
 use super::machine::Listener;
 use super::network::Node;
+use super::undelete::OTHER_NAME;
 use super::world::{Event, World};
 use crate::broker::outbox::Out;
 
@@ -65,7 +66,11 @@ impl World {
         let replicas = self.plan.replicas as i32;
         let topic_of = |group: usize| {
             let tp = self.groups[group].tp;
-            (self.plan.topic_name(Kind::of(tp.topic)), tp.partition.get())
+            let name = match Kind::of(tp.topic) {
+                Kind::Records if self.undeletion.has_other_name => OTHER_NAME,
+                kind => self.plan.topic_name(kind),
+            };
+            (name, tp.partition.get())
         };
         let Some(running) = &self.brokers[to].running else { return };
         let command = match call {
@@ -79,6 +84,8 @@ impl World {
                 let (rack, version) = self.piloting.rack_and_version(broker);
                 Command::register(broker_id(broker), directory, incarnation, release, rack, version)
             }
+            // The end of the run needs the topic.
+            Call::Command(MetadataCommand::Deleted(DeletedCommand::Delete { .. })) if self.is_healing => return,
             Call::Command(command) => Command::metadata(command),
             Call::Leads { broker, tp, replica, epoch } => Command::leads(broker_id(broker), tp, replica, epoch),
             Call::Progress { tp, wanted, removed } => Command::progress(tp, wanted, removed, seed),
@@ -88,7 +95,7 @@ impl World {
                 match self.plan.internal(kind) {
                     Some(topic) => Command::create_internal(topic, id, seed),
                     // A late call must not create a deleted topic again: topics never share an id.
-                    None if kind == Kind::Temporary && was_created => return,
+                    None if (kind == Kind::Temporary || self.plan.undeletes) && was_created => return,
                     None => Command::create_topic(kind.topic(), id, partitions, replicas, settings, seed),
                 }
             }
@@ -171,6 +178,7 @@ impl World {
         for command in upkeep.due(&view, self.plan.assigns(METADATA), now, seed) {
             self.command(broker, command);
         }
+        self.write_owed_markers(broker);
         self.steer(broker, status.term, &view);
     }
 
@@ -179,6 +187,7 @@ impl World {
     pub(crate) fn operate(&mut self) {
         self.operate_archive();
         self.operate_autopilot();
+        self.operate_undelete();
         for (kind, partitions) in self.plan.topics() {
             let is_early = self.plan.is_created_late(kind) && self.feature_level < feature_level::NEWEST;
             if is_early || self.plan.created_at(kind).is_none_or(|at| self.now < at) {

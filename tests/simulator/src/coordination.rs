@@ -99,8 +99,9 @@ impl LogMachine {
     }
 
     /// Returns the state machine of the metadata partition, and a view of its committed state. `release` is the highest
-    /// feature level that the broker supports.
-    pub(crate) fn metadata(release: u32) -> (Self, MetadataView) {
+    /// feature level that the broker supports. A cluster that this machine bootstraps keeps deleted topics for
+    /// `undelete_window`.
+    pub(crate) fn metadata(release: u32, undelete_window: Duration) -> (Self, MetadataView) {
         let rules = MetadataRules {
             topics_max: 100,
             partitions_per_topic_max: 100,
@@ -109,6 +110,7 @@ impl LogMachine {
             internal_partitions: 1,
             broker_keys: Vec::new(),
             upgrade_wait: Default::default(),
+            undelete_window,
             control_format: ControlFormat::WithoutOffset,
             topic_defaults: Default::default(),
         };
@@ -397,6 +399,11 @@ impl MetadataView {
                 recovered: entry.recovered().map(|recovered| (recovered.replica, recovered.from)).or(restored),
             })
         })
+    }
+
+    /// Returns whether the topic is deleted, and can come back.
+    pub(crate) fn keeps_deleted(&self, topic: TopicId) -> bool {
+        self.0.with(|table| table.deleted_topics().get(topic).is_some())
     }
 
     /// Returns the replicas of the metadata partition that never vote.

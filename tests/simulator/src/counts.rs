@@ -26,11 +26,14 @@ macro_rules! counts {
 impl Counts {
     /// Returns the kinds of events that have not occurred: those of runs with the autopilot for the `prefix`
     /// `autopilot_`, those of runs with a queue for `queue_`, those of runs with all features for `combined_`, those of
-    /// runs with erasures for `erasure_`, and all others for an empty one.
+    /// runs with erasures for `erasure_`, those of runs with undelete for `undelete_`, and all others for an empty one.
     pub fn missing(&self, prefix: &str) -> Vec<&'static str> {
         let missing = self.all().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name);
         let prefix_of = |name: &str| {
-            ["autopilot_", "queue_", "combined_", "erasure_"].into_iter().find(|it| name.starts_with(it)).unwrap_or("")
+            ["autopilot_", "queue_", "combined_", "erasure_", "undelete_"]
+                .into_iter()
+                .find(|it| name.starts_with(it))
+                .unwrap_or("")
         };
         missing.filter(|name| prefix_of(name) == prefix).collect()
     }
@@ -422,4 +425,16 @@ counts! {
     erasure_tombstones_expired,
     /// Number of times that an object was searched for erased records.
     erasure_objects_searched,
+    /// Number of deletions of a topic that can come back.
+    undelete_deletions,
+    /// Number of times that it came back.
+    undelete_returns,
+    /// Number of those in which it got another name than its first.
+    undelete_renames,
+    /// Number of attempts to store a marker for a deleted topic.
+    undelete_markers_owed,
+    /// Number of confirmed writes of a stored commit marker.
+    undelete_owed_commits_written,
+    /// Number of additions and markers that had to wait for a deleted topic, or for a stored marker.
+    undelete_waits,
 }

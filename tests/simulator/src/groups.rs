@@ -319,6 +319,7 @@ impl World {
             for group in 0..self.metadata() {
                 match view.partition(self.groups[group].tp) {
                     Some(partition) if !self.groups[group].is(&partition) => self.on_wanted(group, &partition),
+                    None if view.keeps_deleted(self.groups[group].tp.topic) => {}
                     None if !self.groups[group].wanted.is_empty() => self.on_topic_deleted(group),
                     _ => {}
                 }
@@ -331,6 +332,7 @@ impl World {
                 self.on_archive_metadata(view);
             }
             self.on_mirror_metadata(view);
+            self.on_undelete_metadata(view);
         }
         self.tell(broker);
     }

@@ -22,7 +22,8 @@
 //! checked at the end), `archive` (uploads, backups, sweeps and restores), `features` (runs with mirrors and a key index),
 //! `autopilot` (runs in which the cluster moves its replicas by itself), `queues` (runs with a queue and its workers),
 //! `moves` (runs in which a zone fails during a move), `combined` (runs with backups, mirrors, a queue, keys and moves),
-//! `erasures` (runs in which keys are erased), `slowness` (runs in which one fault hits all brokers).
+//! `erasures` (runs in which keys are erased), `slowness` (runs in which one fault hits all brokers), `undelete`
+//! (runs in which a deleted topic comes back).
 
 #![forbid(unsafe_code)]
 
@@ -56,6 +57,7 @@ mod time;
 mod trace;
 mod transactions;
 mod transcript;
+mod undelete;
 mod vanishing;
 mod ways_out;
 mod world;

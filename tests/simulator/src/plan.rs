@@ -283,6 +283,8 @@ pub struct Plan {
     pub combined: Option<CombinedPlan>,
     /// Whether the run consists of one move, during which a zone fails.
     pub has_move: bool,
+    /// Whether the main topic is deleted and comes back, several times.
+    pub undeletes: bool,
     /// Settings of a run that consists of one fault of all brokers; `None` in other runs.
     pub slowness: Option<SlownessPlan>,
     /// Whether every event is printed.
@@ -333,6 +335,7 @@ impl Plan {
             erasures: None,
             combined: None,
             has_move: false,
+            undeletes: false,
             slowness: None,
             prints: false,
         }
@@ -426,6 +429,7 @@ impl Plan {
             erasures: None,
             combined: None,
             has_move: false,
+            undeletes: false,
             slowness: None,
             prints: false,
         }

@@ -7,13 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::coordination::{Answered, Command, EndTurn, Joining, TransactionUpkeep};
+use crate::coordination::{Answered, Command, EndTurn, Joining, METADATA, TransactionUpkeep};
 use bytes::Bytes;
+use flowstone_coordination::metadata::commands::{DeletedCommand, MetadataCommand};
+use flowstone_coordination::metadata::owed_markers::OwedMarker;
 use flowstone_coordination::transactions::commands::{Added, AdditionKind};
 use flowstone_coordination::transactions::pause::Pause;
 use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::{
-    BatchHeader, Error, ErrorCode, Marker, ProducerEpoch, ProducerId, TopicPartition, TransactionNumber,
+    BatchHeader, Error, ErrorCode, Marker, ProducerEpoch, ProducerId, TopicId, TopicPartition, TransactionNumber,
 };
 use flowstone_replication::{Acks, Permit, Produce, Produced};
 use flowstone_storage::feature_level;
@@ -124,6 +126,8 @@ pub(crate) enum Errand {
     /// Writes a transaction's commit or abort marker to the partition `tp`. With `begins_next`, the partition belongs
     /// to the producer's next transaction too.
     Mark { tp: TopicPartition, marker: Marker, begins_next: bool },
+    /// Lets the controller store the markers for partitions of a deleted topic.
+    Owe { topic: TopicId, markers: Vec<OwedMarker> },
 }
 
 /// What a broker does next when one of its transaction-related calls to another broker has succeeded.
@@ -138,6 +142,8 @@ pub(crate) enum Purpose {
     /// Record that the transaction's commit or abort marker was written to the partition `tp`. Then continue with the
     /// remaining markers.
     Marked { turn: u64, tp: TopicPartition },
+    /// Remove the marker `owed` from the metadata, because the partition `tp` has it now.
+    Owed { tp: TopicPartition, owed: OwedMarker },
 }
 
 /// Transaction work in progress on one broker, including its unanswered calls to other brokers.
@@ -219,6 +225,9 @@ impl World {
         if let Some(&(_, number)) = running.transacting.added.get(&(tp, owner.0)).filter(|added| added.0 == owner.1) {
             return self.append(broker, operation, tp, batch, header, number);
         }
+        if let Err(error) = self.check_may_add(broker, &[tp], owner.0) {
+            return self.answer(broker, operation, Answer::Produced(Err(error)));
+        }
         let until = self.now + ADD_MAX;
         let purpose = Purpose::Write { operation, tp, batch, header, until };
         self.errand(broker, Errand::Add { id, owner, tp, group: None, version }, purpose, Duration::ZERO);
@@ -288,6 +297,9 @@ impl World {
         let command = match ask {
             Ask::Init { id } | Ask::InitOnce { id } => Command::init_transactions(id, TRANSACTION_TIMEOUT, fresh),
             Ask::Add { id, owner, tps, group } => {
+                if let Err(error) = self.check_may_add(broker, tps, owner.0) {
+                    return self.refuse_addition(broker, operation, error);
+                }
                 Command::add_to_transaction(id, *owner, tps, group.as_deref(), AdditionKind::Explicit)
             }
             Ask::End { id, owner, commit, begins_next, version } => {
@@ -300,6 +312,14 @@ impl World {
         let it = &self.brokers[broker];
         let (Some(running), Some(handle)) = (&it.running, it.handle(tp)) else { return };
         handle.command(command, running.outbox.reply(move |result| Out::Asked { operation, result }));
+    }
+
+    /// Refuses a client's addition of partitions. A client stays with a broker that answers so, which must therefore be
+    /// the coordinator.
+    fn refuse_addition(&mut self, broker: usize, operation: u64, error: Error) {
+        let coordinator = self.group_with(Kind::Transactions).and_then(|group| self.leader_of(group));
+        let error = if coordinator == Some(broker) { error } else { nobody_there() };
+        self.answer(broker, operation, Answer::Asked(Err(error)));
     }
 
     pub(crate) fn on_asked(&mut self, broker: usize, operation: u64, result: Commanded) {
@@ -341,6 +361,7 @@ impl World {
                 self.groups[group].tp
             }
             Errand::Mark { tp, .. } => *tp,
+            Errand::Owe { .. } => METADATA,
         };
         let group = self.group_of(tp);
         let leader = self.leader_of(group).filter(|_| !self.random.one_in(15));
@@ -370,9 +391,18 @@ impl World {
             self.held[to].push(Event::Errand { to, from, life, number, errand });
             return;
         }
+        let allowed = match &errand {
+            Errand::Add { owner, tp, .. } => self.check_may_add(to, &[*tp], owner.0),
+            Errand::Mark { tp, marker, .. } => self.check_may_mark(to, *tp, *marker),
+            Errand::Owe { .. } => Ok(()),
+        };
+        if let Err(error) = allowed {
+            return self.send_errand_done(to, from, life, number, Err(error));
+        }
         let at = match &errand {
             Errand::Add { .. } => self.group_with(Kind::Transactions).map(|group| self.groups[group].tp),
             Errand::Mark { tp, .. } => Some(*tp),
+            Errand::Owe { .. } => Some(METADATA),
         };
         let it = &self.brokers[to];
         let (Some(running), Some(handle)) = (&it.running, at.and_then(|tp| it.handle(tp))) else {
@@ -390,6 +420,14 @@ impl World {
                     Out::ErrandDone { to: from, life, number, result }
                 });
                 handle.command(command, reply);
+            }
+            Errand::Owe { topic, markers } => {
+                let command = MetadataCommand::Deleted(DeletedCommand::OweMarkers { topic, markers });
+                let reply = running.outbox.reply(move |result: Commanded| {
+                    let result = result.and_then(|answer| answer).map(|_| None);
+                    Out::ErrandDone { to: from, life, number, result }
+                });
+                handle.command(Command::metadata(command), reply);
             }
             Errand::Mark { tp, marker, .. } if Kind::of(tp.topic) == Kind::Groups => {
                 let reply =
@@ -506,6 +544,7 @@ impl World {
                 Err(error) => self.answer(broker, operation, Answer::Asked(Err(error))),
             },
             Purpose::Marked { turn, tp } => self.on_marked(broker, turn, tp, &result.map(drop)),
+            Purpose::Owed { tp, owed } => self.on_owed_marker_sent(broker, tp, owed, result.map(drop)),
         }
         self.after(broker);
     }
@@ -587,12 +626,10 @@ impl World {
         for tp in left {
             let is_torn = is_injected(Bug::TearTransactions) && tp.partition.get() > 0;
             let marker = Marker { commit: marker.commit && !is_torn, ..marker };
-            self.errand(
-                broker,
-                Errand::Mark { tp, marker, begins_next },
-                Purpose::Marked { turn: number, tp },
-                Duration::ZERO,
-            );
+            match self.errand_for_marker(broker, tp, marker, begins_next) {
+                Ok(errand) => self.errand(broker, errand, Purpose::Marked { turn: number, tp }, Duration::ZERO),
+                Err(error) => self.on_marked(broker, number, tp, &Err(error)),
+            }
         }
     }
 

@@ -40,6 +40,7 @@ use super::queues::Queueing;
 use super::time::{LocalClock, RATE_ONE};
 use super::trace::Trace;
 use super::transcript::Transcripts;
+use super::undelete::Undeletion;
 use crate::broker::host::Hosting;
 use crate::broker::outbox::{Answer, Out};
 use crate::clients::callers::Callers;
@@ -120,6 +121,7 @@ pub struct World {
     pub(crate) piloting: Piloting,
     pub(crate) queueing: Queueing,
     pub(crate) erasure_ledger: ErasureLedger,
+    pub(crate) undeletion: Undeletion,
     pub(crate) effects: Effects,
     pub(crate) strikes: Strikes,
     pub(crate) behind: Option<Behind>,
@@ -185,6 +187,7 @@ impl World {
             piloting: Piloting::new(&plan),
             queueing: Queueing::default(),
             erasure_ledger: ErasureLedger::default(),
+            undeletion: Undeletion::default(),
             effects: Effects::default(),
             strikes: Strikes::default(),
             behind: None,
@@ -982,6 +985,7 @@ impl World {
                 })
         };
         (0..self.groups.len()).filter(|&group| !self.groups[group].is_absent()).all(is_group_well)
+            && self.undeletion.is_over()
             && self.clients.iter().all(Client::is_done)
     }
 }

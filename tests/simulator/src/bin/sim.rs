@@ -49,7 +49,7 @@ struct Arguments {
     /// Whether the cluster has an archive; by default, this depends on the seed.
     #[arg(long, conflicts_with = "coordinators")]
     archive: Option<bool>,
-    /// Run only seeds with these features (`mirrors,keys`, one of them, `autopilot`, `queues`, `moves`, `erasures`, `clocks`, `folders`, `slowness` or `all`); by default, some seeds have the first two.
+    /// Run only seeds with these features (`mirrors,keys`, one of them, `autopilot`, `queues`, `moves`, `erasures`, `undelete`, `clocks`, `folders`, `slowness` or `all`); by default, some seeds have the first two.
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["coordinators", "archive"])]
     with: Vec<Feature>,
     /// Number of seeds to run in parallel.
@@ -78,6 +78,8 @@ enum Feature {
     Moves,
     /// Erasures of keys. Such runs have no other feature but the archive.
     Erasures,
+    /// A topic that is deleted and comes back, with transactions and a group. Such runs have no other feature.
+    Undelete,
     /// Clocks that are far off, with retention. Such runs have no other feature.
     Clocks,
     /// Files that vanish under all brokers. Such runs have no other feature.
@@ -97,6 +99,7 @@ impl Arguments {
             _ if self.with.contains(&Feature::Queues) => Plan::with_queue(seed),
             _ if self.with.contains(&Feature::Moves) => Plan::with_move(seed),
             _ if self.with.contains(&Feature::Erasures) => Plan::with_erasures(seed),
+            _ if self.with.contains(&Feature::Undelete) => Plan::with_undelete(seed),
             _ if self.with.contains(&Feature::Clocks) => Plan::with_wrong_clocks(seed),
             _ if self.with.contains(&Feature::Folders) => Plan::with_vanishing(seed),
             _ if self.with.contains(&Feature::Slowness) => Plan::with_slowness(seed),
@@ -162,6 +165,7 @@ fn bugs_named(names: &str) -> Vec<Bug> {
         &Bug::OF_QUEUES,
         &Bug::OF_MOVES,
         &Bug::OF_ERASURES,
+        &Bug::OF_UNDELETE,
         &Bug::OF_CLOCKS,
         &Bug::OF_FOLDERS,
         &Bug::OF_SLOWNESS,
@@ -181,6 +185,7 @@ fn find_injected(arguments: &Arguments, name: &str) -> std::process::ExitCode {
         Feature::Queues => Bug::OF_QUEUES.to_vec(),
         Feature::Moves => Bug::OF_MOVES.to_vec(),
         Feature::Erasures => Bug::OF_ERASURES.to_vec(),
+        Feature::Undelete => Bug::OF_UNDELETE.to_vec(),
         Feature::Clocks => Bug::OF_CLOCKS.to_vec(),
         Feature::Folders => Bug::OF_FOLDERS.to_vec(),
         Feature::Slowness => Bug::OF_SLOWNESS.to_vec(),
@@ -281,6 +286,7 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
         [Feature::Autopilot] => "autopilot_",
         [Feature::Queues] => "queue_",
         [Feature::Erasures] => "erasure_",
+        [Feature::Undelete] => "undelete_",
         [Feature::All] => "combined_",
         _ => "",
     };

@@ -229,7 +229,7 @@ impl World {
                 member: it.id(),
                 epoch: 0,
                 instance: it.instance.clone(),
-                topic: Kind::Records.topic().to_owned(),
+                topics: self.plan.subscription(),
                 session_timeout: SESSION_TIMEOUT,
                 rebalance_timeout: SESSION_TIMEOUT,
                 owned: Vec::new(),

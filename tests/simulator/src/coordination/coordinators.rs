@@ -181,8 +181,8 @@ pub(crate) struct Joining {
     pub epoch: i32,
     /// Instance id of a static member. Empty for a dynamic member.
     pub instance: String,
-    /// Topic to which the member subscribes.
-    pub topic: String,
+    /// Topics to which the member subscribes.
+    pub topics: Vec<String>,
     /// Time without a heartbeat after which the coordinator removes the member.
     pub session_timeout: Duration,
     /// Time in which the member must give up partitions that the coordinator takes away from it.
@@ -265,7 +265,7 @@ impl Command {
             host: String::new(),
             identity: None,
             rack: String::new(),
-            subscription: Subscription { topics: vec![joining.topic.clone()], pattern: String::new() },
+            subscription: Subscription { topics: joining.topics.clone(), pattern: String::new() },
             assignor: String::new(),
             session_timeout_ms: millis(joining.session_timeout),
             rebalance_timeout_ms: millis(joining.rebalance_timeout),

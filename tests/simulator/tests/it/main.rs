@@ -9,6 +9,7 @@
 //! - `queues`: the same with a queue.
 //! - `moves`: the same with a zone that fails during a move.
 //! - `erasures`: the same with erased keys.
+//! - `undelete`: the same with a deleted topic that comes back.
 //! - `slowness`: the same with one fault of all brokers.
 //! - `vanishing`: the same with files that are deleted under all brokers.
 //! - `clocks`: the same with clocks that are far off.
@@ -37,5 +38,6 @@ mod queues;
 mod scenarios;
 mod simulator;
 mod slowness;
+mod undelete;
 mod vanishing;
 mod ways_out;
