@@ -76,7 +76,7 @@ class Broker:
         expect(report["requests"] > 0 and report["errors"] == 0, f"requests failed:\n{printed}")
         stored = int(self.flowstone("consume", "posted", "--from", "-1", "-n", 1, "-f", "%o")) + 1
         expect(stored >= report["requests"] * records, f"only {stored} records are stored:\n{printed}")
-        self.flowstone("topic", "delete", "posted", "--yes")
+        self.flowstone("topic", "delete", "posted", "--yes", "--now")
         return report
 
 

@@ -35,7 +35,7 @@ def locked(context: Context) -> str:
     expect_in("x-amz-server-side-encryption: aws:kms", head)
     expect_in("x-amz-object-lock-mode: compliance", head)
 
-    old.cli("topic", "delete", "deleted", "--yes")
+    old.cli("topic", "delete", "deleted", "--yes", "--now")
     wait_for("a sweep", lambda: swept not in bucket.files())
     expect(swept in versions(bucket, "Version"), "the sweep has removed a locked version")
     old.cli("cluster", "config", "set", "archive.sweep_interval=1h", "backup.retention=1d")

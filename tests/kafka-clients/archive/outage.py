@@ -42,7 +42,7 @@ def outage(context: Context) -> str:
 
     expect(any("/objects/" in key for key in bucket.files()), "the bucket has no objects")
     for topic in ("old", "load"):
-        cluster.cli("topic", "delete", topic, "--yes")
+        cluster.cli("topic", "delete", topic, "--yes", "--now")
     wait_for("a bucket without objects", lambda: not any("/objects/" in key for key in bucket.files()))
     left = bucket.files()
     latency = produced["latency_ms"]

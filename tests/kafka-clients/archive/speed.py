@@ -46,7 +46,7 @@ def bench(cluster: Cluster, mode: str, topic: str, records: int, *options: objec
 def produce(cluster: Cluster, settings: dict[str, str], records: int, *options: object) -> dict[str, Any]:
     cluster.create_topic("load", 1, settings)
     report = bench(cluster, "produce", "load", records, *options)
-    cluster.cli("topic", "delete", "load", "--yes")
+    cluster.cli("topic", "delete", "load", "--yes", "--now")
     os.sync()
     return report
 
@@ -115,7 +115,7 @@ def in_directory(context: Context) -> str:
         # A partition with a large backlog misses a backup, and the command fails.
         wait_for("a complete backup", lambda: context.start(cluster.command("backup", "create")).wait() == 0)
         took = time.monotonic() - began
-        cluster.cli("topic", "delete", "backlog", "--yes")
+        cluster.cli("topic", "delete", "backlog", "--yes", "--now")
         return RECORDS_PER_GIB * RECORD_BYTES / took / 1e6
 
     def copy() -> float:
@@ -185,7 +185,7 @@ def four_gib(context: Context) -> str:
         cluster.cli("topic", "restore", topic, "--as", "restored")
         cluster.cli("consume", "restored", "-n", 1)
         took = time.monotonic() - began
-        cluster.cli("topic", "delete", "restored", "--yes")
+        cluster.cli("topic", "delete", "restored", "--yes", "--now")
         return took
 
     tiered, local = (lambda: add_replica("large")), (lambda: add_replica("local"))

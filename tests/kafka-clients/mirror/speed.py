@@ -68,7 +68,7 @@ def catch_up(context: Context, kafka: str, cluster: Cluster, records: int, serve
     ended, _ = watch.until(copier, f"{name}.load", records)
     memory = peak_mib(copier)
     copier.stop()
-    cluster.cli("topic", "delete", f"{name}.load", "--yes")
+    cluster.cli("topic", "delete", f"{name}.load", "--yes", "--now")
     return records * RECORD_BYTES / (ended - began) / 1e6, memory
 
 
@@ -85,7 +85,7 @@ def catching_up(context: Context) -> str:
     def produce() -> float:
         os.sync()
         report = bench(destination, "produce", "direct", BACKLOG, "--partitions", PARTITIONS)
-        destination.cli("topic", "delete", "direct", "--yes")
+        destination.cli("topic", "delete", "direct", "--yes", "--now")
         return report["mb_per_second"]
 
     def copy() -> float:

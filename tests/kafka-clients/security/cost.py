@@ -64,7 +64,7 @@ class Bench:
 
         reports = {"single": bench("e2e", "single", 100), "small": bench("produce", "small", 100)}
         reports |= {"large": bench("produce", "large", 1000), "read": bench("consume", "large", 1000)}
-        cluster.cli("topic", "delete", "bench-.*", "--yes")
+        cluster.cli("topic", "delete", "bench-.*", "--yes", "--now")
         # Otherwise the next variant would share the disk with what this one has not flushed.
         os.sync()
         return reports
