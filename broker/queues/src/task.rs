@@ -25,7 +25,6 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 
-use flowstone_broker_node::clock;
 use flowstone_coordination::limits::Limit;
 use flowstone_coordination::metadata::commands::unknown_queue;
 use flowstone_coordination::metadata::queues::Queue;
@@ -150,7 +149,7 @@ impl Task {
 
     fn now(&self) -> Now {
         // In this order, a pause between the two readings makes a delayed record late, not early.
-        Now { wall: clock::now(), monotonic: self.began.elapsed() }
+        Now { wall: self.queues.node.control.clocks.majority_time(), monotonic: self.began.elapsed() }
     }
 
     fn poll(&mut self) {

@@ -7,7 +7,7 @@
 //! | deletion by age | the earliest; none after a leap ahead, or while a live broker has never answered |
 //! | new timestamps | the broker's own, unless it is known to be behind |
 //! | refusing a producer's timestamp | the latest |
-//! | who must not lead | the majority's |
+//! | who must not lead; the end of a delay, a maintenance or a transaction's timeout | the majority's |
 
 mod own;
 mod peer;
@@ -71,6 +71,8 @@ pub struct Comparison {
     pub ignored: BTreeSet<BrokerId>,
     /// The time on the middle one of the clocks that count, or on the later of two.
     pub median: Option<Timestamp>,
+    /// Whether most brokers agree with the median.
+    pub has_majority: bool,
     /// Whether the brokers in `apart` give up their leaderships. That takes a majority that agrees with the median.
     pub moves_leaders: bool,
     /// The brokers whose clocks are far from the median.
@@ -170,6 +172,19 @@ impl Clocks {
         Report { wall: self.own.at, standing }
     }
 
+    /// Returns the own clock's reading `wall` at the moment `now`, or the majority's time if that is far from it. Clocks
+    /// that have leapt do not outvote one that has not. A jump has no effect even before the next [`Self::step`].
+    pub fn majority_time(&self, now: Instant, wall: Timestamp) -> Timestamp {
+        let is_backed = |median: &Timestamp| {
+            let mut steady = self.others().chain([self.report()]).filter(|report| report.standing != Standing::Doubted);
+            steady.any(|report| distance(report.wall, *median) <= APART_MAX)
+        };
+        let median = self.comparison.median.filter(|_| self.comparison.has_majority).filter(is_backed);
+        let witnessed = self.own.leap.and_then(|_| self.witnesses().map(|witness| witness.wall).min());
+        let majority = witnessed.or(median).map(|time| time.after(now.saturating_duration_since(self.now)));
+        majority.filter(|majority| distance(*majority, wall) > APART_MAX).unwrap_or(wall)
+    }
+
     /// Returns the state to store for the next start.
     pub fn last_run(&self) -> LastRun {
         self.own
@@ -204,7 +219,8 @@ impl Clocks {
         // A broker of an older release would delete by its own clock, and give each leadership back.
         let mut reports = self.peers.values().filter_map(|peer| peer.report(self.now));
         let do_all_compare = reports.all(|report| report.standing != Standing::Unknown);
-        Comparison { times, ignored, median, moves_leaders: has_majority && do_all_compare, apart, awaited }
+        let moves_leaders = has_majority && do_all_compare;
+        Comparison { times, ignored, median, has_majority, moves_leaders, apart, awaited }
     }
 
     /// Returns the other brokers' clocks that count.

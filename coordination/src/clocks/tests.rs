@@ -125,6 +125,31 @@ fn earliest_clock_deletes_latest_admits_and_majority_leads() {
 }
 
 #[test]
+fn delays_end_by_the_majority_and_else_by_the_own_clock() {
+    let rows: [(&[i64], &[i64]); 5] = [
+        (&[MONTH], &[MONTH]),
+        (&[0, MONTH], &[0, MONTH]),
+        (&[0, 0, MONTH], &[0, 0, 0]),
+        (&[0, 0, -DAY], &[0, 0, 0]),
+        (&[0, -DAY, MONTH], &[0, -DAY, MONTH]),
+    ];
+    let errors_of = |cluster: &Cluster| -> Vec<i64> {
+        let time_of = |broker: usize| cluster.brokers[broker].majority_time(cluster.now, cluster.wall(broker));
+        (0..cluster.brokers.len()).map(|broker| cluster.error_of(time_of(broker))).collect()
+    };
+    for (errors, expected) in rows {
+        assert_eq!(errors_of(&Cluster::new(errors)), expected, "{errors:?}");
+    }
+    let mut cluster = Cluster::new(&[0, 0, 0]);
+    cluster.errors[2] = MONTH;
+    cluster.now += MINUTE * 5;
+    assert_eq!(errors_of(&cluster), [0, 0, 0], "a jump between two steps");
+    cluster.errors[1] = MONTH;
+    cluster.run(2);
+    assert_eq!(errors_of(&cluster), [0, 0, 0], "two clocks have leapt");
+}
+
+#[test]
 fn broker_that_has_not_heard_a_live_one_deletes_nothing() {
     let mut cluster = Cluster::new(&[0, MONTH, MONTH]);
     cluster.cut_off = Some(0);

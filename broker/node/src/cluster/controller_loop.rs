@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_coordination::metadata::table::MetadataTable;
+use flowstone_coordination::metadata::upkeep;
 use futures::future::BoxFuture;
 
 use super::controller_client::ControllerClient;
@@ -55,7 +56,9 @@ async fn run_due_commands(control: &Arc<ControllerClient>, incarnation: u64) {
     control.verdicts.with_degraded(|verdicts| control.state.find_degraded(&table, verdicts, now));
     control.verdicts.with_trials(|trials| control.state.find_returns(&table, trials, now));
     control.verdicts.set_unreachable(control.state.with_links(|links| links.unreachable(&table, now)));
-    for command in control.state.due(&table, &control.usage(), &control.hung_brokers(), now) {
+    let maintenance = upkeep::maintenance_due(&table, control.clocks.majority_time());
+    let others = control.state.due(&table, &control.usage(), &control.hung_brokers(), now);
+    for command in others.into_iter().chain(maintenance) {
         carry_out(control, command).await;
     }
 }

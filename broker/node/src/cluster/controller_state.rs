@@ -269,7 +269,6 @@ impl ControllerState {
         let mut due = liveness.due(table, now);
         due.extend(upgrade.due(table, hung, now).map(MetadataCommand::AdvanceUpgrade));
         due.extend(lost.due(table, session_timeout, now, rand::random()));
-        due.extend(upkeep::maintenance_due(table, crate::clock::now()));
         due.extend(upkeep::due(table, usage, MOVES_AT_ONCE, rand::random()));
         due
     }

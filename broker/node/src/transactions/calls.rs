@@ -20,7 +20,6 @@ use tokio::time::Instant;
 
 use super::led::led_tables;
 use crate::access::{Caller, Operation, Resource};
-use crate::clock::now;
 use crate::coordinator_routing::{confirmed, coordinator, submit};
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
@@ -343,7 +342,7 @@ fn measured<R>(
     let epoch = partition.replica.status().leader_epoch();
     node.transactions.open_times((partition.tp, epoch), |times| {
         view.with(|table| {
-            let (wall, now) = (now(), std::time::Instant::now());
+            let (wall, now) = (node.control.clocks.majority_time(), std::time::Instant::now());
             times.look(table, wall, now);
             read(table, &Clocks { times, wall, now })
         })

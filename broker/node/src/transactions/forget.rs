@@ -6,13 +6,12 @@ use std::time::Duration;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply};
 use flowstone_coordination::transactions::commands::{TransactionCommand, TransactionReply};
-use flowstone_protocol::{Error, ErrorCode, pb};
+use flowstone_protocol::{Error, ErrorCode, Timestamp, pb};
 use futures::future::BoxFuture;
 
 use super::calls::odd_answer;
 use super::led::led_tables;
 use crate::access::{Caller, Operation, Resource};
-use crate::clock::now;
 use crate::coordinator_routing::{confirmed, submit};
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
@@ -36,7 +35,7 @@ pub fn forget<'a>(
         let mut response = pb::ForgetTransactionalIdsResponse::default();
         for (partition, view) in led_tables(node) {
             confirmed(node, InternalTopic::Transactions, &partition).await?;
-            let now = now();
+            let now = time_of_age(node, unused_for)?;
             let mut matching = 0;
             let mut unused = Vec::new();
             view.with(|table| {
@@ -56,6 +55,22 @@ pub fn forget<'a>(
             response.kept += (matching - forgotten) as u64;
         }
         Ok(response)
+    })
+}
+
+/// Returns the time at which the ids must have been `unused_for` that long. No clock has to confirm a time of zero, so
+/// an operator can free ids whatever the clocks show.
+fn time_of_age(node: &Node, unused_for: Duration) -> Result<Timestamp, Error> {
+    if unused_for.is_zero() {
+        return Ok(node.clock.stamp());
+    }
+    node.clock.earliest().ok_or_else(|| {
+        let text = format!(
+            "broker {} deletes nothing by age now, because a clock is in doubt; see `flowstone cluster health`, or use \
+             `--unused-for 0s`, which also removes the ids of running producers",
+            node.id
+        );
+        Error::new(ErrorCode::InvalidRequest, text)
     })
 }
 

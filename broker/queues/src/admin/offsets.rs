@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use flowstone_broker_node::access::Caller;
-use flowstone_broker_node::clock::now;
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::cluster::feature_calls::call;
 use flowstone_broker_node::node::Node;
@@ -44,7 +43,7 @@ pub(super) async fn add_starts(node: &Node, topics: &mut [QueueTopic], settings:
     let to = match settings.starts_at {
         StartsAt::Earliest => return Ok(()),
         StartsAt::Latest => To::End(pb::offset_query::End {}),
-        StartsAt::ByDuration(age) => To::Timestamp(now().before(age).get().max(0)),
+        StartsAt::ByDuration(age) => To::Timestamp(node.control.clocks.majority_time().before(age).get().max(0)),
     };
     let mut targets = Targets::new();
     node.table.with(|table| {

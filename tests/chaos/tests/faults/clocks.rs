@@ -1,8 +1,10 @@
 //! Tests with brokers whose wall clocks are wrong. They need libfaketime.
 
+use std::io::Write;
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use flowstone_chaos::{Cluster, HANG, Link, Node, Setup};
+use flowstone_chaos::{Cluster, HANG, Link, Node, Process, Setup};
 use flowstone_test_support::blocking::until_within;
 
 /// Time in which retention has looked at every partition. Only waiting can show that it deletes nothing.
@@ -174,6 +176,64 @@ fn start_far_from_the_last_run_is_doubted_across_restarts_until_it_is_confirmed(
     health(&cluster, "30 days behind its last run", true);
     cluster.ok(&["cluster", "clock", "confirm"]).expect("confirmed");
     health(&cluster, "clock", false);
+}
+
+#[test]
+#[ignore = "long: waits for comparisons of clocks"]
+fn only_replica_with_a_clock_ahead_runs_no_delayed_job_early() {
+    let mut cluster = start(&["+0"; 3]);
+    cluster.eventually(&["topic", "create", "jobs", "-p", "1", "-r", "1"]).expect("a topic");
+    cluster.eventually(&["queue", "create", "mail", "--topic", "jobs"]).expect("a queue");
+    let leader = cluster.wait_leader("jobs", 0, None).expect("a leader");
+    cluster.broker(leader).set_clock("+30d").expect("a clock");
+    wait_for_metric(&mut cluster, leader, "flowstone_clock_wrong", 1.0);
+    let file = cluster.brokers()[0].data_dir().with_file_name("job");
+    for (job, flags) in [("later", &["--delay", "6d"][..]), ("now", &[])] {
+        std::fs::write(&file, job).expect("a file");
+        cluster.ok(&[&["produce", "jobs", &file.to_string_lossy()][..], flags].concat()).expect("a job");
+    }
+    assert_eq!(cluster.ok(&["queue", "work", "mail", "-n", "1", "--", "cat"]).expect("a job").trim(), "now");
+}
+
+#[test]
+#[ignore = "long: waits for comparisons of clocks"]
+fn clock_in_doubt_makes_no_transactional_id_look_unused() {
+    let mut cluster = start(&["+0"]);
+    let file = cluster.brokers()[0].data_dir().with_file_name("lines");
+    cluster.ok(&["produce", "week", &file.to_string_lossy(), "--transactional-id", "app"]).expect("a transaction");
+    cluster.broker(1).set_clock("+30d").expect("a clock");
+    wait_for_metric(&mut cluster, 1, "flowstone_expiry_paused", 1.0);
+    let refusal = cluster.ok(&["txn", "forget", "app"]).expect_err("a refusal").to_string();
+    assert!(refusal.contains("`--unused-for 0s`"), "{refusal}");
+    until_within(PATIENCE, "the last markers", || {
+        cluster.json(&["txn", "forget", "app", "--unused-for", "0s"]).is_ok_and(|ids| ids["forgotten"] == 1)
+    });
+}
+
+#[test]
+#[ignore = "long: waits for comparisons of clocks"]
+fn coordinator_whose_clock_has_leapt_aborts_no_inherited_transaction() {
+    let mut cluster = start(&["+0"; 3]);
+    let mut command = cluster.command(&["produce", "week", "--transactional-id", "app"]);
+    let mut producer = Process::spawn(command.stdin(Stdio::piped())).expect("it starts");
+    let mut input = producer.child.stdin.take().expect("a pipe");
+    writeln!(input, "first").expect("it reads");
+    let coordinator = until_within(PATIENCE, "an open transaction", || {
+        let described = cluster.json(&["txn", "describe", "app"]).map_err(|failure| failure.to_string())?;
+        described["coordinator"]
+            .as_i64()
+            .filter(|_| described["state"] == "ongoing")
+            .ok_or_else(|| described.to_string())
+    });
+    for id in (1..=3).filter(|id| i64::from(*id) != coordinator) {
+        cluster.broker(id).set_clock("+30d").expect("a clock");
+    }
+    until_within(PATIENCE, "another coordinator", || {
+        cluster.json(&["txn", "describe", "app"]).is_ok_and(|described| described["coordinator"] != coordinator)
+    });
+    writeln!(input, "second").expect("it reads");
+    drop(input);
+    assert!(producer.wait(PATIENCE).expect("it ends").success());
 }
 
 #[test]

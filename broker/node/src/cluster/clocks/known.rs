@@ -47,6 +47,12 @@ impl KnownClocks {
         self.with(|clocks| clocks.comparison().outvoted().collect()).unwrap_or_default()
     }
 
+    /// Returns the time by which a wait for a stored time ends. The earliest clock will not do, because one clock that is
+    /// behind would then hold up all brokers.
+    pub fn majority_time(&self) -> Timestamp {
+        self.with(|clocks| clocks.majority_time(Instant::now(), now())).unwrap_or_else(now)
+    }
+
     /// Returns this broker's time for another broker.
     pub fn report(&self) -> ClockReport {
         self.step(|_| {});
