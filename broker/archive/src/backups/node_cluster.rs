@@ -100,6 +100,10 @@ impl Cluster for NodeCluster {
         Some(Leader::from(&partition.replica))
     }
 
+    fn slowness(&self) -> Duration {
+        self.node.control.prolonged(Duration::ZERO)
+    }
+
     fn call(&self, to: BrokerId, request: Bytes, limit: Duration) -> BoxFuture<'_, Result<Bytes, Error>> {
         Box::pin(async move { Ok(feature_calls::call(&self.node, to, &BackupStep(Opaque(request)), limit).await?.0) })
     }

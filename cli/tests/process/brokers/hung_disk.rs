@@ -15,7 +15,8 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// A library that blocks the flushes of a process while the file exists that `HANG_WHILE` names. If that file is not
-/// empty, it blocks only those below a folder `fast`. While the file of `SLOW_WHILE` exists, a flush takes 1.6 s.
+/// empty, it blocks only those below a folder `fast`. While the file of `SLOW_WHILE` exists, a flush takes 1.6 s,
+/// or twice as long if that file is not empty. An archive stays fast.
 const SOURCE: &str = r#"
 #include <stdio.h>
 #include <stdlib.h>
@@ -23,16 +24,22 @@ const SOURCE: &str = r#"
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
+static int path_has(int file, const char *part) {
+    char name[32], path[4096] = {0};
+    snprintf(name, sizeof name, "/proc/self/fd/%d", file);
+    return readlink(name, path, sizeof path - 1) > 0 && strstr(path, part);
+}
 static int hangs(int file) {
     struct stat about;
-    char name[32], path[4096] = {0};
     if (stat(getenv("HANG_WHILE"), &about) != 0) return 0;
-    snprintf(name, sizeof name, "/proc/self/fd/%d", file);
-    return about.st_size == 0 || (readlink(name, path, sizeof path - 1) > 0 && strstr(path, "/fast/"));
+    return about.st_size == 0 || path_has(file, "/fast/");
 }
 static int flush(long call, int file) {
     while (hangs(file)) usleep(50000);
-    for (int step = 0; step < 32 && access(getenv("SLOW_WHILE"), F_OK) == 0; step++) usleep(50000);
+    struct stat about;
+    int is_slow = stat(getenv("SLOW_WHILE"), &about) == 0 && !path_has(file, "/archive");
+    int steps = !is_slow ? 0 : about.st_size > 0 ? 64 : 32;
+    for (int step = 0; step < steps && access(getenv("SLOW_WHILE"), F_OK) == 0; step++) usleep(50000);
     return syscall(call, file);
 }
 int fsync(int file) { return flush(SYS_fsync, file); }

@@ -104,7 +104,8 @@ impl<'a> Round<'a> {
 
     /// Waits until every broker has written its file, or has failed.
     pub(super) async fn save(mut self, progress: &Report) -> Answers {
-        let Saver { env, timing, .. } = &self.here.saver;
+        let env = &self.here.saver.env;
+        let timing = self.here.saver.timing();
         let until = env.elapsed() + timing.part + timing.store + timing.call;
         let mut counts = BTreeMap::new();
         while !self.sessions.is_empty() && env.elapsed() < until {
@@ -149,7 +150,8 @@ fn request(step: Step) -> Request {
 }
 
 async fn call(here: &Participant, to: BrokerId, request: Bytes) -> Result<Response, Error> {
-    let Saver { env, cluster, timing, .. } = &here.saver;
+    let Saver { env, cluster, .. } = &here.saver;
+    let timing = here.saver.timing();
     let answered = async {
         if to == cluster.me() { here.answer(request).await } else { cluster.call(to, request, timing.call).await }
     };

@@ -40,6 +40,8 @@ pub trait Cluster: Send + Sync {
     fn confirm_store(&self) -> BoxFuture<'_, Result<(), Error>>;
     /// Returns this broker's replica of `tp`, whether it leads or not.
     fn replica(&self, tp: TopicPartition) -> Option<Leader>;
+    /// Returns the time that slow disks and links add to a call that waits for commits.
+    fn slowness(&self) -> Duration;
     /// Delivers `request` to [`Backups::answer`](super::Backups::answer) on another broker. The request may be lost,
     /// delayed or repeated. The caller stops waiting after `limit`.
     fn call(&self, to: BrokerId, request: Bytes, limit: Duration) -> BoxFuture<'_, Result<Bytes, Error>>;
@@ -92,6 +94,14 @@ pub struct Timing {
     pub tick: Duration,
     /// Age up to which all backups are kept. Of older ones, one per such period is kept.
     pub recent: Duration,
+}
+
+impl Timing {
+    /// Returns the times for a cluster with this [slowness](Cluster::slowness). A call stays more than twice as long as
+    /// the pause.
+    pub(super) fn prolonged(self, slowness: Duration) -> Self {
+        Self { pause: self.pause + slowness, call: self.call + 3 * slowness, ..self }
+    }
 }
 
 impl Default for Timing {

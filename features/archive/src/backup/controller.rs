@@ -345,14 +345,16 @@ impl Controller {
         if is_injected(Bug::BackupWithoutBegan) {
             return Ok(Term::default());
         }
-        let Saver { cluster, timing, .. } = &self.here.saver;
+        let cluster = self.cluster();
+        let timing = self.here.saver.timing();
         let now = timeout(self.env(), timing.call, cluster.confirm(METADATA_PARTITION)).await.ok_or_else(deposed)??;
         let is_last = self.with_table(|table| table.archive().begun().last() == Some((id.number, id.random)));
         if is_last && term.is_none_or(|term| term == now) { Ok(now) } else { Err(deposed()) }
     }
 
     pub(crate) async fn command(&self, command: ArchiveCommand) -> Result<MetadataReply, Error> {
-        let Saver { cluster, timing, .. } = &self.here.saver;
+        let cluster = self.cluster();
+        let timing = self.here.saver.timing();
         let committed = cluster.command(MetadataCommand::Archive(command));
         timeout(self.env(), timing.call, committed).await.ok_or_else(deposed)?
     }

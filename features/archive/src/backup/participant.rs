@@ -54,8 +54,8 @@ impl Participant {
         Self { saver, session: Mutex::new(None), changed: Notify::new() }
     }
 
-    fn parts(&self) -> (&dyn Cluster, &dyn Env, &Timing) {
-        (&*self.saver.cluster, &*self.saver.env, &self.saver.timing)
+    fn parts(&self) -> (&dyn Cluster, &dyn Env, Timing) {
+        (&*self.saver.cluster, &*self.saver.env, self.saver.timing())
     }
 
     /// Saves what each session has captured, and ends sessions that the controller has abandoned. Never returns.

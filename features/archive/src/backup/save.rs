@@ -65,6 +65,11 @@ pub(super) fn entry(led: &Led, content: Content, bytes: u64) -> Entry {
 }
 
 impl Saver {
+    /// Returns the times that suit the present speed of the cluster.
+    pub(super) fn timing(&self) -> Timing {
+        self.timing.prolonged(self.cluster.slowness())
+    }
+
     /// Returns the partitions that this broker leads, sorted.
     pub(super) fn led(&self) -> Vec<Led> {
         let mut led = self.cluster.led();
@@ -96,7 +101,7 @@ impl Saver {
                 }
             }
         };
-        timeout(&*self.env, self.timing.pause * 2, all).await;
+        timeout(&*self.env, self.timing().pause * 2, all).await;
         progress
     }
 
@@ -134,7 +139,7 @@ impl Saver {
                 captured.push(cut);
             }
         };
-        timeout(&*self.env, self.timing.pause * 2, all).await;
+        timeout(&*self.env, self.timing().pause * 2, all).await;
         captured
     }
 
@@ -150,7 +155,7 @@ impl Saver {
             let MachineView::Schemas(view) = led.view.clone() else { return None };
             Some((led, view))
         })?;
-        timeout(&*self.env, self.timing.call, still_leads(&*self.cluster, &led)).await?.ok()?;
+        timeout(&*self.env, self.timing().call, still_leads(&*self.cluster, &led)).await?.ok()?;
         // Only now has the leader applied all that was committed before the cuts.
         Some((led, view.with(SchemaTable::clone)))
     }
@@ -168,7 +173,7 @@ impl Saver {
         }
         let mut saved = Saved { backup, progress, file: BrokerFile::default(), response: Response::default() };
         let confirmations =
-            groups.iter().map(|(led, _)| timeout(&*self.env, self.timing.call, still_leads(&*self.cluster, led)));
+            groups.iter().map(|(led, _)| timeout(&*self.env, self.timing().call, still_leads(&*self.cluster, led)));
         let confirmed = join_all(confirmations).await.into_iter().map(|leads| leads == Some(Ok(())));
         let coordinators: Vec<(Led, Groups)> =
             groups.into_iter().zip(confirmed).filter_map(|(it, leads)| leads.then_some(it)).collect();

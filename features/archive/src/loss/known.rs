@@ -44,7 +44,9 @@ impl KnownLosses {
             *self.unstored.lock() = Arc::clone(&new);
         } else if new != old {
             let command = MetadataCommand::Archive(ArchiveCommand::SetLosses { old, new: Arc::clone(&new) });
-            timeout(&*self.env, self.limit, self.cluster.command(command)).await.ok_or_else(deposed)??;
+            timeout(&*self.env, self.limit + self.cluster.slowness(), self.cluster.command(command))
+                .await
+                .ok_or_else(deposed)??;
         }
         Ok(new)
     }

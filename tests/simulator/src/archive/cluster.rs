@@ -103,6 +103,10 @@ impl Cluster for Process {
         self.handle(tp).ok().map(Leader::from)
     }
 
+    fn slowness(&self) -> Duration {
+        Duration::ZERO
+    }
+
     fn call(&self, to: BrokerId, request: Bytes, _limit: Duration) -> BoxFuture<'_, Result<Bytes, Error>> {
         self.ask(move |world, waiting| {
             world.call_broker(waiting, broker_index(to), async move |there: Services| {

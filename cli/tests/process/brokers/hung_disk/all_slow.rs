@@ -65,6 +65,24 @@ fn leadership_returns_to_the_preferred_leader_only_after_the_slowness() {
 }
 
 #[test]
+fn backup_is_complete_although_each_commit_takes_longer_than_a_call_may() {
+    let brokers = Brokers::start_with(&["a"], |setup, folder| {
+        let archive = folder.join("archive");
+        std::fs::create_dir(&archive).expect("the folder is writable");
+        setup.set(&format!("archive.url={}", archive.display()))
+    });
+    brokers.run(1, "archive enable").ok();
+    brokers.run(1, "topic create t -p 1").ok();
+    brokers.running[0].feed(&["produce", "t", "--transactional-id", "app"], b"x\n").ok();
+    brokers.run(1, "backup create").ok();
+
+    std::fs::write(brokers.slow_switch(), "twice").expect("the folder is writable");
+    until("the note", || note(&health(&brokers)?, "slow_disks").map(drop).ok_or_else(|| "no note".to_owned()));
+    brokers.run(1, "backup create").fails(0, &["is complete"]);
+    std::fs::remove_file(brokers.slow_switch()).expect("it exists");
+}
+
+#[test]
 fn slow_disks_are_named_blame_no_broker_and_elect_leaders() {
     let mut brokers = Brokers::start(&["a", "b", "c"]);
     brokers.run(1, "topic create t -p 3 -r 3").ok();
