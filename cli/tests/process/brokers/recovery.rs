@@ -61,6 +61,7 @@ fn damaged_partitions_continue_with_all_that_can_be_read() {
     assert_eq!(results(&planned), ["planned", "planned", "failed"]);
     assert_eq!(planned[1]["recovered"]["gaps"], json!([{"start": 1, "end": 2}]));
     assert!(planned[2]["error"].as_str().is_some_and(|error| error.contains("--from 1")), "{planned:?}");
+    assert!(planned[2]["error"].to_string().contains("use `--empty`, which keeps offsets"), "{planned:?}");
     assert!(!data.join("set-aside").exists(), "a dry run changes nothing");
 
     let recovered = outcomes(&["--all"]);

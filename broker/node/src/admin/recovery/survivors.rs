@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
+use flowstone_coordination::metadata::commands::check_may_be_emptied;
 use flowstone_protocol::peer::{ReplicaReport, ReplicaSurvey, SurveyReplicaRequest};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, TopicPartition};
 use futures::future::{BoxFuture, join_all};
@@ -129,9 +130,7 @@ pub(super) async fn chosen<'a>(
                 found.damaged.extend((!is_open(row) && is_damaged(&survey)).then_some(place.replica));
                 match has_no_files(&survey) {
                     true if row.role == "pulling" => {}
-                    true => found.unusable.push(format!(
-                        "broker {broker} has no record left (`--from {broker}` lets the partition start empty at offset 0)"
-                    )),
+                    true => found.unusable.push(without_records(node, tp, broker)),
                     false => usable.push((place, row, survey)),
                 }
             }
@@ -154,6 +153,15 @@ pub(super) async fn chosen<'a>(
         Survivor { place, row, survey: Some(survey) }
     });
     Ok(found)
+}
+
+/// Describes a replica that has no files. The operator must learn that `--from` lets offsets go back.
+fn without_records(node: &Node, tp: TopicPartition, broker: BrokerId) -> String {
+    let better = match node.table.with(|table| check_may_be_emptied(table, tp)) {
+        Ok(()) => "use `--empty`, which keeps offsets from going back; ",
+        Err(_) => "",
+    };
+    format!("broker {broker} has no record left ({better}`--from {broker}` lets the partition start empty at offset 0)")
 }
 
 /// Returns the status of the replica at `place`. Fails if it is not reported, or is being opened.
