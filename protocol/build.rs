@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "flowstone/v1/error.proto",
         "flowstone/v1/log.proto",
         "flowstone/v1/archive.proto",
+        "flowstone/v1/deleted.proto",
         "flowstone/v1/admin.proto",
         "flowstone/v1/coordinator.proto",
         "flowstone/v1/groups.proto",

@@ -111,6 +111,8 @@ impl ErrorCode {
             | Self::QueueAlreadyExists
             | Self::LockLost
             | Self::QueueFull
+            | Self::TopicProtected
+            | Self::TopicDeletionDisabled
             | Self::CorruptBatch
             | Self::InvalidRecord
             | Self::BatchTooLarge

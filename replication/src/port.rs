@@ -74,6 +74,11 @@ pub(crate) enum Message<M: Machine> {
         delete_files: bool,
         closed: Reply<()>,
     },
+    /// The files of a replica that was closed have been deleted.
+    Forget {
+        tp: TopicPartition,
+        replica: ReplicaId,
+    },
     Opened {
         slot: SlotKey,
         outcome: Opened<M>,
@@ -219,6 +224,7 @@ impl<M: Machine> Message<M> {
             | Self::Journaled { .. }
             | Self::CheckpointWritten { .. }
             | Self::Removed { .. }
+            | Self::Forget { .. }
             | Self::HardStatesFlushed { .. }
             | Self::Peers { .. }
             | Self::Unreachable { .. }

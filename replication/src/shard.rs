@@ -263,6 +263,7 @@ impl<M: Machine> Shard<M> {
             Message::Event { slot, event } => self.on_request(slot, event),
             Message::Open { spec, machine, opened } => self.on_open(*spec, machine, opened),
             Message::Close { tp, delete_files, closed } => self.on_close(tp, delete_files, closed),
+            Message::Forget { tp, replica } => self.hard_states_of(tp).forget(replica),
             Message::Opened { slot, outcome } => self.on_opened(slot, outcome),
             Message::Flushed { slot, done, took } => self.on_flushed(slot, done, took),
             Message::Journaled { done, refused, took } => self.on_journaled(done, refused, took),

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use flowstone_protocol::{BrokerId, Error, TopicPartition};
+use flowstone_protocol::{BrokerId, Error, ReplicaId, TopicPartition};
 use flowstone_storage::{DataDir, JournalMetrics};
 use tokio::sync::{oneshot, watch};
 
@@ -161,6 +161,13 @@ impl<M: Machine> Shards<M> {
         if let Some(message) = self.port(tp).inbox.report(Message::Close { tp, delete_files, closed }) {
             message.refuse(&Error::shutting_down());
         }
+    }
+
+    /// Removes the term and vote of a replica whose files were deleted while it was closed. Its id must never be opened
+    /// again.
+    pub fn forget(&self, tp: TopicPartition, replica: ReplicaId) {
+        // A shard that has stopped keeps them, which does no harm.
+        drop(self.port(tp).inbox.report(Message::Forget { tp, replica }));
     }
 
     /// Routes Raft messages received from broker `from` to the local shards. May be called from any thread. Messages

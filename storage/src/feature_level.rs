@@ -169,3 +169,19 @@ pub const SHARED_LIMITS: u32 = 6;
 /// Minimum feature level at which a broker stores the file `last-run`, and the cluster its settings about clocks. Older
 /// brokers would let the file become outdated, and refuse keys that they do not know.
 pub const CLOCKS: u32 = 6;
+
+/// Minimum feature level for the settings `flowstone.protected` and `delete.topic.enable`. Older brokers would delete
+/// what they protect.
+pub const PROTECTION: u32 = 6;
+
+/// Minimum feature level at which Kafka's settings that guard records take effect, such as
+/// `message.timestamp.before.max.ms`. Older brokers would ignore them.
+pub const GUARDS: u32 = 6;
+
+/// Minimum feature level at which a backup's manifest names the topics whose records it lacks. An older controller would
+/// drop the names.
+pub const LACKING_TOPICS: u32 = 6;
+
+/// Minimum feature level at which deleted topics and queues are kept for a time. Older brokers cannot read these records
+/// of the metadata, and would remove the files.
+pub const UNDELETE: u32 = 6;

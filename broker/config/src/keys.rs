@@ -266,6 +266,15 @@ pub const KEYS: &[Key] = &[
         "How long all brokers run a new release before the feature level rises, which ends the way back. The controller's value counts."
     ),
     key!(
+        "cluster.undelete_window",
+        since = "0.5.0",
+        "1d",
+        undelete.window,
+        parse_duration,
+        shown_duration,
+        "How long a deleted topic or queue can come back in a cluster that this broker forms. Later, the cluster's setting `undelete.window` changes that."
+    ),
+    key!(
         "security.insecure",
         "false",
         security.insecure,

@@ -44,6 +44,8 @@ pub struct Config {
     pub cluster: ClusterConfig,
     /// Settings of upgrades.
     pub upgrade: UpgradeConfig,
+    /// Settings of deleted topics and queues.
+    pub undelete: UndeleteConfig,
     /// Section `[security]`: who may reach the broker.
     pub security: SecurityConfig,
     /// Section `[tls]`: certificates, and which connections must use them.
@@ -144,6 +146,14 @@ impl fmt::Display for KafkaAddress {
 pub struct HistoryConfig {
     /// Key `limits.history_bytes`: memory for the history, in bytes; 0 turns it off.
     pub bytes: usize,
+}
+
+/// Settings of deleted topics and queues.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct UndeleteConfig {
+    /// Key `cluster.undelete_window`: the default of the setting `undelete.window` in a cluster that this broker forms.
+    pub window: Duration,
 }
 
 /// Settings of upgrades.

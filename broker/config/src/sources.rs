@@ -97,6 +97,7 @@ impl Config {
         config.node.data_dir = data_dir.into();
         config.listen = Addresses { client: at(0), peer: at(1), admin: at(2) };
         config.cluster.dense_offsets = Some(true);
+        config.undelete.window = Duration::ZERO;
         config.group.initial_delay = Duration::ZERO;
         for key in [
             "node.data_dir",
@@ -104,6 +105,7 @@ impl Config {
             "listen.peer",
             "listen.admin",
             "cluster.dense_offsets",
+            "cluster.undelete_window",
             "group.initial_delay",
         ] {
             config.origins.push((key.to_owned(), Origin::Program));
@@ -155,6 +157,7 @@ impl Config {
             queues: QueuesConfig::default(),
             cluster: ClusterConfig::default(),
             upgrade: UpgradeConfig::default(),
+            undelete: Default::default(),
             security: SecurityConfig::default(),
             tls: TlsConfig::default(),
             oidc: OidcConfig::default(),

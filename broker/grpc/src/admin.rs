@@ -4,7 +4,7 @@
 use flowstone_broker_history::Recorder;
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::admin::{
-    brokers, config, describe, health, lost_ranges, move_list, partitions, topics, upgrade,
+    brokers, config, deleted, describe, health, lost_ranges, move_list, partitions, topics, undelete, upgrade,
 };
 use flowstone_broker_node::metrics::Api;
 use flowstone_protocol::{Error, pb};
@@ -19,6 +19,9 @@ pub(crate) const CALLS: &[Call] = unary_calls! {
     ListPartitionsRequest => describe::list_partitions,
     AlterTopicRequest => topics::alter,
     DeleteTopicRequest => topics::delete,
+    ListDeletedTopicsRequest => deleted::list,
+    UndeleteTopicRequest => undelete::undelete,
+    PurgeTopicRequest => deleted::purge,
     TrimPartitionRequest => topics::trim,
     AcknowledgeLossRequest => lost_ranges::acknowledge,
     DescribeClusterRequest => brokers::describe,

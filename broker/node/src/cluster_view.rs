@@ -208,7 +208,10 @@ impl Watcher {
         }
         let since = self.told.unwrap_or(Offset::new(-1));
         let (deleted, brokers_changed, view) = self.node.table.with(|table| {
-            (table.deleted_since(since), table.brokers_changed_at() > since, ClusterView::of_table(table))
+            // One update cannot say that a topic was deleted and has come back, perhaps under another name.
+            let deleted =
+                table.deleted_since(since).filter(|deleted| deleted.iter().all(|id| table.topic(*id).is_none()));
+            (deleted, table.brokers_changed_at() > since, ClusterView::of_table(table))
         });
         // `deleted_since` returns `None` if the table no longer has all deletions since `since`. The client then gets
         // everything, as in the first update.

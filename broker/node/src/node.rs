@@ -25,6 +25,7 @@ use crate::health_notes::NoteSources;
 use crate::lag_trend::LagSamples;
 use crate::metrics::Metrics;
 use crate::metrics::partitions::PartitionCounters;
+use crate::partitions::kept_files::KeptFiles;
 use crate::partitions::open::{LocalReplicas, OpenPartition};
 use crate::partitions::restored::BackupRecovery;
 use crate::partitions::surveys::Surveys;
@@ -70,6 +71,8 @@ pub struct Node {
     /// Free disk space of the data directory.
     pub disk_space: DiskSpace,
     pub vanished: VanishedFiles,
+    /// The files of deleted topics that can still come back.
+    pub kept_files: KeptFiles,
     /// Limits how many extra threads check batches at the same time. They validate large produced batches, which may
     /// decompress and recompress them, and verify the checksums of large fetch responses.
     pub checks: Arc<Semaphore>,

@@ -2,7 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `changes`, `seek`, `copy`, `describe`, `progress`, `jobs`, `retry` | the calls of the gRPC services |
+//! | `changes`, `seek`, `copy`, `deleted`, `describe`, `progress`, `jobs`, `retry` | the calls of the gRPC services |
 //! | [`share`] | the same for Kafka's share groups |
 //! | `controller` | checks a change, and has the controller commit it |
 //! | `offsets` | asks the leaders for start offsets |
@@ -19,6 +19,7 @@ mod calls;
 mod changes;
 mod controller;
 mod copy;
+mod deleted;
 mod describe;
 mod gather;
 mod hold_notes;
@@ -41,6 +42,7 @@ use futures::future::BoxFuture;
 
 pub use self::changes::{alter, create, delete};
 pub use self::copy::copy;
+pub use self::deleted::{list_deleted, purge, undelete};
 pub use self::describe::{describe, list};
 pub use self::jobs::change_job;
 pub use self::progress::progress;

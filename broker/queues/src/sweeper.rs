@@ -122,8 +122,12 @@ async fn sweep(node: &Node, partition: &OpenPartition) -> Result<Option<Vec<Queu
     Ok(is_done.then_some(queues))
 }
 
+/// Returns whether `queue` reads the partition, or would if it came back from its deletion.
 fn reads(table: &QueueTable, queue: QueueId, partition: &OpenPartition) -> bool {
-    table.with_id(queue).is_some_and(|queue| queue.topics.contains_key(&*partition.topic))
+    match table.deleted_with_id(queue) {
+        Some(deleted) => deleted.queue.has_read(&partition.topic, partition.tp.topic),
+        None => table.with_id(queue).is_some_and(|queue| queue.reads(&partition.topic)),
+    }
 }
 
 fn queue_table(node: &Node) -> Arc<QueueTable> {

@@ -184,6 +184,7 @@ impl Joining {
             control_format: control_format_of_new_topics(&self.config),
             topic_defaults: self.config.topic.clone(),
             upgrade_wait: self.config.upgrade.wait,
+            undelete_window: self.config.undelete.window,
         };
         if let Some(shards) = shards.upgrade() {
             shards.set_feature_level(identity.bootstrap_record.feature_level.unsigned_abs());

@@ -211,7 +211,7 @@ async fn wait_ends_with_the_connection_the_topic_or_the_broker() {
     tokio::time::timeout(PROMPTLY, parked(&world, 0)).await.expect("the request is dropped");
 
     let mut client = wait(&world).await;
-    world.admin.delete_topic(pb::DeleteTopicRequest { name: "orders".to_owned() }).await.expect("deleted");
+    world.admin.delete_topic(pb::DeleteTopicRequest { name: "orders".to_owned(), now: false }).await.expect("deleted");
     let answers = receive(&mut client, VERSION).await;
     assert!(answers.iter().any(|answer| answer.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER));
 

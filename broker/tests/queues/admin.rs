@@ -25,7 +25,7 @@ fn change(name: &str, set: &[(&str, &str)]) -> pb::AlterQueueRequest {
 }
 
 async fn delete(world: &World, name: &str) -> Result<(), Error> {
-    let request = pb::DeleteQueueRequest { name: name.into(), force: false };
+    let request = pb::DeleteQueueRequest { name: name.into(), force: false, now: false };
     soon("a deletion", calls(world).delete_queue(request)).await.map(drop).map_err(error_of)
 }
 

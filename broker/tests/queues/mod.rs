@@ -16,6 +16,7 @@ mod other_features;
 mod removed_records;
 mod support;
 mod transactions;
+mod undeleting;
 mod working;
 
 use flowstone_test_worlds::cluster as world;

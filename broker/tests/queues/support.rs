@@ -106,7 +106,7 @@ pub(crate) async fn retry(world: &World, offsets: &[i64], dry_run: bool) -> Resu
 
 /// Deletes a queue, even if it has workers.
 pub(crate) async fn delete_queue(world: &World, name: &str) {
-    let request = pb::DeleteQueueRequest { name: name.into(), force: true };
+    let request = pb::DeleteQueueRequest { name: name.into(), force: true, now: false };
     soon("a deletion", calls(world).delete_queue(request)).await.expect("deleted");
 }
 

@@ -219,7 +219,7 @@ async fn first_coordinator_lookup_creates_offsets_topic() {
     let found = coordinators.find_coordinators(request).await.expect("answered").into_inner().coordinators;
     assert_eq!(found.len(), 20);
     assert_eq!(found.iter().map(|found| found.partition).collect::<BTreeSet<_>>().len(), 2, "both are used");
-    let delete = pb::DeleteTopicRequest { name: "__consumer_offsets".to_owned() };
+    let delete = pb::DeleteTopicRequest { name: "__consumer_offsets".to_owned(), now: false };
     assert_eq!(world.admin.delete_topic(delete).await.map(drop).map_err(code), Err(ErrorCode::InternalTopic));
     assert_eq!(described(&world).await.expect_err("no such group").code, ErrorCode::UnknownGroup);
     world.stop().await;
@@ -638,7 +638,11 @@ async fn assignments_follow_created_and_deleted_topics() {
     let heartbeat = pb::MemberHeartbeat { subscription: Some(subscription), ..Default::default() };
     a.send(Ask::Heartbeat(heartbeat)).await;
     a.until_owned(2).await;
-    world.admin.delete_topic(pb::DeleteTopicRequest { name: "events-a".to_owned() }).await.expect("deleted");
+    world
+        .admin
+        .delete_topic(pb::DeleteTopicRequest { name: "events-a".to_owned(), now: false })
+        .await
+        .expect("deleted");
     a.until_owned(0).await;
     until("its offsets are forgotten", async || {
         described(&world).await.expect("described").offsets.is_empty().then_some(())

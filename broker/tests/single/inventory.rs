@@ -28,6 +28,13 @@ const _: fn(&Record) -> &[Kind] = |record| match record {
     Record::QuotaChanged(_) => &[Kind::Quotas],
     Record::SchemaLossesRaised(_) => &[Kind::Schemas],
     Record::QueueChanged(_) | Record::QueueRemoved(_) => &[Kind::Queues],
+    Record::TopicKept(_)
+    | Record::TopicUndeleted(_)
+    | Record::TopicPurged(_)
+    | Record::ErasureMissed(_)
+    | Record::OwedMarkersChanged(_)
+    | Record::QueueKept(_)
+    | Record::QueuePurged(_) => &[Kind::DeletedTopics],
     // These describe one cluster's brokers.
     Record::ClusterFounded(_)
     | Record::BrokerRegistered(_)

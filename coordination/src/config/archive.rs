@@ -23,7 +23,7 @@ pub struct Interval {
     pub name: &'static str,
     pub default: &'static str,
     pub doc: &'static str,
-    min: Duration,
+    pub(super) min: Duration,
 }
 
 pub(super) const BACKUP_INTERVAL: Interval = Interval {

@@ -13,10 +13,13 @@ use flowstone_protocol::{Error, ErrorCode};
 use super::archive::{BACKUP_INTERVAL, BACKUP_RETENTION, INTERVALS, Interval, SWEEP_INTERVAL};
 use super::autopilot;
 use super::clock;
+use super::guards::Guard;
 use super::log_level;
+use super::protection::{self, DELETE_TOPIC_ENABLE, PROTECTED};
 use super::queue::{self, QueueConfigs};
 use super::queue_defaults;
 use super::topic::{self, TopicOverrides, inheritable_keys, topic_key};
+use super::undelete;
 use super::units::did_you_mean;
 use crate::access::Mode;
 use crate::limits::Limit;
@@ -128,6 +131,11 @@ impl ClusterConfig {
         self.interval(&SWEEP_INTERVAL)
     }
 
+    /// Returns the setting `undelete.window`; `None` if the cluster's own default applies.
+    pub fn undelete_window(&self) -> Option<Duration> {
+        self.settings.contains_key(undelete::WINDOW_KEY).then(|| self.interval(&undelete::WINDOW))
+    }
+
     fn interval(&self, key: &Interval) -> Duration {
         key.value(self.settings.get(key.name))
     }
@@ -141,6 +149,8 @@ impl ClusterConfig {
                 || key == NAME
                 || key == clock::IGNORED
                 || key == COPY_LIMIT
+                || key == DELETE_TOPIC_ENABLE
+                || Guard::of_cluster(key).is_some()
                 || Limit::set_by(key).is_some()
                 || SIZES.contains(&key)
                 || queue_defaults::key_of(key).is_some()
@@ -184,7 +194,9 @@ fn keys() -> impl Iterator<Item = (String, &'static str)> {
         .chain(INTERVALS.iter().map(|key| (key.name.to_owned(), key.default)))
         .chain([(COPY_LIMIT.to_owned(), "")])
         .chain(Limit::ALL.iter().filter(|limit| limit.is_setting()).map(|limit| (limit.name().to_owned(), "")))
+        .chain([(undelete::WINDOW_KEY.to_owned(), undelete::WINDOW.default)])
         .chain([(NAME.to_owned(), "")])
+        .chain([(DELETE_TOPIC_ENABLE.to_owned(), "true")])
         .chain(clock::KEYS.map(|key| (key.to_owned(), "")))
         .chain(queue_defaults::keys().map(|key| (format!("{}{}", queue_defaults::PREFIX, key.name), key.default)))
 }
@@ -205,6 +217,9 @@ pub fn check_key(key: &str, broker_keys: &[&str]) -> Result<(), Error> {
     }
     if key.strip_prefix(TOPIC).unwrap_or(key) == flowstone_protocol::partitioner::KEY_PARTITIONER {
         return Err(topic::partitioner_as_default());
+    }
+    if key.strip_prefix(TOPIC).unwrap_or(key) == PROTECTED {
+        return Err(protection::as_default());
     }
     if super::validation::is_key(key.strip_prefix(TOPIC).unwrap_or(key)) {
         return Err(super::validation::as_default(key));
@@ -259,12 +274,21 @@ pub fn canonical_value(key: &str, value: &str, broker_keys: &[&str]) -> Result<S
     if key == NAME {
         return canonical_name(value.trim());
     }
+    if key == DELETE_TOPIC_ENABLE {
+        topic::check_length(key, value)?;
+        let invalid = |why| format!("cluster config {key} = `{}`: {why}", value.escape_debug());
+        return topic::boolean(value.trim()).map_err(|why| Error::new(ErrorCode::InvalidConfig, invalid(why)));
+    }
     if SIZES.contains(&key) {
         return canonical_size(key, value.trim());
     }
     if let Some(setting) = autopilot::Key::named(key) {
         topic::check_length(key, value)?;
         return setting.canonical(value.trim());
+    }
+    if key == undelete::WINDOW_KEY {
+        topic::check_length(key, value)?;
+        return undelete::WINDOW.canonical(value.trim());
     }
     if let Some(interval) = Interval::named(key) {
         topic::check_length(key, value)?;
@@ -363,7 +387,8 @@ mod tests {
         assert_eq!(**config.topic_defaults(), overrides(&[("flowstone.flush", "relaxed")]));
         assert_eq!(config.log_level(), Some("debug"));
         let entries: Vec<_> = config.entries().collect();
-        assert_eq!(entries.len(), 1 + autopilot::KEYS.len() + inheritable_keys().count() + INTERVALS.len());
+        let of_topics = inheritable_keys().filter(|key| Guard::named(key.name).is_none());
+        assert_eq!(entries.len(), 1 + autopilot::KEYS.len() + of_topics.count() + INTERVALS.len());
         assert!(entries.is_sorted());
         let of =
             |key: &str| entries.iter().find(|(known, ..)| known == key).map(|(_, value, is_set)| (*value, *is_set));

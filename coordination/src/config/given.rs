@@ -4,6 +4,7 @@
 //! `cleanup.policy = compact,delete`. Only the setting has an effect. A Kafka setting without effect has only the text.
 //! The broker that serves the client checks the text; the controller does not interpret it.
 
+use flowstone_protocol::BrokerId;
 use flowstone_storage::feature_level;
 
 use super::topic::TopicOverrides;
@@ -13,6 +14,11 @@ const SUFFIX: &str = ":given";
 /// Returns the key under which the given text of `setting` is stored.
 pub fn key_of(setting: &str) -> String {
     format!("{setting}{SUFFIX}")
+}
+
+/// Returns the name among the cluster's settings of a Kafka setting without effect that is set for one broker.
+pub fn of_broker(broker: BrokerId, setting: &str) -> String {
+    format!("broker.{broker}.{setting}")
 }
 
 /// Returns whether `key` is the key of a given text.

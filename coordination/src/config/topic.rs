@@ -12,6 +12,8 @@ use flowstone_protocol::{Compression, Error, ErrorCode};
 use flowstone_storage::{CompactionConfig, feature_level};
 
 use crate::config::archive::{self, AS_RETENTION, ENABLE, LOCAL_BYTES, LOCAL_MS};
+use crate::config::guards;
+use crate::config::protection::{self, PROTECTED};
 use crate::config::units;
 use crate::config::validation::{self, Validation};
 
@@ -83,6 +85,8 @@ pub struct TopicConfig {
     pub max_message_bytes: usize,
     /// How far a record's timestamp may be ahead of the broker's clock.
     pub timestamp_ahead_max: Duration,
+    /// How far a record's timestamp may be behind the broker's clock; `None` for no limit.
+    pub timestamp_behind_max: Option<Duration>,
     /// Whether the broker keeps produced batches as they were sent, or recompresses them with a given codec.
     pub compression: CompressionPolicy,
     /// Source of the records' timestamps.
@@ -195,6 +199,13 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         canonical: partitioner,
     },
     TopicKey {
+        name: PROTECTED,
+        default: "false",
+        doc: "With `true`, nobody can delete or trim the topic, shorten its retention, lower its replicas or change \
+              how it is cleaned. It cannot be a default of all topics, and is listed only where it is set.",
+        canonical: boolean,
+    },
+    TopicKey {
         name: validation::FORMATS,
         default: "ignore",
         doc: "With `check`, the validation `full` also checks the keyword `format` of a JSON Schema, such as \
@@ -221,6 +232,19 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
               `full` also needs bytes that decode with it. Null always passes. No setting of schemas can be a default \
               of all topics.",
         canonical: schema_check,
+    },
+    TopicKey {
+        name: guards::FLUSH_MESSAGES,
+        default: guards::NO_LIMIT,
+        doc: "Kafka's limit on unflushed records. Any limit means `flowstone.flush=quorum`, also where that is \
+              `relaxed`. It is listed only where it is set.",
+        canonical: guards::record_count,
+    },
+    TopicKey {
+        name: guards::FLUSH_MS,
+        default: guards::NO_LIMIT,
+        doc: "As `flush.messages`, for the age of unflushed records. It is listed only where it is set.",
+        canonical: milliseconds,
     },
     TopicKey {
         name: LOCAL_BYTES,
@@ -256,6 +280,20 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         canonical: milliseconds,
     },
     TopicKey {
+        name: guards::BEFORE_MAX,
+        default: guards::NO_LIMIT,
+        doc: "How far a produced record's timestamp may be behind the broker's clock. Copiers, restores and queues' \
+              dead letters are exempt. It is listed only where it is set.",
+        canonical: milliseconds,
+    },
+    TopicKey {
+        name: guards::DIFFERENCE_MAX,
+        default: guards::NO_LIMIT,
+        doc: "Kafka 3's limit on timestamps, for each direction in which no other limit is set. It is listed only \
+              where it is set.",
+        canonical: milliseconds,
+    },
+    TopicKey {
         name: "message.timestamp.type",
         default: "CreateTime",
         doc: "`CreateTime`: the producer's time; `LogAppendTime`: the leader's.",
@@ -279,6 +317,13 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         default: "1",
         doc: "Accepted up to the majority of the replicas. `acks=quorum` always waits for that majority.",
         canonical: positive_count,
+    },
+    TopicKey {
+        name: guards::COPY_DISABLE,
+        default: "false",
+        doc: "`true` keeps the records out of the archive, as `remote.storage.enable=false` does. It is listed only \
+              where it is set.",
+        canonical: boolean,
     },
     TopicKey {
         name: ENABLE,
@@ -319,12 +364,20 @@ pub type TopicOverrides = BTreeMap<String, String>;
 
 /// Returns the settings that can be a default of all topics.
 pub fn inheritable_keys() -> impl Iterator<Item = &'static TopicKey> {
-    TOPIC_KEYS.iter().filter(|key| ![KEY_INDEX, KEY_PARTITIONER].contains(&key.name) && !validation::is_key(key.name))
+    TOPIC_KEYS
+        .iter()
+        .filter(|key| ![KEY_INDEX, KEY_PARTITIONER, PROTECTED].contains(&key.name) && !validation::is_key(key.name))
 }
 
 /// Returns the settings that the description of a topic with these settings of its own lists.
 pub fn listed_keys(overrides: &TopicOverrides) -> impl Iterator<Item = &'static TopicKey> {
-    TOPIC_KEYS.iter().filter(|key| !validation::LISTED_IF_SET.contains(&key.name) || overrides.contains_key(key.name))
+    TOPIC_KEYS.iter().filter(|key| !is_listed_if_set(key.name) || overrides.contains_key(key.name))
+}
+
+/// Returns whether a topic lists the setting `name` only if it sets it. Tools copy every listed value, also to older
+/// clusters.
+pub fn is_listed_if_set(name: &str) -> bool {
+    name == PROTECTED || validation::LISTED_IF_SET.contains(&name)
 }
 
 /// Returns the topic setting with this name; `None` if there is none.
@@ -380,7 +433,7 @@ pub fn effective<'a>(defaults: &'a TopicOverrides, overrides: &'a TopicOverrides
 
 /// Returns whether the records of a topic with these settings go to the archive.
 pub fn is_archived(defaults: &TopicOverrides, overrides: &TopicOverrides) -> bool {
-    effective(defaults, overrides, ENABLE) == "true"
+    effective(defaults, overrides, ENABLE) == "true" && effective(defaults, overrides, guards::COPY_DISABLE) != "true"
 }
 
 /// Returns whether a topic with these settings of its own has an index of its keys.
@@ -450,6 +503,8 @@ impl TopicConfig {
         let segment_age = Duration::from_millis(number("segment.ms", value("segment.ms"))?);
         // Only closed segments can be compacted.
         let segment_age_max = if compacts { lag_max } else { None };
+        let after_max = number("message.timestamp.after.max.ms", value("message.timestamp.after.max.ms"))?;
+        let is_relaxed = guards::is_relaxed(defaults, overrides) && !guards::limits_unflushed(defaults, overrides);
         let config = TopicConfig {
             deletes,
             is_archived,
@@ -462,10 +517,8 @@ impl TopicConfig {
             segment_bytes: number("segment.bytes", value("segment.bytes"))?,
             segment_age: Some(segment_age_max.map_or(segment_age, |age| age.min(segment_age))),
             max_message_bytes: number("max.message.bytes", value("max.message.bytes"))?,
-            timestamp_ahead_max: Duration::from_millis(number(
-                "message.timestamp.after.max.ms",
-                value("message.timestamp.after.max.ms"),
-            )?),
+            timestamp_ahead_max: guards::ahead_max(defaults, overrides, Duration::from_millis(after_max)),
+            timestamp_behind_max: guards::behind_max(defaults, overrides),
             compression: match value("compression.type") {
                 "producer" => CompressionPolicy::Producer,
                 "uncompressed" => CompressionPolicy::Codec(Compression::None),
@@ -478,13 +531,16 @@ impl TopicConfig {
                 _ => TimestampPolicy::CreateTime,
             },
             min_insync_replicas: number("min.insync.replicas", value("min.insync.replicas"))?,
-            flush: if value("flowstone.flush") == "relaxed" { FlushPolicy::Relaxed } else { FlushPolicy::Quorum },
+            flush: if is_relaxed { FlushPolicy::Relaxed } else { FlushPolicy::Quorum },
             key_index: has_key_index(overrides),
             partitioner: key_partitioner(overrides),
             validation: Validation::of(overrides),
         };
         if let Some(key) = defaults.keys().find(|key| validation::is_key(key)) {
             return Err(validation::as_default(key));
+        }
+        if defaults.contains_key(PROTECTED) {
+            return Err(protection::as_default());
         }
         config.check_key_index(defaults, overrides)?;
         if let Some(lag_max) = lag_max.filter(|lag_max| compacts && *lag_max < compaction.lag_min) {

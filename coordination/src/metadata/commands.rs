@@ -8,12 +8,14 @@ mod autopilot;
 mod brokers;
 mod config;
 mod copied_access;
+mod deleted;
 mod empty_recovery;
 mod known_mirrors;
 mod lost_ranges;
 mod mirrors;
 mod named_brokers;
 mod partitions;
+mod protection;
 mod queues;
 mod replica_count;
 mod restore;
@@ -37,7 +39,7 @@ use super::change::Mover;
 use super::emptied::Reached;
 use super::order::OrderKind;
 use super::past_actions::{StoredAction, show_acted};
-use super::table::{KafkaListener, MetadataTable, ReplicaLocation, Topic};
+use super::table::{DeletedTopic, KafkaListener, MetadataTable, ReplicaLocation, Topic};
 use super::usage::Usage;
 use crate::access::{self, AccessCommand, Authority};
 use crate::config::cluster::ClusterConfig;
@@ -50,11 +52,13 @@ pub use archive::ArchiveCommand;
 pub use autopilot::AutopilotCommand;
 pub use brokers::maybe_copy;
 pub use copied_access::{check_access_copy, may_copy_access};
+pub use deleted::{DeletedCommand, check_may_return, unknown_deleted_topic};
 pub use empty_recovery::check_may_be_emptied;
 pub use lost_ranges::{LossCommand, after_loss, check_loss_level};
 pub use mirrors::{MirrorCommand, check_mirror_level, copy_target, has_repairs_level};
 pub use partitions::{can_replace, waits_for_archive};
-pub use queues::{check_queue_level, planned_queue, unknown_queue};
+pub use protection::check_may_trim;
+pub use queues::{check_queue_level, planned_queue, unknown_deleted_queue, unknown_queue};
 pub use replica_count::{REPLICATION_FACTOR_DEFAULT, automatic_replicas, default_replicas};
 pub use restore::{LostMajority, RestoreCommand, RestorePartition, RestoreTopic, RestoredWriters};
 pub use schemas::{RestoreSchemas, RestoredRegistry, check_registry};
@@ -104,10 +108,12 @@ pub enum MetadataCommand {
     EnsureInternalTopic { topic: InternalTopic, topic_id: TopicId, seed: u64 },
     /// Creates the topic `__audit`. Succeeds without a change if it exists.
     EnsureAuditTopic { topic_id: TopicId, seed: u64 },
-    /// Deletes a topic.
+    /// Deletes a topic for good.
     DeleteTopic { name: String },
     /// Deletes the topic with this id. A newer topic that reuses the name has another id, and so is not affected.
     DeleteTopicById(TopicId),
+    /// Deletes a topic so that it can come back, or changes such a topic.
+    Deleted(DeletedCommand),
     /// Moves a partition's replicas to brokers that a person has chosen. From feature level 4 on, this pins it.
     MovePartition(MovePartition),
     /// Moves a partition's replicas to brokers that a program has chosen, as for a drain. A pin stays as it is.
@@ -165,7 +171,7 @@ impl MetadataCommand {
             | Self::MovePartition(_)
             | Self::CreateAssignedTopic { .. }
             | Self::Restore(RestoreCommand::Topic(_))
-            | Self::Mirror(MirrorCommand::Create { .. }) => {
+            | Self::Mirror(MirrorCommand::Create { .. } | MirrorCommand::Follow { .. }) => {
                 Self::Knowing { usage: Box::new(usage()), command: Box::new(self) }
             }
             Self::Ordered { by, command } => Self::Ordered { by, command: Box::new(command.knowing(usage)) },
@@ -356,6 +362,8 @@ pub enum MetadataReply {
     Topic(Arc<Topic>),
     /// The topic with this id was deleted.
     Deleted(TopicId),
+    /// These deleted topics were removed for good.
+    Purged(Vec<Arc<DeletedTopic>>),
     /// Partition reassignments that the command has started or planned.
     Moves {
         moves: Vec<PlannedMove>,
@@ -405,6 +413,7 @@ fn decide_knowing(
         | MetadataCommand::AlterTopic(_)
         | MetadataCommand::DeleteTopic { .. }
         | MetadataCommand::DeleteTopicById(_)
+        | MetadataCommand::Deleted(_)
         | MetadataCommand::Mirror(_)
         | MetadataCommand::Queue(_)
         | MetadataCommand::AlterClusterConfig(_)
@@ -447,7 +456,7 @@ fn decide_knowing(
             topics::create(table, usage, topic, Some(&assigned))
         }
         MetadataCommand::AddPartitions(add) => topics::add_partitions(table, usage, &add),
-        MetadataCommand::AlterTopic(alter) => topics::alter(table, usage, alter),
+        MetadataCommand::AlterTopic(alter) => topics::alter(table, usage, alter, ""),
         MetadataCommand::EnsureInternalTopic { topic, topic_id, seed } => {
             if topic == InternalTopic::Schemas {
                 check_registry(table)?;
@@ -457,6 +466,7 @@ fn decide_knowing(
         MetadataCommand::EnsureAuditTopic { topic_id, seed } => topics::ensure_audit(table, usage, topic_id, seed),
         MetadataCommand::DeleteTopic { name } => topics::delete(table, &name),
         MetadataCommand::DeleteTopicById(id) => topics::delete_by_id(table, id),
+        MetadataCommand::Deleted(command) => deleted::decide(table, command, now),
         MetadataCommand::MovePartition(wanted) => partitions::move_for(table, &wanted, Mover::Person, by),
         MetadataCommand::ShiftPartition(wanted) => partitions::move_for(table, &wanted, Mover::Other, by),
         MetadataCommand::Autopilot(command) => autopilot::decide(table, command, now),

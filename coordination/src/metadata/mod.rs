@@ -4,6 +4,8 @@
 //! - [`table`]: the state. [`archive`] is its part about backups and restores, [`mirror`] that about mirror topics.
 //! - [`known_mirrors`]: the mirrors that other clusters have of this one's topics.
 //! - [`queues`]: the queues, with their settings and where they begin in their topics.
+//! - [`deleted`]: the deleted topics that can come back. [`give_way`] says when they go, [`wholeness`] whether their
+//!   replicas are left, and [`owed_markers`] has the ends of their transactions.
 //! - [`ranking`]: which brokers may get a new replica, and which is the best, given the [`usage`] of their disks.
 //! - [`placement`] and [`balance`]: the replicas of new partitions, and the moves of a drain.
 //! - [`autopilot`]: the autopilot's pause, and the brokers in maintenance.
@@ -26,8 +28,11 @@ pub mod change;
 pub mod chunked;
 pub mod commands;
 pub mod degraded;
+pub mod deleted;
+pub mod deletion;
 pub mod emptied;
 pub mod empty_start;
+pub mod give_way;
 pub mod group_goal;
 pub mod known_mirrors;
 pub mod lacking;
@@ -38,6 +43,7 @@ pub mod losses;
 pub mod lost;
 pub mod mirror;
 pub mod order;
+pub mod owed_markers;
 pub mod past_actions;
 pub mod placement;
 pub mod queues;
@@ -51,6 +57,7 @@ pub mod upgrade;
 pub mod upkeep;
 pub mod usage;
 pub mod wanted_replica;
+pub mod wholeness;
 
 #[cfg(test)]
 mod archive_tests;
@@ -59,11 +66,15 @@ mod autopilot_tests;
 #[cfg(test)]
 mod command_tests;
 #[cfg(test)]
+mod deleted_tests;
+#[cfg(test)]
 mod emptied_tests;
 #[cfg(test)]
 mod mirror_tests;
 #[cfg(test)]
 mod order_tests;
+#[cfg(test)]
+mod protection_tests;
 #[cfg(test)]
 mod queue_tests;
 #[cfg(test)]

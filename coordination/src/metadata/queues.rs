@@ -14,7 +14,7 @@ use flowstone_protocol::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
 
 use crate::config::queue::{QueueConfigs, QueueSettings};
 
-pub use self::table::QueueTable;
+pub use self::table::{DeletedQueue, QueueTable};
 
 /// Maximum number of names that have a queue or settings.
 pub(crate) const QUEUES_MAX: usize = 10_000;
@@ -67,6 +67,11 @@ impl Queue {
         self.topics.contains_key(topic)
     }
 
+    /// Returns whether the queue has read this topic, which may have had another name then.
+    pub fn has_read(&self, name: &str, id: TopicId) -> bool {
+        self.reads(name) || self.topics.values().any(|own| own.topic == id)
+    }
+
     /// Returns the names of the topics whose retention waits for the queue.
     pub fn held_topics(&self) -> impl Iterator<Item = &String> {
         self.topics.keys().filter(|_| self.settings.hold_bytes.is_some())
@@ -100,7 +105,7 @@ impl QueueTopic {
         self.starts.values().map(|start| start.generation).fold(self.generation, Ord::max)
     }
 
-    fn show(&self, name: &str) -> internal::QueueTopic {
+    pub(super) fn show(&self, name: &str) -> internal::QueueTopic {
         let starts = self.starts.iter().map(|(partition, start)| internal::QueueStart {
             partition: partition.get(),
             generation: start.generation.0,

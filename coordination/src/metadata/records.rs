@@ -5,8 +5,8 @@ use bytes::Bytes;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{
     BrokerDraining, BrokerFenced, BrokerRegistered, BrokerRemoved, ClusterConfigChanged, ClusterFounded, ConfigValue,
-    Listener, MetadataRecord, PartitionAssignment, PartitionLeadership, PartitionReassigned, PartitionRecovered,
-    ReplicaPlace, SchemaLossesRaised, TopicCreated,
+    ErasureMissed, Listener, MetadataRecord, PartitionAssignment, PartitionLeadership, PartitionReassigned,
+    PartitionRecovered, ReplicaPlace, SchemaLossesRaised, TopicCreated, TopicKept, TopicReader,
 };
 use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::{
@@ -21,7 +21,7 @@ use super::empty_start::Emptied;
 use super::order::Order;
 use super::past_actions::show_acted;
 use super::table::{
-    BrokerEntry, METADATA_PARTITION, METADATA_TOPIC_ID, MetadataTable, Recovery, ReplicaLocation, Topic,
+    BrokerEntry, DeletedTopic, METADATA_PARTITION, METADATA_TOPIC_ID, MetadataTable, Recovery, ReplicaLocation, Topic,
 };
 use crate::config::cluster::ClusterConfig;
 use crate::config::topic::TopicOverrides;
@@ -36,6 +36,7 @@ impl MetadataTable {
                 cluster_id: bootstrap_record.cluster.to_bytes().to_vec().into(),
                 feature_level: bootstrap_record.feature_level,
                 voters: bootstrap_record.voters.iter().map(show_place).collect(),
+                undelete_window_ms: bootstrap_record.undelete_window.map(|window| window.as_millis() as u64),
             })
         });
         let removed = self.removed_directories().map(|(directory, broker)| show_removed(broker, directory));
@@ -52,7 +53,7 @@ impl MetadataTable {
             })
         });
         let topics = self.topics().filter(|topic| topic.id != METADATA_TOPIC_ID);
-        let topics = topics.map(|topic| show_created_with(topic, |entry| self.show_entry(entry)));
+        let topics = topics.map(|topic| Kind::TopicCreated(show_created_with(topic, |entry| self.show_entry(entry))));
         bootstrap_record
             .into_iter()
             .chain(show_config(self.config()))
@@ -61,6 +62,8 @@ impl MetadataTable {
             .chain(self.autopilot().checkpoint_record())
             .chain(metadata)
             .chain(topics)
+            .chain(self.deleted_topics().all().flat_map(|deleted| self.checkpoint_deleted(deleted)))
+            .chain(self.owed_markers().checkpoint_records())
             .chain(show_acted(self.past_actions().iter()))
             .chain(self.access().checkpoint_records())
             .chain(self.archive().checkpoint_records())
@@ -69,6 +72,13 @@ impl MetadataTable {
             .chain((self.schema_losses() > 0).then(|| show_schema_losses(self.schema_losses())))
             .map(|record| MetadataRecord { record: Some(record) })
             .collect()
+    }
+
+    fn checkpoint_deleted(&self, deleted: &DeletedTopic) -> impl Iterator<Item = Kind> {
+        let topic = show_created_with(&deleted.topic, |entry| self.show_entry(entry));
+        let kept = TopicKept { topic: Some(topic), ..show_kept(deleted) };
+        let missed = deleted.missed_erasure_at.map(|at| show_missed_erasure(deleted.topic.id, at));
+        std::iter::once(Kind::TopicKept(kept)).chain(missed)
     }
 
     /// Encodes a partition's assignment and leader for a checkpoint. Omits a replica's directory id if the replica's
@@ -154,11 +164,27 @@ impl MetadataTable {
 }
 
 pub(super) fn show_created(topic: &Topic) -> Kind {
-    show_created_with(topic, |entry| show_assignment(&entry.assignment()))
+    Kind::TopicCreated(show_created_with(topic, |entry| show_assignment(&entry.assignment())))
 }
 
-fn show_created_with(topic: &Topic, show_entry: impl Fn(&PartitionEntry) -> PartitionAssignment) -> Kind {
-    Kind::TopicCreated(TopicCreated {
+pub(super) fn show_kept(deleted: &DeletedTopic) -> TopicKept {
+    let readers = deleted.readers.iter();
+    let readers =
+        readers.map(|(queue, starts)| TopicReader { queue_id: queue.0, topic: Some(starts.show(&deleted.topic.name)) });
+    TopicKept {
+        topic_id: show_topic(deleted.topic.id),
+        deletion: Some(deleted.deletion.show()),
+        readers: readers.collect(),
+        topic: None,
+    }
+}
+
+pub(super) fn show_missed_erasure(topic: TopicId, at: Timestamp) -> Kind {
+    Kind::ErasureMissed(ErasureMissed { topic_id: show_topic(topic), at: at.get() })
+}
+
+fn show_created_with(topic: &Topic, show_entry: impl Fn(&PartitionEntry) -> PartitionAssignment) -> TopicCreated {
+    TopicCreated {
         topic_id: show_topic(topic.id),
         name: topic.name.clone(),
         replication_factor: topic.replication_factor as i32,
@@ -167,12 +193,13 @@ fn show_created_with(topic: &Topic, show_entry: impl Fn(&PartitionEntry) -> Part
         control_format: show_control_format(topic.control_format),
         had_local_limit: topic.had_local_limit,
         origins: topic.origins.iter().map(Origin::show).collect(),
+        former_names: topic.former_names.to_vec(),
         mirror: topic.mirror.as_ref().map(|mirror| mirror.show()),
         is_frozen: topic.is_frozen,
         writers_version: topic.writers_version,
         lost: topic.lost.iter().map(show_lost).filter(|_| !is_injected(Bug::CheckpointForgetsLosses)).collect(),
         is_registry: topic.coordinated() == Some(InternalTopic::Schemas),
-    })
+    }
 }
 
 pub(super) fn show_lost((partition, lost): (&PartitionId, &LostRanges)) -> pb::PartitionLosses {

@@ -1,10 +1,12 @@
 //! State of the metadata state machine: brokers, topics, partitions, the cluster's configuration and its access rules.
 
 mod apply;
+mod deleted;
 mod machine;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use flowstone_deliveries::Generation;
 use flowstone_protocol::lost::LostRanges;
@@ -20,6 +22,7 @@ use super::chunked::Chunked;
 use super::known_mirrors::KnownMirrors;
 use super::mirror::Mirror;
 use super::order::{Order, OrderKind};
+use super::owed_markers::OwedMarkers;
 use super::past_actions::PastActions;
 use super::queues::{Queue, QueueTable};
 use crate::access::AccessRules;
@@ -29,6 +32,7 @@ use crate::config::topic::{self, TopicOverrides};
 use crate::internal_topics::InternalTopic;
 use crate::limits::Limit;
 
+pub use self::deleted::{DeletedTopic, DeletedTopics};
 pub use super::change::ReplicaLocation;
 pub use crate::internal_topics::METADATA_TOPIC;
 
@@ -52,6 +56,8 @@ pub struct BootstrapEntry {
     pub cluster: ClusterId,
     pub feature_level: i32,
     pub voters: Vec<ReplicaLocation>,
+    /// Default of the setting `undelete.window`; `None` if the cluster was formed by a release without it.
+    pub undelete_window: Option<Duration>,
 }
 
 /// Name of a broker's listener for Kafka's protocol, and the address at which clients reach it.
@@ -128,6 +134,8 @@ pub struct Topic {
     pub had_local_limit: bool,
     /// The topics that this one continues, newest first. Empty unless it was restored from a backup.
     pub origins: Arc<[Origin]>,
+    /// The names under which the topic was deleted, the latest first. Empty unless it was undeleted.
+    pub former_names: Arc<[String]>,
     /// Set if the topic was created as a mirror topic. It stays after the promotion, because the logs keep their holes.
     pub mirror: Option<Arc<Mirror>>,
     pub is_frozen: bool,
@@ -142,6 +150,11 @@ impl Topic {
     /// Returns what `partition` is known to have lost.
     pub fn lost(&self, partition: PartitionId) -> LostRanges {
         self.lost.get(&partition).cloned().unwrap_or_default()
+    }
+
+    /// Returns whether the topic has the name `name`, or was deleted under it.
+    pub fn had_name(&self, name: &str) -> bool {
+        self.name == name || self.former_names.iter().any(|former| former == name)
     }
 
     /// Returns which coordinator's topic this is, if any.
@@ -232,7 +245,9 @@ pub struct MetadataRules {
     /// Default topic settings to store in the metadata if this broker bootstraps a new cluster.
     pub topic_defaults: TopicOverrides,
     /// Time for which all brokers must have run a new release before the feature level rises.
-    pub upgrade_wait: std::time::Duration,
+    pub upgrade_wait: Duration,
+    /// Default of the setting `undelete.window` if this broker bootstraps a new cluster.
+    pub undelete_window: Duration,
 }
 
 /// The cluster's metadata. Copies of the table share their entries, which makes copying cheap.
@@ -256,6 +271,8 @@ pub struct MetadataTable {
     removed: BTreeMap<DirectoryId, BrokerId>,
     topics: HashMap<TopicId, Arc<Topic>>,
     names: BTreeMap<String, TopicId>,
+    deleted: Arc<DeletedTopics>,
+    owed_markers: Arc<OwedMarkers>,
     /// Number of partitions, without those of internal topics.
     partitions: usize,
     /// Offset of the last applied record.
@@ -306,6 +323,8 @@ impl MetadataTable {
             removed: BTreeMap::new(),
             topics: HashMap::new(),
             names: BTreeMap::new(),
+            deleted: Arc::default(),
+            owed_markers: Arc::default(),
             partitions: 0,
             applied: None,
             deletions: VecDeque::new(),
@@ -455,6 +474,13 @@ impl MetadataTable {
     pub fn has_orphaned_replicas(&self) -> bool {
         let known: BTreeSet<DirectoryId> = self.brokers.values().map(|broker| broker.directory).collect();
         self.held.keys().any(|directory| !known.contains(directory))
+    }
+
+    /// Returns the brokers that have left the cluster, but that partitions still name. That happens to a topic that
+    /// was deleted during a decommission, and has come back.
+    pub(super) fn departed_brokers(&self) -> impl Iterator<Item = BrokerId> {
+        let holders = self.loads.iter().filter(|(_, load)| load.replicas > 0).map(|(broker, _)| *broker);
+        holders.filter(|broker| !self.brokers.contains_key(broker))
     }
 
     pub fn topic(&self, id: TopicId) -> Option<&Arc<Topic>> {
@@ -617,8 +643,8 @@ impl MetadataTable {
         self.brokers_changed_at
     }
 
-    /// Returns the topics that were deleted after the offset `since` of the metadata log. Returns `None` if the table
-    /// no longer remembers all of these deletions.
+    /// Returns the topics that were deleted or purged after the offset `since` of the metadata log. Some may have come
+    /// back since. Returns `None` if the table no longer remembers all of these deletions.
     pub fn deleted_since(&self, since: Offset) -> Option<Vec<TopicId>> {
         if self.deletions_forgotten.is_some_and(|forgotten| forgotten > since) {
             return None;

@@ -33,6 +33,7 @@ pub(super) fn rules() -> MetadataRules {
         internal_partitions: 4,
         broker_keys: Vec::new(),
         upgrade_wait: Default::default(),
+        undelete_window: Default::default(),
         control_format: ControlFormat::WithoutOffset,
         topic_defaults: Default::default(),
     }

@@ -34,6 +34,7 @@ const FEATURES: &[(i32, &str)] = &[
     (5, "remembering who has ordered a move"),
     (5, "a history of the autopilot that survives a change of controller"),
     (5, "quotas for client ids"),
+    (6, "protected topics, and forbidding all deletions of topics"),
     (6, "raising shared limits without a restart"),
 ];
 

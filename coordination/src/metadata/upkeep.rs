@@ -1,7 +1,7 @@
 //! Maintenance that the controller does on its own, a few partitions at a time:
 //!
 //! - It replaces replicas whose data directory is gone.
-//! - It moves replicas off draining brokers.
+//! - It moves replicas off draining brokers, and off those that have left while a topic was deleted.
 //! - It adds replicas to internal topics that were created when there were too few brokers.
 //! - It ends the maintenance of brokers whose time is up.
 //!
@@ -47,11 +47,16 @@ pub fn due(table: &MetadataTable, usage: &Usage, moves_max: usize, seed: u64) ->
     let copied =
         table.changing().filter(|(tp, entry)| is_copied(entry) && !waits_for_archive(table, *tp, entry)).count();
     let mut moves_left = moves_max.saturating_sub(copied + due.len());
-    for broker in table.brokers().filter(|broker| broker.draining && table.load(broker.id).replicas > 0) {
+    let draining = table.brokers().filter(|broker| broker.draining && table.load(broker.id).replicas > 0);
+    for broker in draining.map(|broker| broker.id).chain(table.departed_brokers()) {
         if moves_left == 0 {
             break;
         }
-        let moves = balance::emptied(table, usage, broker.id, moves_left, &mut draws).moves;
+        let mut moves = balance::emptied(table, usage, broker, moves_left, &mut draws).moves;
+        if table.broker(broker).is_none() {
+            // A partition without a majority cannot move. It needs a recovery.
+            moves.retain(|planned| table.partition(planned.tp).is_some_and(|entry| can_leave(table, entry, broker)));
+        }
         moves_left -= moves.len();
         due.extend(moves.into_iter().map(|planned| {
             MetadataCommand::ShiftPartition(MovePartition {
@@ -65,6 +70,11 @@ pub fn due(table: &MetadataTable, usage: &Usage, moves_max: usize, seed: u64) ->
     }
     due.extend(raises(table, usage, moves_left, &mut draws));
     due
+}
+
+fn can_leave(table: &MetadataTable, entry: &PartitionEntry, broker: BrokerId) -> bool {
+    let mut own = entry.replicas().iter().filter(|place| place.broker == broker);
+    own.all(|place| can_replace(table, entry, place.replica))
 }
 
 /// Returns the command that ends the maintenance of brokers, if the time of one is up.

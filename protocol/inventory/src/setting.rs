@@ -15,6 +15,8 @@ pub enum SettingGroup {
     Durability,
     /// What goes to the archive, and what stays on the disks.
     Archive,
+    /// Whether requests that would remove records or replicas are refused.
+    Protection,
 }
 
 /// Every setting of a topic, by group.
@@ -37,6 +39,8 @@ pub const TOPIC_SETTINGS: &[(SettingGroup, &[&str])] = &[
             "compression.type",
             "max.compaction.lag.ms",
             "message.timestamp.after.max.ms",
+            "message.timestamp.before.max.ms",
+            "message.timestamp.difference.max.ms",
             "min.cleanable.dirty.ratio",
             "segment.bytes",
             "segment.ms",
@@ -56,8 +60,12 @@ pub const TOPIC_SETTINGS: &[(SettingGroup, &[&str])] = &[
             "flowstone.schema.value",
         ],
     ),
-    (SettingGroup::Durability, &["flowstone.flush", "min.insync.replicas"]),
-    (SettingGroup::Archive, &["local.retention.bytes", "local.retention.ms", "remote.storage.enable"]),
+    (SettingGroup::Durability, &["flowstone.flush", "flush.messages", "flush.ms", "min.insync.replicas"]),
+    (
+        SettingGroup::Archive,
+        &["local.retention.bytes", "local.retention.ms", "remote.log.copy.disable", "remote.storage.enable"],
+    ),
+    (SettingGroup::Protection, &["flowstone.protected"]),
 ];
 
 impl SettingGroup {
@@ -75,6 +83,7 @@ impl SettingGroup {
             SettingGroup::Validation => "validation",
             SettingGroup::Durability => "durability",
             SettingGroup::Archive => "the archive",
+            SettingGroup::Protection => "protection",
         }
     }
 }

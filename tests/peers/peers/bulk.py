@@ -63,7 +63,7 @@ def beside_kafka(turns: Turns) -> Iterator[Row]:
         measure = kafka.Brokers.write_and_read if size == 1 else kafka.Brokers.write
         with turns.context() as servers:
             sides: dict[str, Callable[[Context], dict[str, float]]] = {
-                "flowstone": on_brokers(kafka.Brokers(servers.cluster(size).bootstrap, size), measure, turns.megabytes),
+                "flowstone": on_brokers(kafka.of_flowstone(servers.cluster(size)), measure, turns.megabytes),
                 "kafka": on_brokers(apache_kafka(servers, size), measure, turns.megabytes),
             }
             ours, theirs = turns.take(**sides).values()

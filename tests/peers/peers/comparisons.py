@@ -181,7 +181,7 @@ def kafka_tools(turns):
         cluster = servers.cluster(1)
         # Kafka's tool refuses to create a topic with a setting that Kafka does not have.
         cluster.cli("topic", "create", "relaxed", "-p", 1, *RELAXED)
-        our_broker, their_broker = kafka.Brokers(cluster.bootstrap), apache_kafka(servers, 1)
+        our_broker, their_broker = kafka.of_flowstone(cluster), apache_kafka(servers, 1)
         not_flushing = _without_flushes(spare)
 
         def one_by_one(context):
@@ -236,7 +236,7 @@ def apache_kafka(servers, size):
 def _without_flushes(servers):
     """Starts Flowstone for all turns, with its flushes skipped. Returns `None` without a C compiler."""
     try:
-        return kafka.Brokers(flowstone.broker_without_flushes(servers).bootstrap)
+        return kafka.of_flowstone(flowstone.broker_without_flushes(servers))
     except Skipped as reason:
         say(f"SKIPPED no_flushes: {reason}")
         return None

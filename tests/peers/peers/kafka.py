@@ -15,6 +15,12 @@ SINGLE_RECORDS, SINGLE_RATE = 1500, 200
 _topic_numbers = itertools.count()
 
 
+def of_flowstone(cluster):
+    """Returns the `Brokers` of a cluster. Like Kafka's, they free the disk when a measurement deletes its topic."""
+    cluster.cli("cluster", "config", "set", "undelete.window=0s")
+    return Brokers(cluster.bootstrap, len(cluster.brokers))
+
+
 class Brokers:
     """Running brokers of Apache Kafka or Flowstone. Each measurement has a new topic with `replicas` replicas."""
 

@@ -53,7 +53,8 @@ async fn delete(call: &Call, (name, id): NameAndId) -> Result<NameAndId, Refusal
     match name {
         Some(name) if id.is_nil() => {
             lookup::may_exist(call, Operation::Delete, &name)?;
-            let deleted = topics::delete(node, caller, pb::DeleteTopicRequest { name: name.to_string() }).await?;
+            let deleted =
+                topics::delete(node, caller, pb::DeleteTopicRequest { name: name.to_string(), now: false }).await?;
             Ok((Some(name), Uuid::from_slice(&deleted.topic_id).unwrap_or_default()))
         }
         None if !id.is_nil() => match delete_by_id(call, id).await {

@@ -196,6 +196,7 @@ mod tests {
             changed_at: Offset::ZERO,
             had_local_limit: false,
             origins: Arc::default(),
+            former_names: Arc::default(),
             mirror: None,
             is_frozen: false,
             writers_version: 0,

@@ -1,6 +1,7 @@
 //! Reports the health of the cluster, as seen by the controller: brokers, unhealthy partitions, causes and notes.
 
 mod brokers;
+mod guards;
 mod held_disks;
 mod limits;
 mod losses;
@@ -89,7 +90,11 @@ async fn look(
     }
     let probe_age_max = if stopped.is_some() { Duration::ZERO } else { PROBE_AGE_MAX };
     let alive = table.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id);
-    let archive = async { node.archive_watch.get().and_then(Weak::upgrade)?.status().await };
+    let archive = async {
+        let mut status = node.archive_watch.get().and_then(Weak::upgrade)?.status().await?;
+        super::archive_health::hide_in_status(caller, &mut status);
+        Some(status)
+    };
     let (reports, archive) = tokio::join!(Reports::with_probes(node, alive, &[], Some(probe_age_max)), archive);
     let leaders = reports.working_leaders();
     let (rows, cut) = (reports.rows(), node.control.cut_links());
@@ -113,6 +118,7 @@ async fn look(
     let mut notes = notes(node, &table, &reports);
     notes.extend(tally.take_notes());
     notes.extend(losses::notes(&table, caller));
+    notes.extend(guards::notes(&table, caller));
     notes.extend(brokers::link_notes(cut.iter().copied().filter(|link| !tally.causes.names_link(*link))));
     let brokers = table
         .brokers()

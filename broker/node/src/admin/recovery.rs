@@ -33,7 +33,7 @@ use crate::partitions::losses::{described, lost_ranges};
 /// Value of `from_broker_id` that says that no replica has survived.
 const NO_SURVIVOR: i32 = -1;
 /// Value of `from_broker_id` that leaves the choice to the controller.
-const BEST_SURVIVOR: i32 = -2;
+pub(super) const BEST_SURVIVOR: i32 = -2;
 /// Time for which a call waits until the recovered partition takes writes. It is short, because a client sends its
 /// request to another broker if the answer is late.
 const WAIT_MAX: Duration = Duration::from_secs(1);

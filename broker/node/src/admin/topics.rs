@@ -7,7 +7,8 @@ use flowstone_coordination::config::given;
 use flowstone_coordination::config::topic::{has_key_index, known_key};
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{
-    AlterTopic, CreateTopic, MetadataCommand, MetadataReply, unknown_topic_id,
+    AlterTopic, CreateTopic, DeletedCommand, MetadataCommand, MetadataReply, MirrorCommand, check_may_trim,
+    unknown_topic_id,
 };
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::peer::DeleteTopicByIdRequest;
@@ -18,6 +19,7 @@ use tokio::sync::oneshot;
 
 use super::describe::{describe, described, named, well_named};
 use super::odd_answer;
+use super::protection::{check_copier, check_settings_change};
 use crate::access::{Caller, Operation, Resource};
 use crate::cluster::broker_calls::{self as calls, Runs, send_for};
 use crate::cluster::controller_client::FORWARD_MAX;
@@ -146,11 +148,12 @@ pub fn alter<'a>(
             caller.check_change(Operation::Alter, Resource::Topic(&request.name), &request)?;
         }
         if !request.set.is_empty() || !request.unset.is_empty() {
-            caller.check_change(Operation::AlterConfigs, Resource::Topic(&request.name), &request)?;
+            check_settings_change(caller, &request, &request)?;
         }
         if request.partitions == 0 && request.set.is_empty() && request.unset.is_empty() {
             caller.check(Operation::Describe, Resource::Topic(&request.name))?;
         }
+        check_copier(caller, &request.name, &request.mirror)?;
         refuse_given(&request.name, request.set.iter().map(|entry| &entry.key).chain(&request.unset))?;
         let validate_only = request.validate_only;
         let response = node.control.run(node, caller, calls::AlterTopic(request)).await?;
@@ -166,7 +169,7 @@ impl Runs<calls::AlterTopic> for Node {
         calls::AlterTopic(request): calls::AlterTopic,
     ) -> BoxFuture<'a, Result<pb::AlterTopicResponse, Error>> {
         Box::pin(async move {
-            let command = AlterTopic {
+            let change = AlterTopic {
                 name: request.name,
                 set: entries(request.set),
                 unset: request.unset,
@@ -174,7 +177,11 @@ impl Runs<calls::AlterTopic> for Node {
                 seed: rand::random(),
                 validate_only: request.validate_only,
             };
-            let MetadataReply::Topic(topic) = self.control.command(MetadataCommand::AlterTopic(command)).await? else {
+            let command = match request.mirror {
+                mirror if mirror.is_empty() => MetadataCommand::AlterTopic(change),
+                mirror => MetadataCommand::Mirror(MirrorCommand::Follow { change, mirror }),
+            };
+            let MetadataReply::Topic(topic) = self.control.command(command).await? else {
                 return Err(odd_answer());
             };
             Ok(pb::AlterTopicResponse { topic: Some(described(self, &topic, &Reports::default())) })
@@ -268,15 +275,24 @@ pub fn delete<'a>(
 impl Runs<calls::DeleteTopic> for Node {
     fn run<'a>(
         &'a self,
-        _caller: &'a Caller,
+        caller: &'a Caller,
         calls::DeleteTopic(request): calls::DeleteTopic,
     ) -> BoxFuture<'a, Result<pb::DeleteTopicResponse, Error>> {
         Box::pin(async move {
-            let command = MetadataCommand::DeleteTopic { name: request.name };
+            let pb::DeleteTopicRequest { name, now } = request;
+            let command = if now {
+                MetadataCommand::DeleteTopic { name }
+            } else {
+                MetadataCommand::Deleted(DeletedCommand::DeleteNamed { name, by: caller.principal().to_owned() })
+            };
             let MetadataReply::Deleted(topic) = self.control.command(command).await? else {
                 return Err(odd_answer());
             };
-            Ok(pb::DeleteTopicResponse { topic_id: topic.to_bytes().to_vec().into() })
+            let kept_until = self.table.with(|table| Some(table.deleted_topics().get(topic)?.deletion.until.get()));
+            Ok(pb::DeleteTopicResponse {
+                topic_id: topic.to_bytes().to_vec().into(),
+                kept_until_ms: kept_until.unwrap_or_default(),
+            })
         })
     }
 }
@@ -298,11 +314,13 @@ pub async fn delete_by_id(node: &Node, caller: &Caller, id: TopicId) -> Result<S
 impl Runs<calls::DeleteTopicById> for Node {
     fn run<'a>(
         &'a self,
-        _caller: &'a Caller,
+        caller: &'a Caller,
         calls::DeleteTopicById(request): calls::DeleteTopicById,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            self.control.command(MetadataCommand::DeleteTopicById(sent_id(&request.topic_id)?)).await.map(drop)
+            let delete =
+                DeletedCommand::Delete { topic: sent_id(&request.topic_id)?, by: caller.principal().to_owned() };
+            self.control.command(MetadataCommand::Deleted(delete)).await.map(drop)
         })
     }
 }
@@ -334,6 +352,7 @@ pub fn trim<'a>(
     Box::pin(async move {
         well_named(&request.topic)?;
         caller.check_change(Operation::Delete, Resource::Topic(&request.topic), &request)?;
+        check_copier(caller, &request.topic, &request.mirror)?;
         let topic = named(node, &request.topic).await?;
         let tp = TopicPartition { topic: topic.id, partition: PartitionId::new(request.partition) };
         let mut to = node.leader(tp).by.filter(|leader| *leader != node.id);
@@ -363,7 +382,10 @@ impl Runs<calls::TrimPartition> for Node {
         calls::TrimPartition(request): calls::TrimPartition,
     ) -> BoxFuture<'a, Result<pb::TrimPartitionResponse, Error>> {
         Box::pin(async move {
+            // The topic may have just been protected through another broker.
+            self.control.caught_up_soon().await;
             let topic = named(self, &request.topic).await?;
+            check_may_trim(&topic, &request.mirror)?;
             let tp = TopicPartition { topic: topic.id, partition: PartitionId::new(request.partition) };
             let partition = local_replica(self, tp)?;
             let to = match request.offset {

@@ -14,11 +14,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_broker_net::peer::PeerClient;
-use flowstone_protocol::internal::LostRangesChanged;
+use flowstone_protocol::internal::{LostRangesChanged, OwedMarkersChanged};
 use flowstone_protocol::peer::{
     AddTopicPartitionsRequest, AuditEvents, BrokerHeartbeatRequest, BrokerHeartbeatResponse,
     CreateAssignedTopicRequest, DeleteTopicByIdRequest, ForwardRequest, FurthestGroupRequest, FurthestGroupResponse,
-    ReplicaSurvey, SurveyReplicaRequest, TokenKeys, TransactionMarker,
+    GiveWayRequest, KeptReplicasRequest, KeptReplicasResponse, ReplicaSurvey, SurveyReplicaRequest, TokenKeys,
+    TransactionMarker,
 };
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, PartitionId, pb};
 use futures::future::BoxFuture;
@@ -266,6 +267,16 @@ broker_calls! {
     DeleteTopicById(DeleteTopicByIdRequest) -> (), Harmful, "DeleteTopicById";
     AlterTopic(pb::AlterTopicRequest) -> pb::AlterTopicResponse, Harmful, "AlterTopic";
     DeleteTopic(pb::DeleteTopicRequest) -> pb::DeleteTopicResponse, Harmful, "DeleteTopic";
+    /// Brings a deleted topic back. The request must have the topic's id, and its new name. This call and the next four
+    /// need feature level 6.
+    UndeleteTopic(pb::UndeleteTopicRequest) -> (), Harmless, "UndeleteTopic";
+    PurgeTopic(pb::PurgeTopicRequest) -> pb::PurgeTopicResponse, Harmful, "PurgeTopic";
+    /// Has the controller remove deleted topics, because the calling broker's disk runs short.
+    GiveWay(GiveWayRequest) -> (), Harmless, "GiveWay";
+    /// Asks a broker which files of deleted topics it has.
+    KeptReplicas(KeptReplicasRequest) -> KeptReplicasResponse, Harmless, "KeptReplicas";
+    /// Has the controller store the markers of a transaction for a deleted topic.
+    OweMarkers(OwedMarkersChanged) -> (), Harmless, "OweMarkers";
     AlterClusterConfig(pb::AlterClusterConfigRequest) -> pb::AlterClusterConfigResponse, Harmless, "AlterClusterConfig";
     ClusterHealth(pb::ClusterHealthRequest) -> pb::ClusterHealthResponse, Harmless, "ClusterHealth";
     DrainBroker(pb::DrainBrokerRequest) -> pb::DrainBrokerResponse, Harmful, "DrainBroker";

@@ -24,7 +24,7 @@ pub(super) fn caller(node: &Node, from: BrokerId, message: &ForwardRequest) -> R
 }
 
 fn check(node: &Node, caller: &Caller, message: ForwardRequest) -> Result<(), Error> {
-    use Operation::{Alter, AlterConfigs, Create, Delete, Describe};
+    use Operation::{Alter, AlterConfigs, Create, Delete, Describe, Read};
 
     let on_topic = |operation, name: &str| caller.check(operation, Resource::Topic(name));
     match message.method.as_str() {
@@ -34,6 +34,12 @@ fn check(node: &Node, caller: &Caller, message: ForwardRequest) -> Result<(), Er
         }
         calls::AddTopicPartitions::NAME => on_topic(Alter, &calls::AddTopicPartitions::from_message(message)?.0.name),
         calls::DeleteTopic::NAME => on_topic(Delete, &calls::DeleteTopic::from_message(message)?.0.name),
+        calls::PurgeTopic::NAME => on_topic(Delete, &calls::PurgeTopic::from_message(message)?.0.name),
+        calls::UndeleteTopic::NAME => {
+            let calls::UndeleteTopic(request) = calls::UndeleteTopic::from_message(message)?;
+            on_topic(Read, &request.name)?;
+            on_topic(Create, &request.new_name)
+        }
         calls::TrimPartition::NAME => on_topic(Delete, &calls::TrimPartition::from_message(message)?.0.topic),
         calls::DeleteTopicById::NAME => {
             let id = TopicId::from_slice(&calls::DeleteTopicById::from_message(message)?.0.topic_id);

@@ -5,6 +5,8 @@ pub mod calls;
 pub mod hand_over;
 pub mod holders;
 mod holds;
+mod kept;
+pub mod kept_files;
 pub(crate) mod losses;
 pub mod membership;
 pub mod membership_exchange;

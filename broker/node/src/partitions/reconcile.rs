@@ -27,6 +27,7 @@ use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 
 use super::calls::{close, open_handle, settled};
 use super::holds::GivenHolds;
+use super::kept::KeptReplicas;
 use super::metadata_replica::{MetadataReplacement, metadata_places};
 use super::open::{LocalReplica, LocalReplicas, OpenPartition};
 use super::replica_settings::{apply_settings, flush_mode, log_config, retention};
@@ -59,6 +60,7 @@ pub struct Reconciler {
     /// Metadata offset up to which the local replicas have been reconciled. `None` before the first reconciliation.
     done: Option<Offset>,
     holds: GivenHolds,
+    kept: KeptReplicas,
     /// Id of the last forced recovery of the metadata log that the reconciler has seen. When the id changes, all
     /// replicas are reconciled from scratch.
     recovery: i64,
@@ -137,6 +139,7 @@ impl Reconciler {
             retries: JoinSet::new(),
             done: None,
             holds: GivenHolds::default(),
+            kept: KeptReplicas::default(),
             recovery: 0,
             openings: JoinSet::new(),
             opening: HashMap::new(),
@@ -209,6 +212,9 @@ impl Reconciler {
         }
         for tp in gone {
             self.remove(&shards, tp, removal);
+        }
+        for (tp, replica) in self.table.with(|table| self.kept.take_needless(table, self.directory)) {
+            self.remove_kept(&shards, tp, replica, removal);
         }
         for wanted in wanted {
             self.reconcile_topic(&shards, &wanted);
@@ -463,7 +469,10 @@ impl Reconciler {
                 }
             };
             match self.replicas.get(tp) {
-                Some(LocalReplica::Open(partition)) if partition.replica_id == wanted.replica => {
+                // A topic that has come back under another name is opened again.
+                Some(LocalReplica::Open(partition))
+                    if partition.replica_id == wanted.replica && *partition.topic == *topic.name =>
+                {
                     partition.set_peers(&wanted.peers);
                     let (holds, have_changed) = self.holds.give(&self.table, topic, tp);
                     if have_changed || partition.config() != *config {
@@ -581,8 +590,9 @@ impl Reconciler {
         // The shard deletes only the files of replicas that are open.
         let is_open = matches!(slot, LocalReplica::Open(_));
         let given_up = given_up(&self.table, tp);
+        let is_kept = removal == Removal::Deleted && self.table.with(|table| self.kept.keep(table, tp, self.directory));
         let is_newer = matches!(&slot, LocalReplica::Open(open) if !given_up.contains(&open.replica_id));
-        let may_delete = removal == Removal::Deleted && (given_up.is_empty() || is_newer);
+        let may_delete = removal == Removal::Deleted && !is_kept && (given_up.is_empty() || is_newer);
         drop(slot);
         let clearing = self.clearings.spawn(async move {
             // An aborted task still finishes its current step, which may open the replica. So this waits for the task,
@@ -591,7 +601,7 @@ impl Reconciler {
                 task::yield_now().await;
             }
             close(&shards, tp, may_delete).await;
-            if may_delete && is_open {
+            if is_kept || (may_delete && is_open) {
                 return;
             }
             let clearing = task::spawn_blocking(move || match removal {
@@ -602,6 +612,32 @@ impl Reconciler {
             });
             if let Ok(Err(error)) = clearing.await {
                 tracing::warn!(%tp, error, "cannot remove the folder of a removed replica; the next start tries again");
+            }
+        });
+        self.clearing.insert(tp, clearing.id());
+    }
+
+    /// Removes the files of a deleted topic's replica, which is closed or being closed.
+    fn remove_kept(
+        &mut self,
+        shards: &Arc<Shards<PartitionMachine>>,
+        tp: TopicPartition,
+        replica: ReplicaId,
+        removal: Removal,
+    ) {
+        let (shards, data_dir) = (Arc::downgrade(shards), Arc::clone(&self.data_dir));
+        let clearing = self.clearings.spawn(async move {
+            close(&shards, tp, false).await;
+            let removed = task::spawn_blocking(move || match removal {
+                Removal::Deleted => data_dir.remove_replica(tp).map_err(|error| error.to_string()),
+                Removal::Unknown => set_aside(&data_dir, tp).map_err(|error| error.to_string()),
+            });
+            match (removed.await, shards.upgrade()) {
+                (Ok(Ok(())), Some(shards)) if removal == Removal::Deleted => shards.forget(tp, replica),
+                (Ok(Err(error)), _) => {
+                    tracing::warn!(%tp, error, "cannot remove the folder of a deleted topic; the next start tries again");
+                }
+                _ => {}
             }
         });
         self.clearing.insert(tp, clearing.id());
@@ -625,7 +661,8 @@ struct Differences {
 /// What happens to the files of a replica that is no longer assigned to this broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Removal {
-    /// The files are deleted, because the topic was deleted or the replica was moved to another broker.
+    /// The files are deleted, because the topic was deleted or the replica was moved to another broker. Those of a topic
+    /// that can come back stay until it is purged.
     Deleted,
     /// The files are moved to the folder `set-aside`. They are kept because the replica's assignment may have been lost
     /// in a forced recovery of the metadata log.

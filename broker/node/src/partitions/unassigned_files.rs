@@ -59,7 +59,9 @@ pub(super) async fn remove_unassigned(
         .as_ref()
         .map_or(0, |identity_file| identity_file.get(|cluster_identity| cluster_identity.settled_recovery));
     let (recovery, known) = table.with(|table| {
-        let here = table.entries().filter_map(|(_, tp, entry)| {
+        // Deleted topics that can come back keep their files.
+        let topics = table.topics().chain(table.deleted_topics().all().map(|deleted| &deleted.topic));
+        let here = topics.flat_map(|topic| topic.entries()).filter_map(|(tp, entry)| {
             let place = entry.places().find(|place| place.directory == data_dir.id())?;
             Some((tp, (place.replica, entry.clone())))
         });

@@ -105,6 +105,7 @@ pub(crate) async fn add_for_batch(node: &Arc<Node>, addition: Addition) -> Added
         Some(tp) => node.check_topic(tp, closed_to_transactions).await?,
         None => {}
     }
+    check_owes_no_marker(node, &addition)?;
     let adding = add(node, addition);
     let unwritten = |message| Err(Error::new(ErrorCode::ConcurrentTransactions, message));
     match tokio::time::timeout(node.control.prolonged(ADD_BATCH_MAX), adding).await {
@@ -115,6 +116,22 @@ pub(crate) async fn add_for_batch(node: &Arc<Node>, addition: Addition) -> Added
             unwritten("the previous transaction is still being ended, or its coordinator is slow; try again".to_owned())
         }
     }
+}
+
+/// Keeps a producer's records out of a partition that may lack the end of its previous transaction, because the topic is
+/// deleted or has just come back. The partition's leader and the coordinator both check this, since either may have
+/// outdated metadata.
+fn check_owes_no_marker(node: &Node, addition: &Addition) -> Result<(), Error> {
+    let Some(tp) = addition.partition else { return Ok(()) };
+    let must_wait = node.table.with(|table| {
+        table.deleted_topics().get(tp.topic).is_some() || table.owed_markers().holds_up(tp, addition.producer)
+    });
+    if must_wait { Err(earlier_marker_is_owed()) } else { Ok(()) }
+}
+
+pub(super) fn earlier_marker_is_owed() -> Error {
+    let text = "the topic was deleted, and the producer's previous transaction has not ended there yet; try again";
+    Error::new(ErrorCode::ConcurrentTransactions, text)
 }
 
 async fn ask(node: &Arc<Node>, broker: BrokerId, addition: Addition) -> Added {
@@ -229,7 +246,8 @@ pub(super) async fn add_here(node: &Arc<Node>, additions: Vec<Addition>) -> Vec<
     let mut results: Vec<Added> = vec![Ok(None); additions.len()];
     let mut partitions: Vec<(Arc<OpenPartition>, Numbered)> = Vec::new();
     for (at, addition) in additions.into_iter().enumerate() {
-        match coordinator(node, InternalTopic::Transactions, &addition.id) {
+        let found = coordinator(node, InternalTopic::Transactions, &addition.id);
+        match found.and_then(|partition| check_owes_no_marker(node, &addition).map(|()| partition)) {
             Ok(partition) => match partitions.iter_mut().find(|(known, _)| known.tp == partition.tp) {
                 Some((_, of)) => of.push((at, addition)),
                 None => partitions.push((partition, vec![(at, addition)])),

@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 
 use super::led::led_tables;
 use super::markers::{gone, write};
-use crate::clock::now;
+use super::owed;
 use crate::coordinator_routing::submit;
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
@@ -115,7 +115,8 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
                     let epoch = partition.replica.status().leader_epoch();
                     let commands = match is_time {
                         true => node.transactions.open_times((partition.tp, epoch), |times| {
-                            view.with(|table| due_of(table, times, (now(), Instant::now()), forget_by, fresh_producer))
+                            let now = (node.control.clocks.majority_time(), Instant::now());
+                            view.with(|table| due_of(table, times, now, forget_by, fresh_producer))
                         }),
                         false => Vec::new(),
                     };
@@ -184,13 +185,16 @@ async fn end(node: &Arc<Node>, partition: &OpenPartition, mut turn: Turn) -> Don
         let mut by_broker: HashMap<BrokerId, Vec<TopicPartition>> = HashMap::new();
         let mut unknown = Vec::new();
         for tp in &turn.left {
-            if node.table.with(|table| table.partition(*tp).is_none()) {
+            let (is_known, must_wait) = node
+                .table
+                .with(|table| (table.partition(*tp).is_some(), table.owed_markers().holds_up(*tp, decision.producer)));
+            if !is_known {
                 unknown.push(*tp);
-            } else if let Some(leader) = node.leader(*tp).by {
+            } else if !must_wait && let Some(leader) = node.leader(*tp).by {
                 by_broker.entry(leader).or_default().push(*tp);
             }
         }
-        for tp in gone(node, unknown).await {
+        for tp in owed::store(node, gone(node, unknown).await, *decision, *epoch).await {
             turn.left.remove(&tp);
         }
         let calls = by_broker.into_iter().map(|(broker, tps)| write(node, broker, tps, *decision, *epoch));

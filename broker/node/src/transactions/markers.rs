@@ -17,7 +17,7 @@ use flowstone_replication::Reply;
 use futures::future::join_all;
 use tokio::sync::oneshot;
 
-use super::add_partitions::{detail, result};
+use super::add_partitions::{detail, earlier_marker_is_owed, result};
 use crate::coordinator_routing::submit;
 use crate::node::Node;
 use crate::partitions::added_transactions::Confirmation;
@@ -90,6 +90,10 @@ pub(super) async fn mark(
             submit(node, InternalTopic::Groups, &partition, PartitionCommand::Groups(command.clone())).await?
         {}
         return Ok(());
+    }
+    // The coordinator checks this too, but its metadata may be older than this broker's.
+    if node.table.with(|table| table.owed_markers().comes_too_early(tp, decision)) {
+        return Err(earlier_marker_is_owed());
     }
     let marker = marker_of(decision, coordinator);
     let (sender, receiver) = oneshot::channel();

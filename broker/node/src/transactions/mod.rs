@@ -6,7 +6,7 @@
 //! end transactions in all their partitions. Producers that use transaction protocol version 1 (before KIP-890) add
 //! their partitions themselves, with [`announce`]. An operator who knows only a partition and a producer id aborts a
 //! transaction with [`abort_in_partition`]. [`accepts`] has what queues need for the jobs that are accepted in
-//! transactions.
+//! transactions. [`owed`] keeps the markers for deleted topics that may come back.
 
 pub mod abort_in_partition;
 pub mod accepts;
@@ -19,5 +19,6 @@ mod early_additions;
 pub mod forget;
 mod led;
 pub(crate) mod markers;
+pub mod owed;
 pub mod producers;
 pub mod progress;

@@ -93,9 +93,12 @@ pub fn delete<'a>(
             gather::one(node, queue, Wanted::OFFSETS).await.check_idle(name)?;
         }
         change.id = queue.map_or(0, |queue| queue.id.0);
+        change.kept_for = (!request.now).then(|| caller.principal().to_owned());
         controller::commit(node, &change).await?;
-        gather::spread(node, QueueId(change.id)).await;
-        Ok(pb::DeleteQueueResponse {})
+        let id = QueueId(change.id);
+        let kept_until = node.table.with(|table| Some(table.queue_table().deleted_with_id(id)?.deletion.until.get()));
+        gather::spread(node, id).await;
+        Ok(pb::DeleteQueueResponse { kept_until_ms: kept_until.unwrap_or_default() })
     })
 }
 

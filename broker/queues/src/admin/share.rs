@@ -108,7 +108,8 @@ pub fn delete<'a>(queues: &'a Arc<Queues>, caller: &'a Caller, name: &'a str) ->
         prepare(node).await?;
         let queue = find(node, name)?;
         check_idle(node, &queue).await?;
-        commit(node, &queue, &QueueRequest { id: queue.id.0, keeps_settings: true, ..change }).await
+        let kept_for = Some(caller.principal().to_owned());
+        commit(node, &queue, &QueueRequest { id: queue.id.0, keeps_settings: true, kept_for, ..change }).await
     })
 }
 

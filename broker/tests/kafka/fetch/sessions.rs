@@ -212,7 +212,7 @@ async fn errors_repeat_until_the_topic_is_back_and_shutdown_refuses_idle_partiti
     let (mut world, _, mut session) = started(&[], 1).await;
     session.send(waiting([])).await;
     parked(&world, 1).await;
-    world.admin.delete_topic(pb::DeleteTopicRequest { name: "orders".to_owned() }).await.expect("deleted");
+    world.admin.delete_topic(pb::DeleteTopicRequest { name: "orders".to_owned(), now: false }).await.expect("deleted");
     assert_eq!(shown(&session.receive().await), ["0:UNKNOWN_TOPIC_OR_PARTITION"]);
     assert_eq!(shown(&session.fetch(waiting([])).await), ["0:UNKNOWN_TOPIC_OR_PARTITION"]);
 

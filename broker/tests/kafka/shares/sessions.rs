@@ -230,7 +230,7 @@ async fn deleted_queue_ends_the_wait_and_its_successor_serves_the_session() {
     let mut a = Session::of(&world, "a", topic).await;
     a.begin_wait().await;
     workers_become(grpc(&world).await, &[("a", 0)]).await;
-    let delete = pb::DeleteQueueRequest { name: GROUP.into(), force: true };
+    let delete = pb::DeleteQueueRequest { name: GROUP.into(), force: true, now: false };
     QueuesClient::new(grpc(&world).await).delete_queue(delete).await.expect("deleted");
     assert_eq!(acquired(&a.end_wait().await), []);
     assert_eq!(codes(&a.fetch(&[], |_| {}).await), [(0, Code::UNKNOWN_TOPIC_OR_PARTITION)]);

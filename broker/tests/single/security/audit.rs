@@ -61,7 +61,9 @@ async fn logins_changes_and_merged_denials_reach_the_topic() {
     // The requests are concurrent, so that they fall into few intervals even on a busy machine.
     let deletions = (0..20).map(|_| {
         let mut admin = admin.clone();
-        async move { admin.delete_topic(pb::DeleteTopicRequest { name: "orders".into(), now: false }).await.expect_err("denied") }
+        async move {
+            admin.delete_topic(pb::DeleteTopicRequest { name: "orders".into(), now: false }).await.expect_err("denied")
+        }
     });
     soon("denials", futures::future::join_all(deletions)).await;
     secured.set_access("observe").await;

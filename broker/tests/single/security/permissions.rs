@@ -213,6 +213,7 @@ fn mirror_cases(id: &Bytes) -> Vec<Case> {
         case("Mirrors/EndMirror", end, &[(Alter, Topic)]),
         case("Mirrors/FreezeTopics", freeze, &[(Alter, Topic)]),
         case("Copies/DescribeCopies", message!(DescribeCopiesRequest, topic_id: id.clone()), &[(Delete, Topic)]),
+        case("Copies/MarkDeletedTopics", message!(MarkDeletedTopicsRequest, topic: NAME), &[(Delete, Topic)]),
         case("Copies/RegisterMirror", register, &[(Read, Topic)]),
         case("Copies/ForgetMirror", (), &[(Alter, Cluster)]),
         case("Copies/ReadErasures", message!(ReadErasuresRequest, topic_id: id.clone()), &[(Read, Topic)]),
@@ -252,6 +253,15 @@ fn queue_cases(copy: &Bytes) -> Vec<Case> {
         case("Queues/ChangeJob", message!(ChangeJobRequest, name: "mail"), &reading),
         case("Queues/RetryDeadLetters", message!(RetryDeadLettersRequest, name: "mail"), &reading),
         case("Queues/DeleteQueue", message!(DeleteQueueRequest, name: "missing"), &[(Delete, Group)]),
+        case("Queues/PurgeQueue", message!(PurgeQueueRequest, name: "missing"), &[(Delete, Group)]),
+        case(
+            "Queues/UndeleteQueue",
+            message!(UndeleteQueueRequest, name: "missing"),
+            &[(Read, Group), (AlterConfigs, Group)],
+        ),
+        // What these two lists hide is tested with the deleted queues and topics.
+        case("Queues/ListDeletedQueues", (), &[]),
+        case("Admin/ListDeletedTopics", (), &[]),
         case("Queues/SeekQueue", seek, &reading),
         Case { hides: Some("mail"), ..case("Queues/ListQueues", (), &[(Describe, Group)]) },
         filtered("Queues/ListQueues", (), &describing),
@@ -346,6 +356,8 @@ fn admin_cases() -> Vec<Case> {
         ),
         case("Admin/AcknowledgeLoss", message!(AcknowledgeLossRequest, topic: NAME), &[(Alter, Topic)]),
         case("Admin/DeleteTopic", message!(DeleteTopicRequest, name: "missing"), &[(Delete, Topic)]),
+        case("Admin/PurgeTopic", message!(PurgeTopicRequest, name: "missing"), &[(Delete, Topic)]),
+        case("Admin/UndeleteTopic", message!(UndeleteTopicRequest, name: "missing"), &[(Read, Topic), (Create, Topic)]),
         case("Admin/TrimPartition", message!(TrimPartitionRequest, topic: NAME), &[(Delete, Topic)]),
     ];
     let on_cluster: [(AclOperation, &[&'static str]); 4] = [

@@ -261,7 +261,8 @@ fn write_config(planned: &Planned, seeds: &str, log: &str, secure: Option<&Secur
     let text = format!(
         "# Written by `flowstone dev -n`.\n[node]\nid = {}\ndata_dir = {}\n[listen]\nclient = {:?}\npeer = {:?}\n\
          admin = {:?}\nkafka = {:?}\nhttp = {:?}\n{security}[advertise]\nclient = {}\nkafka = {}\nhttp = {}\n\
-         [kafka]\nauto_create_topics = true\n[cluster]\nseeds = [{seeds}]\nupgrade_wait = \"0\"\n[security]\ninsecure = {}\n\
+         [kafka]\nauto_create_topics = true\n[cluster]\nseeds = [{seeds}]\nupgrade_wait = \"0\"\n\
+         undelete_window = \"0\"\n[security]\ninsecure = {}\n\
          [group]\ninitial_delay = \"0\"\n[log]\nlevel = {}\n{archive}",
         planned.id,
         toml_string(&data_dir),

@@ -102,5 +102,8 @@ fn one_replica_is_warned_of_on_three_brokers_and_not_on_one() {
     cluster.run(&["topic", "alter", "usual", "-r", "1", "--dry-run"]).fails(0, &warning);
     cluster.feed(&["apply", "-f", "-", "--dry-run"], b"[topics.new]\nreplicas = 1").fails(0, &warning);
     let found = examined(&cluster.brokers[0].client, 0);
-    assert!(found.iter().any(|(_, result, what)| result == "warning" && what.contains("1 replica (solo)")), "{found:?}");
+    assert!(
+        found.iter().any(|(_, result, what)| result == "warning" && what.contains("1 replica (solo)")),
+        "{found:?}"
+    );
 }

@@ -36,6 +36,8 @@ pub(super) fn found(
         cluster_id: cluster.to_bytes().to_vec().into(),
         feature_level,
         voters: voters.iter().map(show_place).collect(),
+        undelete_window_ms: (feature_level >= feature_level::UNDELETE.cast_signed())
+            .then_some(table.rules().undelete_window.as_millis() as u64),
     };
     let config = ClusterConfig::of_topics(&table.rules().topic_defaults);
     let records = std::iter::once(Kind::ClusterFounded(record)).chain(show_config(&config));

@@ -9,6 +9,7 @@ use flowstone_storage::feature_level;
 use super::super::records::show_configs;
 use super::super::table::{MetadataTable, Topic};
 use super::super::upgrade::level_refusal;
+use super::protection::check_defaults;
 use super::queues::dead_letters::check_dead_letter_defaults;
 use super::replica_count::{default_replicas, fewest_replicas, replicas_under};
 use super::{AlterClusterConfig, Decided, MetadataReply};
@@ -16,6 +17,8 @@ use crate::access;
 use crate::config::cluster::{
     ClusterConfig, NAME, NUM_PARTITIONS, SECURITY_ACCESS, SIZES, TOPIC, canonical_value, check_key,
 };
+use crate::config::guards::{self, Guard};
+use crate::config::protection::{DELETE_TOPIC_ENABLE, PROTECTED};
 use crate::config::topic::{KEY_INDEX, TopicConfig, TopicOverrides, is_archived};
 use crate::config::{archive, autopilot, given, validation};
 use crate::limits::Limit;
@@ -24,7 +27,8 @@ pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result
     let before = table.config();
     let broker_keys = &table.rules().broker_keys;
     let set = canonical(table, &alter.set, |key, value| canonical_value(key, value, broker_keys))?;
-    let unset = given::unset_with_outdated(before.settings(), &set, &alter.unset);
+    let mut unset = given::unset_with_outdated(before.settings(), &set, &alter.unset);
+    unset.extend(guards::replaced_defaults(before, set.keys().chain(&alter.unset)));
     let after = ClusterConfig::new(changed(table, before.settings(), &set, &unset, |key| check_key(key, broker_keys))?);
     if set.contains_key(SECURITY_ACCESS) || unset.iter().any(|key| key == SECURITY_ACCESS) {
         access::check_level(table.feature_level(), "`security.access`")?;
@@ -33,6 +37,7 @@ pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result
     check_sizes(table, &set, &after)?;
     if after.topic_defaults() != before.topic_defaults() || after.replication_factor() != before.replication_factor() {
         table.topics().try_for_each(|topic| check_stays_archived(topic, after.topic_defaults(), &topic.overrides))?;
+        check_defaults(table, after.topic_defaults())?;
         check_heirs(table, &after)?;
         check_dead_letter_defaults(table, after.topic_defaults())?;
     }
@@ -128,8 +133,9 @@ pub(super) fn check_stays_archived(
         return Ok(());
     }
     let text = format!(
-        "`remote.storage.enable` must stay true for topic `{}`: it was restored or has had a local limit, so the \
-         archive may have the only copy of its records; copy them to a new topic, and delete this one",
+        "`remote.storage.enable` must stay true for topic `{}`, and `remote.log.copy.disable` false: it was restored \
+         or has had a local limit, so the archive may have the only copy of its records; copy them to a new topic, and \
+         delete this one",
         topic.name
     );
     Err(Error::new(ErrorCode::InvalidConfig, text).with_topic(topic.name.as_str()))
@@ -141,10 +147,13 @@ fn check_key_level(table: &MetadataTable, key: &str) -> Result<(), Error> {
     let level = match key {
         KEY_INDEX => feature_level::KEY_INDEX,
         NAME => feature_level::CLUSTER_NAME,
+        PROTECTED | DELETE_TOPIC_ENABLE => feature_level::PROTECTION,
         crate::config::cluster::COPY_LIMIT => feature_level::COPY_LIMIT,
         KEY_PARTITIONER => feature_level::KEY_PARTITIONER,
         validation::FORMATS => feature_level::SCHEMA_OPTIONS,
+        _ if key == crate::config::undelete::WINDOW_KEY => feature_level::UNDELETE,
         _ if Limit::set_by(key).is_some() => feature_level::SHARED_LIMITS,
+        _ if Guard::named(key.strip_prefix(TOPIC).unwrap_or(key)).is_some() => feature_level::GUARDS,
         _ if validation::is_key(key) => feature_level::SCHEMAS,
         _ if crate::config::clock::is_key(key) => feature_level::CLOCKS,
         _ if crate::config::queue_defaults::key_of(key).is_some() => feature_level::QUEUE_CONTROL,

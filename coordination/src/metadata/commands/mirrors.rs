@@ -16,8 +16,8 @@ use super::super::upgrade::check_level;
 use super::super::usage::Usage;
 use super::known_mirrors::{forget, register};
 use super::schemas::is_promotion_a_loss;
-use super::topics::{planned, user_topic};
-use super::{CreateTopic, Decided, MetadataReply, unknown_partition, unknown_topic_id};
+use super::topics::{alter, planned, user_topic};
+use super::{AlterTopic, CreateTopic, Decided, MetadataReply, unknown_partition, unknown_topic_id};
 
 /// Maximum length of a source's cluster id, and of its topic's name.
 const SOURCE_BYTES_MAX: usize = 249;
@@ -29,6 +29,8 @@ pub enum MirrorCommand {
     Create { topic: CreateTopic, mirror: String, source: MirrorSource, awaits_queues: bool },
     /// Like `Create`, but makes the frozen topic with the id `topic.topic_id` the mirror topic.
     Reverse { topic: CreateTopic, mirror: String, source: MirrorSource },
+    /// Changes a topic for the copier of `mirror`, even if it is protected. The reply is [`MetadataReply::Topic`].
+    Follow { change: AlterTopic, mirror: String },
     /// Lets a mirror topic continue from a topic that was restored from its source.
     ChangeSource { topic: TopicId, from: MirrorSource, to: MirrorSource },
     /// Stores a copier's report, if a partition has changed or the stored times are old. Skips promoted topics.
@@ -55,6 +57,7 @@ pub(super) fn decide(
             return create(table, usage, topic, mirror, source, awaits_queues, now);
         }
         MirrorCommand::Reverse { topic, mirror, source } => return reverse(table, &topic, mirror, source, now),
+        MirrorCommand::Follow { change, mirror } => return alter(table, usage, change, &mirror),
         MirrorCommand::ChangeSource { topic, from, to } => (change_source(table, topic, &from, &to)?, false),
         MirrorCommand::Report(reports) => (report(table, reports), false),
         MirrorCommand::End { mirror, topics, validate_only } => (end(table, &mirror, topics, now)?, validate_only),
@@ -198,7 +201,7 @@ fn check_names(mirror: &str, source: &MirrorSource) -> Result<(), Error> {
 }
 
 /// Checks that the mirror `name` copies from the cluster of `source`, if it has topics.
-fn check_siblings(table: &MetadataTable, name: &str, source: &MirrorSource) -> Result<(), Error> {
+pub(super) fn check_siblings(table: &MetadataTable, name: &str, source: &MirrorSource) -> Result<(), Error> {
     let siblings = table.topics().filter_map(|topic| topic.live_mirror()).filter(|mirror| mirror.name == name);
     let clusters: BTreeSet<&str> = siblings.map(|mirror| mirror.source.cluster.as_str()).collect();
     let Some(other) = clusters.first().filter(|_| !clusters.contains(source.cluster.as_str())) else { return Ok(()) };
@@ -293,6 +296,14 @@ fn end(table: &MetadataTable, name: &str, topics: Vec<String>, now: Timestamp) -
         first.is_schema_loss = is_loss;
     }
     Ok(records)
+}
+
+/// Promotes a mirror topic that is undeleted as `name`, unless that is its own name. No copier looks for it under another
+/// one, and its source may have got a new mirror topic meanwhile.
+pub(super) fn end_if_renamed(topic: &Topic, name: &str, now: Timestamp) -> Option<Kind> {
+    topic.live_mirror().filter(|_| topic.name != name)?;
+    let (topic_id, writers_version) = (show_topic(topic.id), topic.next_writers_version(now));
+    Some(Kind::MirrorEnded(MirrorEnded { topic_id, at: now.get(), writers_version, is_schema_loss: false }))
 }
 
 fn freeze(table: &MetadataTable, topics: Vec<String>, is_frozen: bool, now: Timestamp) -> Result<Vec<Kind>, Error> {

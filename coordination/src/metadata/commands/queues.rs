@@ -1,6 +1,7 @@
 //! Commands about queues. Each of them may be repeated.
 
 pub(super) mod dead_letters;
+mod deleted;
 mod draft;
 
 use flowstone_deliveries::{QueueId, check_copy_order};
@@ -10,6 +11,7 @@ use flowstone_protocol::{Error, ErrorCode, Timestamp};
 use flowstone_storage::feature_level::{QUEUE_CONTROL, QUEUES};
 use prost::Message;
 
+pub use self::deleted::unknown_deleted_queue;
 use self::draft::Draft;
 use super::super::queues::{Queue, QueueTable};
 use super::super::table::MetadataTable;
@@ -35,7 +37,7 @@ pub fn unknown_queue(name: &str) -> Error {
 /// Returns the queue as `request` would leave it. Its id is 0 if only settings would be stored for the name.
 ///
 /// # Errors
-/// Why the controller would refuse the request. It must not be a deletion.
+/// Why the controller would refuse the request. It must be neither a deletion nor a purge.
 pub fn planned_queue(table: &MetadataTable, request: &QueueRequest, now: Timestamp) -> Result<Queue, Error> {
     check_queue_level(table)?;
     check_key_levels(table, &request.set)?;
@@ -57,7 +59,10 @@ pub fn planned_queue(table: &MetadataTable, request: &QueueRequest, now: Timesta
             Draft::of(table, queue, now)
         }
         (QueueAction::Copy, _) => return draft::copied(table, request, now),
-        (QueueAction::Delete | QueueAction::Unspecified, _) => {
+        (QueueAction::Undelete, Some(queue)) if queue.id == id => return Ok(queue.clone()),
+        (QueueAction::Undelete, Some(_)) => return Err(deleted::name_is_taken(name)),
+        (QueueAction::Undelete, None) => return Draft::of(table, &deleted::returning(table, id, name)?, now).finish(),
+        (QueueAction::Delete | QueueAction::Purge | QueueAction::Unspecified, _) => {
             return Err(Error::new(
                 ErrorCode::Unsupported,
                 "unknown change of a queue; run one release on all brokers",
@@ -85,6 +90,9 @@ pub(super) fn decide(table: &MetadataTable, request: &QueueRequest, now: Timesta
     check_queue_level(table)?;
     let name = request.name.as_str();
     let before = table.queue(name).map(|queue| &**queue);
+    if request.action() == QueueAction::Purge {
+        return Ok(Vec::from_iter(deleted::purge(table, QueueId(request.id))));
+    }
     if request.action() == QueueAction::Delete {
         if let Some(queue) = before.filter(|_| !request.mirror.is_empty()) {
             if queue.owning_mirror(table) != Some(request.mirror.as_str()) {
@@ -95,7 +103,8 @@ pub(super) fn decide(table: &MetadataTable, request: &QueueRequest, now: Timesta
         let is_meant = before.map_or(0, |queue| queue.id.0) == request.id;
         let (configs, none) = (table.queue_table().configs(name).filter(|_| is_meant), QueueConfigs::new());
         let kept = configs.map(|configs| if request.keeps_settings { configs } else { &none });
-        return Ok(Vec::from_iter(kept.map(|configs| only_settings(name, configs))));
+        let for_undelete = before.filter(|_| is_meant).and_then(|queue| deleted::keep(table, queue, request, now));
+        return Ok(for_undelete.into_iter().chain(kept.map(|configs| only_settings(name, configs))).collect());
     }
     let queue = planned_queue(table, request, now)?;
     check_held(&queue, request)?;

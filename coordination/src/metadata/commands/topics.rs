@@ -15,6 +15,7 @@ use super::super::table::{MetadataTable, Topic};
 use super::super::usage::Usage;
 use super::assigned::place_assigned;
 use super::config::{canonical, changed, check_config, check_stays_archived};
+use super::protection::{check_may_alter, check_may_delete};
 use super::queues::dead_letters::check_stays_dead_letter_topic;
 use super::replica_count::{automatic_replicas, check_assigned, check_replicas, fewest_replicas};
 use super::{
@@ -48,23 +49,9 @@ pub(super) fn planned(
     create: CreateTopic,
     assigned: Option<&[Vec<BrokerId>]>,
 ) -> Result<Topic, Error> {
-    let name = TopicName::new(create.name.as_str())
-        .map_err(|error| Error::new(ErrorCode::InvalidTopicName, error.to_string()).with_topic(create.name.clone()))?;
+    let name = check_new_name(table, &create.name)?;
     let level = table.feature_level().unsigned_abs();
-    if table.access().is_internal_topic(name.as_str()) {
-        return Err(internal_topic(name.as_str()));
-    }
-    if name.as_str().starts_with("__") && level < feature_level::UNDERSCORE_NAMES {
-        return Err(underscore_name(name.as_str()));
-    }
-    if table.topic_named(name.as_str()).is_some() {
-        return Err(Error::new(
-            ErrorCode::TopicAlreadyExists,
-            format!("topic `{name}` exists already; choose another name, or delete that one first"),
-        )
-        .with_topic(name.as_str()));
-    }
-    if table.topic(create.topic_id).is_some() {
+    if table.topic_or_deleted(create.topic_id).is_some() {
         return Err(Error::new(
             ErrorCode::InvalidRequest,
             "`request_id` was already used to create another topic; use a new random id for each topic",
@@ -77,13 +64,7 @@ pub(super) fn planned(
     let partitions = check_partitions(table, partitions, 0).map_err(in_topic)?;
     let replicas = check_replicas(table, usage, create.replication_factor).map_err(in_topic)?;
     check_assigned(table, usage, assigned.unwrap_or_default()).map_err(in_topic)?;
-    let topics_max = table.topics_allowed();
-    if table.topic_count() >= topics_max {
-        return Err(in_topic(Error::new(
-            ErrorCode::InvalidRequest,
-            format!("the cluster has {topics_max} topics, its limit; delete some, or raise limits.topics"),
-        )));
-    }
+    check_topic_count(table).map_err(in_topic)?;
     let overrides = canonical(table, &create.configs, canonical_value).map_err(in_topic)?;
     check_config(table, table.config().topic_defaults(), &overrides, replicas).map_err(in_topic)?;
     check_stays_dead_letter_topic(table, name.as_str(), table.config().topic_defaults(), &overrides)?;
@@ -103,6 +84,7 @@ pub(super) fn planned(
         changed_at: table.applied(),
         had_local_limit: has_local_limit(table.config().topic_defaults(), &overrides),
         origins: Arc::default(),
+        former_names: Arc::default(),
         mirror: None,
         is_frozen: false,
         writers_version: 0,
@@ -114,6 +96,37 @@ pub(super) fn planned(
             rules.control_format
         },
     })
+}
+
+/// Checks that a topic may get this name.
+pub(super) fn check_new_name(table: &MetadataTable, name: &str) -> Result<TopicName, Error> {
+    let name = TopicName::new(name)
+        .map_err(|error| Error::new(ErrorCode::InvalidTopicName, error.to_string()).with_topic(name))?;
+    let level = table.feature_level().unsigned_abs();
+    if table.access().is_internal_topic(name.as_str()) {
+        return Err(internal_topic(name.as_str()));
+    }
+    if name.as_str().starts_with("__") && level < feature_level::UNDERSCORE_NAMES {
+        return Err(underscore_name(name.as_str()));
+    }
+    if table.topic_named(name.as_str()).is_some() {
+        return Err(Error::new(
+            ErrorCode::TopicAlreadyExists,
+            format!("topic `{name}` exists already; choose another name, or delete that one first"),
+        )
+        .with_topic(name.as_str()));
+    }
+    Ok(name)
+}
+
+/// Checks that the cluster may have one more topic. Deleted topics do not count, because they give way.
+pub(super) fn check_topic_count(table: &MetadataTable) -> Result<(), Error> {
+    let topics_max = table.topics_allowed();
+    if table.topic_count() < topics_max {
+        return Ok(());
+    }
+    let text = format!("the cluster has {topics_max} topics, its limit; delete some, or raise limits.topics");
+    Err(Error::new(ErrorCode::InvalidRequest, text))
 }
 
 /// Creates the internal topic `wanted`, in which coordinators store their state, unless it exists.
@@ -194,6 +207,7 @@ fn create_internal(
         control_format,
         had_local_limit: false,
         origins: Arc::default(),
+        former_names: Arc::default(),
         mirror: None,
         is_frozen: false,
         writers_version: 0,
@@ -213,7 +227,8 @@ fn underscore_name(name: &str) -> Error {
     Error::new(ErrorCode::InternalTopic, message).with_topic(name)
 }
 
-pub(super) fn alter(table: &MetadataTable, usage: &Usage, alter: AlterTopic) -> Result<Decided, Error> {
+/// Changes a topic. `mirror` is the name that a copier has given, and empty for other callers.
+pub(super) fn alter(table: &MetadataTable, usage: &Usage, alter: AlterTopic, mirror: &str) -> Result<Decided, Error> {
     let topic = user_topic(table, &alter.name)?;
     let in_topic = |error: Error| error.with_topic(alter.name.as_str());
     let mut altered = Topic::clone(topic);
@@ -243,6 +258,7 @@ pub(super) fn alter(table: &MetadataTable, usage: &Usage, alter: AlterTopic) -> 
             records.push(extend(&mut altered, added.map_err(in_topic)?));
         }
     }
+    check_may_alter(table, topic, &altered, mirror)?;
     if alter.validate_only {
         records.clear();
     }
@@ -312,6 +328,7 @@ pub(super) fn delete_by_id(table: &MetadataTable, id: TopicId) -> Result<Decided
 
 pub(super) fn delete(table: &MetadataTable, name: &str) -> Result<Decided, Error> {
     let topic = user_topic(table, name)?;
+    check_may_delete(table, topic)?;
     let record = TopicDeleted { topic_id: show_topic(topic.id) };
     Ok((vec![Kind::TopicDeleted(record)], MetadataReply::Deleted(topic.id)))
 }
@@ -349,13 +366,19 @@ fn check_partitions(table: &MetadataTable, total: i32, before: u32) -> Result<u3
              removing one would lose its records; ask for more, or create another topic"
         ));
     }
-    let in_all = table.partition_count() + (total - before) as usize;
-    if in_all > table.partitions_allowed() {
-        return refuse(format!(
-            "the cluster would have {in_all} partitions, and its limit is {}; delete topics, or raise \
-             limits.partitions",
-            table.partitions_allowed()
-        ));
-    }
+    check_partition_count(table, (total - before) as usize)?;
     Ok(total)
+}
+
+/// Checks that the cluster may have `added` more partitions.
+pub(super) fn check_partition_count(table: &MetadataTable, added: usize) -> Result<(), Error> {
+    let in_all = table.partition_count() + added;
+    if in_all <= table.partitions_allowed() {
+        return Ok(());
+    }
+    let text = format!(
+        "the cluster would have {in_all} partitions, and its limit is {}; delete topics, or raise limits.partitions",
+        table.partitions_allowed()
+    );
+    Err(Error::new(ErrorCode::InvalidPartitions, text))
 }

@@ -1,15 +1,30 @@
 //! The queues' part of the metadata table.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flowstone_deliveries::{Generation, QueueId};
 use flowstone_protocol::Timestamp;
-use flowstone_protocol::internal::QueueChanged;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
+use flowstone_protocol::internal::{QueueChanged, QueueKept};
 
 use super::{Queue, QueueTopic, show_configs};
 use crate::config::queue::{QueueConfigs, QueueSettings};
+use crate::metadata::deletion::Deletion;
+
+/// A deleted queue that can still come back. Its topics' partitions keep its progress, but hold no record for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeletedQueue {
+    pub queue: Queue,
+    pub deletion: Deletion,
+}
+
+impl DeletedQueue {
+    pub(in crate::metadata) fn show(&self) -> Kind {
+        Kind::QueueKept(QueueKept { queue: Some(self.queue.show(None)), deletion: Some(self.deletion.show()) })
+    }
+}
 
 /// All queues of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,6 +32,7 @@ pub struct QueueTable {
     queues: BTreeMap<String, Arc<Queue>>,
     /// Settings for names without a queue. Kafka's tools store them before a group has its first member.
     presets: BTreeMap<String, QueueConfigs>,
+    deleted: BTreeMap<QueueId, Arc<DeletedQueue>>,
     generation: Generation,
 
     // Derived from `queues`.
@@ -38,6 +54,22 @@ impl QueueTable {
     /// Returns all queues, sorted by name.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Queue>> {
         self.queues.values()
+    }
+
+    /// Returns the deleted queues that can still come back, sorted by id.
+    pub fn deleted(&self) -> impl Iterator<Item = &Arc<DeletedQueue>> {
+        self.deleted.values()
+    }
+
+    pub fn deleted_with_id(&self, id: QueueId) -> Option<&Arc<DeletedQueue>> {
+        self.deleted.get(&id)
+    }
+
+    /// Returns the deleted queues that had this name. The last that was deleted comes first.
+    pub fn deleted_named(&self, name: &str) -> Vec<Arc<DeletedQueue>> {
+        let mut named: Vec<_> = self.deleted().filter(|deleted| deleted.queue.name == name).cloned().collect();
+        named.sort_by_key(|deleted| Reverse(deleted.deletion.at));
+        named
     }
 
     /// Returns the queues that read the topic with this name.
@@ -75,35 +107,63 @@ impl QueueTable {
 
     /// Applies a record. The error is the name of its malformed field.
     pub(in crate::metadata) fn change(&mut self, record: QueueChanged) -> Result<(), &'static str> {
-        let QueueChanged { id, name, configs, topics: changed, created_at, mirror, removed_topics, copied_at } = record;
-        let configs: QueueConfigs = configs.into_iter().map(|config| (config.key, config.value)).collect();
+        let before = self.named(&record.name).filter(|queue| queue.id.0 == record.id);
+        let topics_before = before.map(|queue| queue.topics.clone()).unwrap_or_default();
+        let queue = self.parse(record, topics_before)?;
+        self.remove(&queue.name);
+        if queue.id.0 == 0 {
+            self.presets.insert(queue.name, queue.configs);
+            return Ok(());
+        }
+        // A deleted queue comes back by such a record.
+        self.deleted.remove(&queue.id);
+        for topic in queue.topics.keys() {
+            self.readers.entry(topic.clone()).or_default().insert(queue.id);
+        }
+        self.start_count += queue.start_count();
+        self.names.insert(queue.id, queue.name.clone());
+        self.queues.insert(queue.name.clone(), Arc::new(queue));
+        Ok(())
+    }
+
+    /// Applies a record, as [`Self::change`] does.
+    pub(in crate::metadata) fn keep(&mut self, record: QueueKept) -> Result<(), &'static str> {
+        let queue = self.parse(record.queue.ok_or("queue")?, BTreeMap::new())?;
+        let deletion = Deletion::parse(record.deletion.ok_or("deletion")?);
+        self.deleted.insert(queue.id, Arc::new(DeletedQueue { queue, deletion }));
+        Ok(())
+    }
+
+    pub(in crate::metadata) fn purge(&mut self, id: QueueId) {
+        self.deleted.remove(&id);
+    }
+
+    /// Returns the queue that `record` makes of one with these `topics`, and notes its generations.
+    fn parse(
+        &mut self,
+        record: QueueChanged,
+        mut topics: BTreeMap<String, Arc<QueueTopic>>,
+    ) -> Result<Queue, &'static str> {
+        let configs: QueueConfigs = record.configs.into_iter().map(|config| (config.key, config.value)).collect();
         let settings = QueueSettings::of(&configs).ok_or("configs")?;
-        let before = self.named(&name).filter(|queue| queue.id.0 == id);
-        let mut topics = before.map(|queue| queue.topics.clone()).unwrap_or_default();
-        for name in &removed_topics {
+        for name in &record.removed_topics {
             topics.remove(name);
         }
-        for shown in changed {
+        for shown in record.topics {
             let topic = QueueTopic::parse(&shown).ok_or("topic_id")?;
             self.raise(topic.highest_generation());
             topics.insert(shown.name, Arc::new(topic));
         }
-        self.remove(&name);
-        if id == 0 {
-            self.presets.insert(name, configs);
-            return Ok(());
-        }
-        let (id, created_at, mirror) =
-            (QueueId(id), Timestamp::new(created_at), Some(mirror).filter(|it| !it.is_empty()));
-        let copied_at = Timestamp::new(copied_at);
-        let queue = Queue { id, name: name.clone(), configs, settings, topics, created_at, mirror, copied_at };
-        for topic in queue.topics.keys() {
-            self.readers.entry(topic.clone()).or_default().insert(id);
-        }
-        self.start_count += queue.start_count();
-        self.names.insert(id, name.clone());
-        self.queues.insert(name, Arc::new(queue));
-        Ok(())
+        Ok(Queue {
+            id: QueueId(record.id),
+            name: record.name,
+            configs,
+            settings,
+            topics,
+            created_at: Timestamp::new(record.created_at),
+            mirror: Some(record.mirror).filter(|mirror| !mirror.is_empty()),
+            copied_at: Timestamp::new(record.copied_at),
+        })
     }
 
     pub(in crate::metadata) fn remove(&mut self, name: &str) {
@@ -123,7 +183,8 @@ impl QueueTable {
     /// Returns the records that rebuild this state, except for the highest generation.
     pub(in crate::metadata) fn checkpoint_records(&self) -> impl Iterator<Item = Kind> {
         let presets = self.presets().map(|(name, configs)| Self::show_preset(name, configs));
-        self.all().map(|queue| queue.show(None)).chain(presets).map(Kind::QueueChanged)
+        let deleted = self.deleted().map(|deleted| deleted.show());
+        self.all().map(|queue| queue.show(None)).chain(presets).map(Kind::QueueChanged).chain(deleted)
     }
 
     /// Returns the record that stores settings for a name without a queue.

@@ -1,7 +1,11 @@
 //! Applies committed records of the metadata log to `MetadataTable`, the in-memory cluster metadata.
 
-use std::sync::Arc;
+mod deletions;
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_deliveries::QueueId;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{
     BrokerRegistered, ClusterConfigChanged, ClusterFounded, LeadersChanged, MirrorEnded, PartitionReassigned,
@@ -19,8 +23,8 @@ use super::super::chunked::Chunked;
 use super::super::mirror::{Mirror, MirrorEnd, MirrorProgress, MirrorSource};
 use super::super::records::{self, contradiction, malformed};
 use super::{
-    BootstrapEntry, BrokerEntry, BrokerLoad, DELETIONS_MAX, KafkaListener, METADATA_PARTITION, METADATA_TOPIC,
-    METADATA_TOPIC_ID, MetadataTable, RECOVERIES_MAX, Recovery, Topic,
+    BootstrapEntry, BrokerEntry, BrokerLoad, KafkaListener, METADATA_PARTITION, METADATA_TOPIC, METADATA_TOPIC_ID,
+    MetadataTable, RECOVERIES_MAX, Recovery, Topic,
 };
 use crate::config::cluster::ClusterConfig;
 use crate::config::topic::{TopicOverrides, has_local_limit};
@@ -46,12 +50,15 @@ impl MetadataTable {
             changed_at: at,
             had_local_limit: false,
             origins: Arc::default(),
+            former_names: Arc::default(),
             mirror: None,
             is_frozen: false,
             writers_version: 0,
             lost: Default::default(),
         });
-        self.bootstrap_record = Some(BootstrapEntry { cluster, feature_level: record.feature_level, voters });
+        let undelete_window = record.undelete_window_ms.map(Duration::from_millis);
+        self.bootstrap_record =
+            Some(BootstrapEntry { cluster, feature_level: record.feature_level, voters, undelete_window });
         Ok(())
     }
 
@@ -116,14 +123,20 @@ impl MetadataTable {
     }
 
     fn create(&mut self, record: TopicCreated, at: Offset) -> Result<(), Error> {
-        let id = records::parse_topic(&record.topic_id, at)?;
-        if self.topics.contains_key(&id) || self.names.contains_key(&record.name) {
+        let topic = self.parse_created(record, at)?;
+        if self.topic_or_deleted(topic.id).is_some() || self.names.contains_key(&topic.name) {
             return Err(contradiction(at, "it creates a topic that exists"));
         }
+        self.insert(topic);
+        Ok(())
+    }
+
+    fn parse_created(&self, record: TopicCreated, at: Offset) -> Result<Topic, Error> {
+        let id = records::parse_topic(&record.topic_id, at)?;
         let partitions = record.partitions.iter().map(|partition| self.parse_entry(partition, at));
         let origins = record.origins.iter().map(Origin::parse).collect::<Result<_, _>>();
         let mirror = record.mirror.map(|mirror| Mirror::parse(mirror).ok_or_else(|| malformed(at, "mirror")));
-        let topic = Topic {
+        Ok(Topic {
             id,
             mirror: mirror.transpose()?.map(Arc::new),
             is_frozen: record.is_frozen,
@@ -131,6 +144,7 @@ impl MetadataTable {
             lost: record.lost.iter().map(|lost| records::parse_lost(lost, at)).collect::<Result<_, _>>()?,
             had_local_limit: record.had_local_limit,
             origins: origins.map_err(|field| malformed(at, field))?,
+            former_names: record.former_names.into(),
             replication_factor: record.replication_factor as u32,
             internal: record.is_registry || TopicName::is_reserved(&record.name),
             control_format: records::parse_control_format(record.control_format, at)?,
@@ -138,9 +152,7 @@ impl MetadataTable {
             overrides: record.configs.into_iter().map(|config| (config.key, config.value)).collect(),
             changed_at: at,
             name: record.name,
-        };
-        self.insert(topic);
-        Ok(())
+        })
     }
 
     fn insert(&mut self, topic: Topic) {
@@ -346,31 +358,6 @@ impl MetadataTable {
         Ok(())
     }
 
-    fn delete(&mut self, topic: &[u8], at: Offset) -> Result<(), Error> {
-        let id = records::parse_topic(topic, at)?;
-        let topic = self.topics.remove(&id).ok_or_else(|| contradiction(at, "it deletes a missing topic"))?;
-        let named = self.names.remove(&topic.name);
-        assert_eq!(named, Some(id), "the name `{}` did not lead to its topic", topic.name);
-        Arc::make_mut(&mut self.known_mirrors).forget_topic(id);
-        if !topic.internal {
-            assert!(self.partitions >= topic.partitions.len(), "the partitions of `{}` were not counted", topic.name);
-            self.partitions -= topic.partitions.len();
-        }
-        if topic.coordinated() == Some(InternalTopic::Schemas) {
-            Arc::make_mut(&mut self.access).set_has_registry(false);
-        }
-        for (tp, entry) in topic.entries() {
-            self.count(tp, entry, false);
-        }
-        self.changed.remove(&(topic.changed_at, id));
-        self.end_past_moves();
-        self.deletions.push_back((at, id));
-        if self.deletions.len() > DELETIONS_MAX {
-            self.deletions_forgotten = self.deletions.pop_front().map(|(at, _)| at);
-        }
-        Ok(())
-    }
-
     pub(super) fn apply_record(&mut self, record: Kind, at: Offset) -> Result<(), Error> {
         match record {
             Kind::ClusterFounded(record) => self.found(&record, at),
@@ -444,6 +431,20 @@ impl MetadataTable {
                 self.reconfigured(id, at)
             }
             Kind::TopicDeleted(record) => self.delete(&record.topic_id, at),
+            Kind::TopicKept(record) => self.keep(record, at),
+            Kind::TopicUndeleted(record) => self.undelete(record, at),
+            Kind::TopicPurged(record) => self.purge(&record.topic_id, at),
+            Kind::ErasureMissed(record) => self.miss_erasure(&record, at),
+            Kind::OwedMarkersChanged(record) => {
+                Arc::make_mut(&mut self.owed_markers).apply(&record).map_err(|field| malformed(at, field))
+            }
+            Kind::QueueKept(record) => {
+                Arc::make_mut(&mut self.queues).keep(record).map_err(|field| malformed(at, field))
+            }
+            Kind::QueuePurged(record) => {
+                Arc::make_mut(&mut self.queues).purge(QueueId(record.id));
+                Ok(())
+            }
             Kind::PartitionReassigned(record) => self.reassign(&record, at),
             Kind::PartitionRecovered(record) => self.recover(record, at),
             Kind::LostRangesChanged(record) => {

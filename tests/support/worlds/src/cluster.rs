@@ -349,7 +349,7 @@ impl Client {
     }
 
     pub async fn delete(&mut self, name: &str) -> Result<(), Error> {
-        let request = pb::DeleteTopicRequest { name: name.to_owned() };
+        let request = pb::DeleteTopicRequest { name: name.to_owned(), now: false };
         soon("delete", self.admin.delete_topic(request)).await.map(|_| ()).map_err(error_of)
     }
 

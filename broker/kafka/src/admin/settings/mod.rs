@@ -19,6 +19,7 @@ mod changes;
 pub(super) mod describe;
 mod entry;
 mod groups;
+mod guards;
 mod ignored_keys;
 mod key;
 mod lineage;

@@ -317,15 +317,16 @@ pub async fn fetch(node: &Node, caller: &Caller, wanted: OffsetFetch) -> Result<
 }
 
 /// Returns whether the caller may see a group's committed offset for the partition `tp`. Always true if the topic was
-/// deleted: it no longer has a name to check permissions against.
+/// deleted for good: it no longer has a name to check permissions against. The offsets of a deleted topic that can come
+/// back are hidden.
 pub(super) fn may_describe(node: &Node, caller: &Caller, tp: TopicPartition) -> bool {
     let may = |topic: &Arc<Topic>| caller.may(Operation::Describe, Resource::Topic(&topic.name));
-    node.table.with(|table| table.topic(tp.topic).is_none_or(may))
+    node.table.with(|table| table.deleted_topics().get(tp.topic).is_none() && table.topic(tp.topic).is_none_or(may))
 }
 
-/// Checks the caller's permission for the topic of `tp`. A deleted topic needs none.
+/// Checks the caller's permission for the topic of `tp`. A topic that is deleted for good needs none.
 fn check_topic(node: &Node, caller: &Caller, operation: Operation, tp: TopicPartition) -> Result<(), Error> {
-    let topic = node.table.with(|table| table.topic(tp.topic).cloned());
+    let topic = node.table.with(|table| table.topic_or_deleted(tp.topic).cloned());
     topic.map_or(Ok(()), |topic| caller.check(operation, Resource::Topic(&topic.name)))
 }
 

@@ -18,7 +18,7 @@ use crate::groups::classic_members::read_topics;
 const SWEEP_RECORDS_MAX: usize = 1_000;
 
 impl Driver {
-    /// Returns deleted topics for which groups still have committed offsets.
+    /// Returns deleted topics for which groups still have committed offsets. Some of them may be able to come back.
     ///
     /// Reads the committed offsets first and the metadata second. In the opposite order, a topic created between the
     /// two reads would be mistaken for a deleted one.
@@ -33,6 +33,8 @@ impl Driver {
     /// Removes the committed offsets of deleted topics, in several steps if there are many. If a step fails, the next
     /// call of this function removes the remaining offsets.
     pub(super) async fn forget_deleted_topics(&mut self) {
+        // A topic that can come back keeps its offsets. Its purge is reported as another deletion.
+        self.node.table.with(|table| self.deleted_topics.retain(|topic| table.topic_or_deleted(*topic).is_none()));
         let is_left = |table: &GroupTable| {
             table.groups().any(|(_, group)| group.offsets.keys().any(|tp| self.deleted_topics.contains(&tp.topic)))
         };

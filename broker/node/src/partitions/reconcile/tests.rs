@@ -51,6 +51,7 @@ impl World {
             internal_partitions: 4,
             broker_keys: Vec::new(),
             upgrade_wait: Default::default(),
+            undelete_window: Default::default(),
             control_format: ControlFormat::WithOffset,
             topic_defaults: TopicOverrides::new(),
         };

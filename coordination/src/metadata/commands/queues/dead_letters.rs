@@ -10,7 +10,7 @@ use crate::metadata::queues::Queue;
 use crate::metadata::table::MetadataTable;
 
 /// Checks the dead-letter topic of a new or changed queue. The topic need not exist.
-pub(super) fn check(table: &MetadataTable, queue: &Queue) -> Result<(), Error> {
+pub(in crate::metadata::commands) fn check(table: &MetadataTable, queue: &Queue) -> Result<(), Error> {
     let Some(name) = queue.settings.dead_letter_topic.as_deref() else { return Ok(()) };
     let defaults = table.config().topic_defaults();
     let why = if table.access().is_internal_topic(name) {

@@ -48,7 +48,8 @@ impl<'a> Draft<'a> {
 
     /// Begins a new queue with the settings that are stored for `name`.
     pub(super) fn create(table: &'a MetadataTable, name: &str, id: QueueId, now: Timestamp) -> Result<Self, Error> {
-        if id.0 == 0 || table.queue_table().with_id(id).is_some() {
+        let queues = table.queue_table();
+        if id.0 == 0 || queues.with_id(id).is_some() || queues.deleted_with_id(id).is_some() {
             return Err(invalid("`request_id` was already used for another queue; use a new random id for each one"));
         }
         let mut draft = Self::preset(table, name, now)?;

@@ -1,0 +1,193 @@
+//! The call `UndeleteTopic`: brings a deleted topic back, and recovers the partitions that have lost their majority.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_coordination::metadata::commands::{
+    DeletedCommand, MetadataCommand, check_may_return, unknown_deleted_topic,
+};
+use flowstone_coordination::metadata::table::{DeletedTopic, Topic};
+use flowstone_coordination::metadata::wholeness::Wholeness;
+use flowstone_protocol::{Error, ErrorCode, PartitionId, TopicId, TopicPartition, pb};
+use futures::future::{BoxFuture, join_all};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::deleted::{Survey, find, listed, show_id};
+use super::describe::well_named;
+use super::partitions::EMPTY_LOG;
+use super::recovery::BEST_SURVIVOR;
+use super::topics::{refuse_internal_look, sent_id};
+use crate::access::{Caller, Operation, Resource};
+use crate::cluster::broker_calls::{self as calls, Running, Runs};
+use crate::node::Node;
+
+/// Time for which the answer waits until all partitions serve. It is shorter than a client's wait for an answer.
+const SERVED_MAX: Duration = Duration::from_secs(8);
+/// Pause between two looks at the partitions, and between two attempts to recover one.
+const PAUSE: Duration = Duration::from_millis(50);
+const RECOVERY_PAUSE: Duration = Duration::from_millis(250);
+
+#[inline(never)]
+pub fn undelete<'a>(
+    node: &'a Node,
+    caller: &'a Caller,
+    mut request: pb::UndeleteTopicRequest,
+) -> BoxFuture<'a, Result<pb::UndeleteTopicResponse, Error>> {
+    Box::pin(async move {
+        if request.new_name.is_empty() {
+            request.new_name.clone_from(&request.name);
+        }
+        check_request(caller, &request)?;
+        node.control.caught_up().await?;
+        let mut incomplete = Vec::new();
+        let mut at_deletion = None;
+        if returned(node, &request).is_none() {
+            let deleted = find(node, &request.name, &request.topic_id)?.swap_remove(0);
+            incomplete = check_topic(node, &deleted, &request).await?;
+            request.topic_id = show_id(deleted.topic.id);
+            at_deletion = Some(Arc::clone(&deleted.topic));
+            node.control.run(node, caller, calls::UndeleteTopic(request.clone())).await?;
+            node.control.caught_up().await?;
+        }
+        // It may have been deleted again at once.
+        let topic = returned(node, &request).ok_or_else(|| unknown_deleted_topic(&request.name))?;
+
+        let deadline = Instant::now() + SERVED_MAX;
+        let recoveries = incomplete.iter().map(|partition| recover(node, &topic.name, *partition, deadline));
+        let mut warnings = join_all(recoveries).await;
+        warnings.extend(wait_for_leaders(node, topic.id, at_deletion.as_deref(), deadline).await);
+        let queues = node.table.with(|table| {
+            let names = table.queue_table().reading(&topic.name).map(|queue| queue.name.clone());
+            names.collect::<Vec<_>>()
+        });
+        Ok(pb::UndeleteTopicResponse {
+            topic_id: show_id(topic.id),
+            name: topic.name.clone(),
+            partitions: topic.partitions.len() as i32,
+            queues: queues.into_iter().filter(|name| caller.may(Operation::Describe, Resource::Group(name))).collect(),
+            warnings,
+        })
+    })
+}
+
+fn check_request(caller: &Caller, request: &pb::UndeleteTopicRequest) -> Result<(), Error> {
+    well_named(&request.name)?;
+    well_named(&request.new_name)?;
+    // Without this, a user could read another team's topic by bringing it back under a name of its own.
+    caller.check(Operation::Read, Resource::Topic(&request.name))?;
+    if request.without_erasures {
+        caller.check_admin()?;
+    }
+    caller.check_change(Operation::Create, Resource::Topic(&request.new_name), request)?;
+    // Kafka's clients can create such a name, so a topic may get it back.
+    if request.new_name == request.name { Ok(()) } else { refuse_internal_look(&request.new_name) }
+}
+
+/// Returns the topic if it is back as `request` asks.
+fn returned(node: &Node, request: &pb::UndeleteTopicRequest) -> Option<Arc<Topic>> {
+    let id = TopicId::from_slice(&request.topic_id)?;
+    node.table.with(|table| table.topic(id).filter(|topic| topic.name == request.new_name).cloned())
+}
+
+/// Checks that `deleted` may come back. Returns the partitions that then need a recovery.
+async fn check_topic(
+    node: &Node,
+    deleted: &Arc<DeletedTopic>,
+    request: &pb::UndeleteTopicRequest,
+) -> Result<Vec<PartitionId>, Error> {
+    node.table.with(|table| check_may_return(table, deleted, &request.new_name, request.without_erasures))?;
+    let survey = Survey::of(node, std::slice::from_ref(deleted)).await;
+    let Wholeness { incomplete, .. } = node.table.with(|table| survey.wholeness(table, deleted));
+    if incomplete.is_empty() || request.accept_loss {
+        return Ok(incomplete);
+    }
+    let text = format!(
+        "the deleted topic `{}` is incomplete: most replicas of partition(s) {} are gone, so acknowledged records may \
+         be lost; `--accept-loss` brings back what is left",
+        request.name,
+        listed(incomplete.iter())
+    );
+    Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(request.name.as_str()))
+}
+
+impl Runs<calls::UndeleteTopic> for Node {
+    fn run<'a>(&'a self, _caller: &'a Caller, call: calls::UndeleteTopic) -> Running<'a, calls::UndeleteTopic> {
+        Box::pin(async move {
+            let pb::UndeleteTopicRequest { topic_id, new_name: name, without_erasures, .. } = call.0;
+            let undelete = DeletedCommand::Undelete { topic: sent_id(&topic_id)?, name, without_erasures };
+            self.control.command(MetadataCommand::Deleted(undelete)).await.map(drop)
+        })
+    }
+}
+
+/// Recovers a partition from its best replica or its backup, or as an empty log if neither is left. Returns what the
+/// caller must know. The first attempts fail until the brokers have opened their replicas and reported the lost ones.
+async fn recover(node: &Node, topic: &str, partition: PartitionId, deadline: Instant) -> String {
+    let attempt = |from_broker_id| async move {
+        let request = pb::RecoverPartitionRequest {
+            topic: topic.to_owned(),
+            partition: partition.get(),
+            from_broker_id,
+            ..pb::RecoverPartitionRequest::default()
+        };
+        node.control.run(node, &Caller::broker(node.id), calls::RecoverPartition(request)).await
+    };
+    loop {
+        let refusal = match attempt(BEST_SURVIVOR).await {
+            Ok(recovered) => return format!("partition {partition} may have lost records: {}", recovered.detail),
+            Err(refusal) => refusal,
+        };
+        if !refusal.is_retriable()
+            && has_no_replica(node, topic, partition)
+            && let Ok(emptied) = attempt(EMPTY_LOG).await
+        {
+            return format!("partition {partition} has lost its records: {}", emptied.detail);
+        }
+        if Instant::now() + RECOVERY_PAUSE >= deadline {
+            return format!(
+                "partition {partition} is not recovered: {}; if it has no leader, run: flowstone partition recover \
+                 {topic} {partition}",
+                refusal.message
+            );
+        }
+        sleep(RECOVERY_PAUSE).await;
+    }
+}
+
+/// Returns whether no broker that is down could bring a replica of the partition back. A recovery as an empty log
+/// refuses by itself while a running broker has one.
+fn has_no_replica(node: &Node, topic: &str, partition: PartitionId) -> bool {
+    node.table.with(|table| {
+        let Some(entry) = table.topic_named(topic).and_then(|topic| topic.partition(partition)) else { return false };
+        entry.places().all(|place| {
+            table.broker(place.broker).is_none_or(|broker| broker.directory != place.directory || !broker.fenced)
+        })
+    })
+}
+
+/// Waits until each partition has elected a leader, and has the ends of its transactions. Returns a warning about those
+/// that have not. The metadata still names the leaders of the topic `at_deletion`, which do not count.
+async fn wait_for_leaders(node: &Node, id: TopicId, at_deletion: Option<&Topic>, deadline: Instant) -> Option<String> {
+    let has_new_leader = |tp: TopicPartition| {
+        let before = at_deletion.and_then(|topic| topic.partition(tp.partition)?.leader());
+        let led = node.leader(tp);
+        // A recovered partition may begin with lower epochs.
+        led.by.is_some() && before.is_none_or(|before| led.epoch != before.epoch)
+    };
+    let unserved = || -> Vec<PartitionId> {
+        let Some(topic) = node.table.with(|table| table.topic(id).cloned()) else { return Vec::new() };
+        let owing: BTreeSet<_> = node.table.with(|table| table.owed_markers().next().map(|(tp, _)| tp).collect());
+        let partitions = topic.entries().map(|(tp, _)| tp);
+        partitions.filter(|tp| owing.contains(tp) || !has_new_leader(*tp)).map(|tp| tp.partition).collect()
+    };
+    let all_served = async {
+        while !unserved().is_empty() {
+            sleep(PAUSE).await;
+        }
+    };
+    timeout_at(deadline, all_served).await.err()?;
+    let unserved = unserved();
+    (!unserved.is_empty())
+        .then(|| format!("partition(s) {} do not serve yet; see `flowstone cluster health`", listed(unserved.iter())))
+}

@@ -1,0 +1,350 @@
+//! Tests of deleted topics and queues in the metadata: keeping, coming back, giving way, and what is left of them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use flowstone_deliveries::QueueId;
+use flowstone_protocol::internal::{QueueAction, QueueRequest, QueueTopic};
+use flowstone_protocol::{
+    BrokerId, ClusterId, Error, ErrorCode, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp,
+    TopicId, TopicPartition,
+};
+
+use super::commands::{AlterClusterConfig, CreateTopic, DeletedCommand, MetadataCommand, MetadataRules};
+use super::deletion::Deletion;
+use super::give_way::{self, Candidate, DiskShortage, Purge, Reason};
+use super::owed_markers::OwedMarker;
+use super::records::show_topic;
+use super::table::{FEATURE_LEVEL, MetadataTable};
+use super::testing::{Cluster, rules};
+use super::upkeep;
+use super::usage::{DiskUsage, Usage};
+use super::wholeness::{FoundReplicas, Wholeness};
+use crate::access::Authority;
+use crate::coordinator::StateMachine;
+use crate::transactions::state::Decision;
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn set(key: &str, value: &str) -> MetadataCommand {
+    MetadataCommand::AlterClusterConfig(AlterClusterConfig {
+        set: vec![(key.to_owned(), value.to_owned())],
+        unset: Vec::new(),
+        authority: Authority::Admin,
+        validate_only: false,
+    })
+}
+
+/// Returns a cluster that keeps what is deleted for an hour.
+fn keeping(brokers: usize) -> Cluster {
+    let mut cluster = Cluster::of(brokers);
+    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel, set("undelete.window", "1h")]);
+    cluster
+}
+
+impl Cluster {
+    /// Runs a command, and checks that a checkpoint keeps its result.
+    fn run_stored(&mut self, command: MetadataCommand) -> Result<(), Error> {
+        self.run(command)?;
+        let checkpoint = self.table().checkpoint();
+        let copy = MetadataTable::from_checkpoint(&checkpoint).expect("valid");
+        assert_eq!(copy.checkpoint(), checkpoint);
+        assert_eq!(copy.queue_table(), self.table().queue_table());
+        assert_eq!(copy.owed_markers(), self.table().owed_markers());
+        for deleted in self.table().deleted_topics().all() {
+            let copied = copy.deleted_topics().get(deleted.topic.id).expect("kept");
+            assert_eq!(copied.topic.partitions, deleted.topic.partitions);
+            assert_eq!((&copied.deletion, copied.missed_erasure_at), (&deleted.deletion, deleted.missed_erasure_at));
+            assert_eq!(copied.readers, deleted.readers);
+        }
+        Ok(())
+    }
+
+    fn run_deleted(&mut self, command: DeletedCommand) -> Result<(), Error> {
+        self.run_stored(MetadataCommand::Deleted(command))
+    }
+
+    fn delete_by(&mut self, name: &str, by: &str) -> TopicId {
+        let topic = self.topic(name).id;
+        self.run_deleted(DeletedCommand::Delete { topic, by: by.to_owned() }).expect("deleted");
+        topic
+    }
+
+    fn undelete(&mut self, topic: TopicId, name: &str) -> Result<(), Error> {
+        self.run_deleted(DeletedCommand::Undelete { topic, name: name.to_owned(), without_erasures: false })
+    }
+
+    fn run_queue(&mut self, action: QueueAction, name: &str, id: u64, topics: &[&str]) -> Result<(), Error> {
+        let topic = |name: &&str| QueueTopic {
+            name: (*name).to_owned(),
+            topic_id: show_topic(self.topic(name).id),
+            ..QueueTopic::default()
+        };
+        let request = QueueRequest {
+            action: action.into(),
+            name: name.to_owned(),
+            id,
+            topics: topics.iter().map(topic).collect(),
+            kept_for: Some("User:ann".to_owned()),
+            ..QueueRequest::default()
+        };
+        self.run_stored(MetadataCommand::Queue(Box::new(request)))
+    }
+}
+
+#[test]
+fn new_cluster_keeps_deletions_and_an_upgraded_one_does_not() {
+    let window_after = |feature_level| {
+        let mut table = MetadataTable::new(MetadataRules { undelete_window: HOUR, ..rules() });
+        let found = MetadataCommand::Found { cluster: ClusterId::new(9), voters: Vec::new(), feature_level };
+        for record in table.decide(found, Timestamp::new(1)).0 {
+            table.apply(record, Offset::ZERO).expect("valid");
+        }
+        MetadataTable::from_checkpoint(&table.checkpoint()).expect("valid").default_undelete_window()
+    };
+    assert_eq!(window_after(FEATURE_LEVEL), Some(HOUR));
+    assert_eq!(window_after(5), None);
+
+    let mut upgraded = Cluster::with_rules(&[""], MetadataRules { undelete_window: HOUR, ..rules() });
+    assert_eq!(upgraded.run(set("undelete.window", "1h")).expect_err("too early").code, ErrorCode::InvalidConfig);
+    upgraded.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
+    upgraded.create("orders", 1, 1);
+    upgraded.delete_by("orders", "User:ann");
+    assert!(upgraded.table().deleted_topics().is_empty());
+}
+
+#[test]
+fn deleted_topic_frees_its_name_and_returns_with_its_replicas() {
+    let mut cluster = keeping(3);
+    cluster.create("orders", 2, 3);
+    let before = cluster.topic("orders");
+    let load = cluster.table().load(BrokerId::new(1));
+    let id = cluster.delete_by("orders", "User:ann");
+    assert_eq!((cluster.table().topic(id), cluster.table().partition_count()), (None, 0));
+    assert_eq!(cluster.table().load(BrokerId::new(1)).replicas, load.replicas - 2);
+
+    let repeated = CreateTopic { topic_id: id, ..cluster.creation("orders", 2, 3) };
+    assert!(cluster.run(MetadataCommand::CreateTopic(repeated)).is_err(), "two topics would share their folders");
+    cluster.create("orders", 1, 3);
+    let refusal = cluster.undelete(id, "orders").expect_err("taken");
+    assert!(refusal.code == ErrorCode::TopicAlreadyExists && refusal.message.contains("--as"), "{refusal}");
+    assert_eq!(cluster.undelete(id, "no name").expect_err("invalid").code, ErrorCode::InvalidTopicName);
+
+    let seen = cluster.table().applied();
+    for _ in 0..2 {
+        cluster.undelete(id, "orders-old").expect("back");
+    }
+    let after = cluster.topic("orders-old");
+    assert_eq!((after.id, &after.partitions), (id, &before.partitions));
+    assert_eq!(cluster.table().changed_since(seen).map(|topic| topic.id).collect::<Vec<_>>(), [id]);
+    assert_eq!(cluster.undelete(id, "other").expect_err("not kept").code, ErrorCode::UnknownTopic);
+}
+
+#[test]
+fn last_deletion_of_a_name_comes_first_although_the_clock_stands_still() {
+    let mut cluster = keeping(1);
+    let mut newest_first = Vec::new();
+    for _ in 0..5 {
+        cluster.create("orders", 1, 1);
+        newest_first.insert(0, cluster.delete_by("orders", "User:ann"));
+    }
+    let named = cluster.table().deleted_topics().named("orders");
+    assert_eq!(named.map(|deleted| deleted.topic.id).collect::<Vec<_>>(), newest_first);
+}
+
+#[test]
+fn topic_that_missed_an_erasure_returns_only_on_demand() {
+    let mut cluster = keeping(1);
+    cluster.create("customers", 1, 1);
+    let topic = cluster.delete_by("customers", "User:ann");
+    cluster.run_deleted(DeletedCommand::MissErasure(vec![topic])).expect("marked");
+    assert!(cluster.undelete(topic, "other").expect_err("refused").message.contains("--without-erasures"));
+    let forced = DeletedCommand::Undelete { topic, name: "other".to_owned(), without_erasures: true };
+    cluster.run_deleted(forced).expect("back");
+    assert!(cluster.run_deleted(DeletedCommand::MissErasure(vec![topic])).expect_err("living").is_retriable());
+}
+
+#[test]
+fn deleted_topic_expires_only_on_the_earliest_clock() {
+    let mut cluster = keeping(1);
+    cluster.create("orders", 1, 1);
+    let topic = cluster.delete_by("orders", "User:ann");
+    cluster.run_all(vec![set("undelete.window", "0s")]);
+    let Deletion { at, until, .. } = cluster.table().deleted_topics().get(topic).expect("kept").deletion;
+    assert_eq!(until.get() - at.get(), 3_600_000);
+    for too_early in [None, Some(Timestamp::new(until.get() - 1))] {
+        assert_eq!(give_way::due(cluster.table(), too_early), []);
+    }
+    assert_eq!(give_way::due(cluster.table(), Some(until)), [Purge { topic, reason: Reason::Expired }]);
+
+    let seen = cluster.table().applied();
+    cluster.run_deleted(DeletedCommand::Purge(vec![topic, topic])).expect("purged");
+    assert_eq!(cluster.table().deleted_since(seen), Some(vec![topic]), "groups must forget their offsets now");
+}
+
+#[test]
+fn limit_takes_the_deleted_topics_of_the_user_who_has_most() {
+    let mut cluster = keeping(1);
+    cluster.run_all(vec![set("limits.partitions", "10")]);
+    cluster.create("precious", 2, 1);
+    let precious = cluster.delete_by("precious", "User:ann");
+    for _ in 0..20 {
+        cluster.create("scratch", 3, 1);
+        let due = give_way::due(cluster.table(), None);
+        assert!(due.iter().all(|purge| purge.reason == Reason::PartitionLimit));
+        cluster.run_deleted(DeletedCommand::Purge(due.iter().map(|purge| purge.topic).collect())).expect("purged");
+        cluster.delete_by("scratch", "User:bob");
+        assert!(cluster.table().deleted_topics().partition_count() <= 10);
+    }
+    assert!(cluster.table().deleted_topics().get(precious).is_some());
+    cluster.create("large", 9, 1);
+    assert_eq!(cluster.undelete(precious, "precious").expect_err("no room").code, ErrorCode::InvalidPartitions);
+}
+
+#[test]
+fn victims_are_as_few_as_the_shortage_needs() {
+    let check = |deleted: &[(&str, u64)], needed, wanted: &[usize]| {
+        let deletions: Vec<_> = (0..)
+            .zip(deleted)
+            .map(|(at, (user, _))| Deletion::new(user, Timestamp::new(at), HOUR).expect("kept"))
+            .collect();
+        let candidates =
+            deletions.iter().enumerate().map(|(id, deletion)| Candidate { id, deletion, size: deleted[id].1 });
+        assert_eq!(give_way::chosen(candidates, needed), wanted, "{needed} of {deleted:?}");
+    };
+    check(&[("ann", 5)], 0, &[]);
+    check(&[("ann", 5), ("ann", 5)], 1, &[0]);
+    check(&[("ann", 1), ("ann", 1), ("ann", 50)], 10, &[2]);
+    check(&[("ann", 5), ("bob", 4), ("bob", 4), ("bob", 4)], 8, &[1, 2]);
+    check(&[("ann", 5), ("bob", 0), ("bob", 4)], 100, &[0, 2]);
+}
+
+#[test]
+fn disk_takes_deleted_topics_before_it_costs_living_ones() {
+    let needed = |free_bytes, kept| {
+        let disk = DiskUsage { free_bytes, total_bytes: 1_000, is_full: false };
+        DiskShortage::of(disk, 20, 0.75).map(|shortage| shortage.needed(kept))
+    };
+    assert_eq!(needed(250, 700), None);
+    assert_eq!(needed(200, 700), Some(50), "the autopilot would move living replicas");
+    assert_eq!(needed(200, 10), Some(0), "other files fill the disk");
+    assert_eq!(needed(110, 10), Some(10), "producers would soon be refused");
+}
+
+#[test]
+fn owed_markers_keep_their_order_and_their_bound() {
+    let mut cluster = keeping(1);
+    cluster.create("orders", 1, 1);
+    let topic = cluster.delete_by("orders", "User:ann");
+    let tp = TopicPartition::new(topic, PartitionId::new(0));
+    let producer = ProducerId::new(7);
+    let marker = |epoch| {
+        let decision =
+            Decision { producer, epoch: ProducerEpoch::new(epoch), number: None, commit: true, begins_next: true };
+        OwedMarker::new(tp.partition, decision, LeaderEpoch::new(1))
+    };
+    for epoch in [1, 1].into_iter().chain(2..60) {
+        cluster.run_deleted(DeletedCommand::OweMarkers { topic, markers: vec![marker(epoch)] }).expect("stored");
+    }
+    cluster.undelete(topic, "orders").expect("back");
+    let late = DeletedCommand::OweMarkers { topic, markers: vec![marker(60)] };
+    assert!(cluster.run_deleted(late).expect_err("living").is_retriable());
+    for epoch in 1..=4 {
+        let owed = cluster.table().owed_markers();
+        assert_eq!(owed.next().collect::<Vec<_>>(), [(tp, marker(epoch))]);
+        assert!(owed.holds_up(tp, producer) && !owed.holds_up(tp, ProducerId::new(8)));
+        assert!(owed.comes_too_early(tp, marker(epoch + 1).decision));
+        assert!(!owed.comes_too_early(tp, marker(epoch).decision));
+        cluster.run_deleted(DeletedCommand::MarkersWritten { topic, markers: vec![marker(epoch)] }).expect("noted");
+    }
+    assert!(!cluster.table().owed_markers().holds_up(tp, producer));
+}
+
+#[test]
+fn topic_is_whole_only_with_the_files_of_a_majority() {
+    let mut cluster = keeping(3);
+    cluster.create("orders", 1, 3);
+    let tp = TopicPartition::new(cluster.topic("orders").id, PartitionId::new(0));
+    cluster.lead(tp, 1, 1);
+    let topic = cluster.topic("orders");
+    let judge = |cluster: &Cluster, answers: &[(i32, bool)]| {
+        let mut found = FoundReplicas::new();
+        for (broker, has_files) in answers {
+            let broker = BrokerId::new(*broker);
+            let own = topic.entries().flat_map(|(_, entry)| entry.places()).filter(|place| place.broker == broker);
+            found.insert(broker, own.filter(|_| *has_files).map(|place| place.replica).collect());
+        }
+        Wholeness::of(cluster.table(), &topic, &found)
+    };
+    let incomplete = Wholeness { incomplete: vec![tp.partition], awaited: BTreeSet::new() };
+    let awaits_third = Wholeness { incomplete: Vec::new(), awaited: BTreeSet::from([BrokerId::new(3)]) };
+    assert_eq!(judge(&cluster, &[(1, true), (2, true)]), Wholeness::default());
+    assert_eq!(judge(&cluster, &[(1, true), (2, false)]), awaits_third);
+    assert_eq!(judge(&cluster, &[(1, false), (2, false)]), incomplete);
+    cluster.fence(3);
+    cluster.try_register(3, 33).expect("a new disk");
+    assert_eq!(judge(&cluster, &[(1, true), (2, false)]), incomplete);
+}
+
+#[test]
+fn deleted_topic_holds_up_no_decommission_and_is_healed_when_it_returns() {
+    let mut cluster = keeping(4);
+    cluster.create_on("orders", &[&[2, 3, 4]]);
+    let topic = cluster.delete_by("orders", "User:ann");
+    cluster.fence(4);
+    cluster.run_all(vec![MetadataCommand::DecommissionBroker { broker: BrokerId::new(4), validate_only: false }]);
+    cluster.undelete(topic, "orders").expect("back");
+    cluster.run_all(upkeep::due(cluster.table(), &Usage::default(), 8, 1));
+    cluster.finish_moves();
+    let orders = cluster.topic("orders");
+    let places = orders.entries().flat_map(|(_, entry)| entry.places());
+    assert_eq!(places.map(|place| place.broker.get()).collect::<BTreeSet<_>>(), BTreeSet::from([1, 2, 3]));
+}
+
+#[test]
+fn queue_follows_a_topic_to_its_new_name_in_any_order() {
+    let check = |delete_queue_first: bool, undelete_queue_first: bool| {
+        let mut cluster = keeping(1);
+        cluster.create("jobs", 1, 1);
+        cluster.run_queue(QueueAction::Create, "mail", 1, &["jobs"]).expect("created");
+        let start = |cluster: &Cluster, queue, topic| {
+            cluster.table().queue(queue).expect("there").start_in(&cluster.topic(topic), PartitionId::new(0))
+        };
+        let before = start(&cluster, "mail", "jobs");
+        if delete_queue_first {
+            cluster.run_queue(QueueAction::Delete, "mail", 1, &[]).expect("deleted");
+        }
+        let topic = cluster.delete_by("jobs", "User:ann");
+        cluster.run_queue(QueueAction::Delete, "mail", 1, &[]).expect("deleted");
+        assert!(cluster.table().queue("mail").is_none());
+        if undelete_queue_first {
+            cluster.run_queue(QueueAction::Undelete, "post", 1, &[]).expect("back");
+        }
+        cluster.undelete(topic, "jobs-old").expect("back");
+        cluster.run_queue(QueueAction::Undelete, "post", 1, &[]).expect("back");
+        assert_eq!(start(&cluster, "post", "jobs-old"), before);
+        assert_eq!(cluster.table().queue_table().deleted().count(), 0);
+    };
+    for (delete_queue_first, undelete_queue_first) in [(false, false), (false, true), (true, false), (true, true)] {
+        check(delete_queue_first, undelete_queue_first);
+    }
+}
+
+#[test]
+fn deleted_queues_give_way_at_the_limit_of_their_topic() {
+    let mut cluster = keeping(1);
+    cluster.create("jobs", 1, 1);
+    for id in 1..=64 {
+        cluster.run_queue(QueueAction::Create, "mail", id, &["jobs"]).expect("created");
+        cluster.run_queue(QueueAction::Delete, "mail", id, &[]).expect("deleted");
+    }
+    assert_eq!(give_way::due_queues(cluster.table(), None), []);
+    cluster.run_queue(QueueAction::Create, "mail", 65, &["jobs"]).expect("deleted queues refuse nothing");
+    assert_eq!(give_way::due_queues(cluster.table(), None), [(QueueId(1), Reason::QueueLimit)]);
+    cluster.run_queue(QueueAction::Purge, "", 1, &[]).expect("purged");
+    assert_eq!(
+        cluster.run_queue(QueueAction::Undelete, "old", 1, &[]).expect_err("gone").code,
+        ErrorCode::UnknownQueue
+    );
+    assert_eq!(give_way::due_queues(cluster.table(), Some(Timestamp::new(i64::MAX))).len(), 63);
+}
