@@ -24,7 +24,9 @@ def write(shop: Shop, batch: Batch) -> None:
     shop.ledger.book(send(producer, batch))
 
 
-def transact(shop: Shop, id: str, batch: Batch, also: Callable[[Producer], None] = lambda _: None) -> None:
+def transact(
+    shop: Shop, id: str, batch: Batch, also: Callable[[Producer], object] = lambda _: None, may_abort: bool = True
+) -> None:
     """Commits a batch, and what `also` adds to the transaction. Now and then it aborts a first attempt."""
 
     def create() -> Producer:
@@ -34,7 +36,7 @@ def transact(shop: Shop, id: str, batch: Batch, also: Callable[[Producer], None]
         return producer
 
     producer = shop.primary.client(id, create)
-    aborts = shop.dice.random() < 0.3
+    aborts = may_abort and shop.dice.random() < 0.3
     for attempt in range(5):
         producer.begin_transaction()
         try:
@@ -73,11 +75,12 @@ def send(producer: Producer, batch: Batch) -> dict[Place, Record]:
     return stored
 
 
-def _retry(call: Callable[[], None]) -> None:
+def _retry(call: Callable[[], object]) -> None:
     deadline = time.monotonic() + TIMEOUT
     while True:
         try:
-            return call()
+            call()
+            return
         except KafkaException as error:
             if not error.args[0].retriable() or time.monotonic() > deadline:
                 raise
