@@ -136,6 +136,13 @@ impl PartitionMachine {
         }
     }
 
+    /// Notes how often the partition's topic has come back from its deletion. Call it before the replica is opened.
+    pub fn begin_returned(&mut self, returns: u32) {
+        if let Self::Records(producers) = self {
+            producers.begin_returned(returns);
+        }
+    }
+
     /// Returns the metadata's state machine, and a view of its committed state.
     pub fn metadata(empty: MetadataTable) -> (Self, Published<MetadataTable>) {
         let (coordinator, view) = Coordinator::new(empty);
@@ -204,6 +211,13 @@ impl Machine for PartitionMachine {
     fn expired(&mut self, now: Timestamp) -> Option<Bytes> {
         match self {
             Self::Records(producers) => producers.expired(now),
+            _ => None,
+        }
+    }
+
+    fn outdated_producers(&self) -> Option<Bytes> {
+        match self {
+            Self::Records(producers) => producers.outdated_producers(),
             _ => None,
         }
     }

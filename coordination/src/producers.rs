@@ -40,6 +40,7 @@ mod forgotten;
 mod producer;
 mod queues;
 mod restored;
+mod returned;
 mod transactions;
 mod writers;
 
@@ -87,14 +88,16 @@ pub struct Producers {
     /// For each producer, the Raft index of its last entry and when the leader first noticed that entry. The leader
     /// uses this to expire idle producers.
     idle: BTreeMap<ProducerId, (RaftIndex, Timestamp)>,
-    /// Idle time after which the partition discards a producer's state.
-    expiration: Duration,
+    /// Idle time after which the partition discards a producer's state. Not a `Duration`, to keep the struct small.
+    expiration_ms: u64,
     /// This leader's last entry about who may append, committed or not; `None` if it has proposed none.
     proposed_writers: Option<Box<WritersState>>,
     /// Whether the partition was created as a mirror. It may have been promoted since.
     began_as_mirror: bool,
     /// Whether the topic was frozen when this replica was opened.
     began_frozen: bool,
+    /// How often the topic had come back from its deletion when this replica was opened.
+    returns: u32,
     queues: QueueStates,
     /// Published after each change of the committed transactions.
     counts: Arc<TransactionCounts>,
@@ -125,6 +128,8 @@ struct Known {
     restored_to: Offset,
     /// The log's last entry about who may append; `None` if there was none.
     writers: Option<Box<WritersState>>,
+    /// Number of the topic's last return from a deletion for which the log has removed the producers.
+    returns: u32,
 }
 
 impl Known {
@@ -221,10 +226,11 @@ impl Producers {
             committed: Known::default(),
             overlay: HashMap::new(),
             idle: BTreeMap::new(),
-            expiration,
+            expiration_ms: u64::try_from(expiration.as_millis()).unwrap_or(u64::MAX),
             proposed_writers: None,
             began_as_mirror: false,
             began_frozen: false,
+            returns: 0,
             queues: QueueStates::default(),
             counts: Arc::default(),
         }
@@ -260,6 +266,12 @@ impl Producers {
         let Some(known) = self.known(id) else {
             return self.admit_unknown(batch, begins);
         };
+        if !known.transactional && self.has_outdated_producers() {
+            return refuse(
+                ErrorCode::Overloaded,
+                "the topic has just come back from its deletion; try again".to_owned(),
+            );
+        }
         if batch.producer_epoch < known.epoch {
             if is_injected(Bug::TakeOldEpochs) {
                 return Admission::Append;
@@ -509,6 +521,7 @@ impl Producers {
                 for id in expired.producer_ids {
                     self.committed.forget(ProducerId::new(id));
                 }
+                self.committed.note_return(expired.returns);
             }
             Err(error) => {
                 tracing::error!(%error, "cannot decode a producer expiry entry; no producer is removed")
@@ -519,7 +532,11 @@ impl Producers {
     /// Encodes the ids of the producers that have been idle for too long as the payload of a control batch. Returns
     /// `None` if there are none. Only the leader calls this.
     pub fn expired(&mut self, now: Timestamp) -> Option<Bytes> {
-        let (committed, overlay, expiration) = (&self.committed.producers, &self.overlay, self.expiration);
+        if let Some(outdated) = self.outdated_producers() {
+            return Some(outdated);
+        }
+        let expiration = Duration::from_millis(self.expiration_ms);
+        let (committed, overlay) = (&self.committed.producers, &self.overlay);
         self.idle.retain(|id, _| committed.contains_key(id));
         let mut expired = Vec::new();
         for (id, producer) in committed {
@@ -537,12 +554,12 @@ impl Producers {
         expired.sort_unstable();
         expired.truncate(EXPIRED_AT_ONCE_MAX);
         let producer_ids = expired.into_iter().map(|(_, id)| id).collect();
-        Some(ProducersExpired { producer_ids }.encode_to_vec().into())
+        Some(ProducersExpired { producer_ids, returns: 0 }.encode_to_vec().into())
     }
 
     /// Returns whether there are producers that could expire.
     pub fn may_expire(&self) -> bool {
-        !self.committed.producers.is_empty()
+        !self.committed.producers.is_empty() || self.has_outdated_producers()
     }
 
     /// Returns the first offset of the oldest open transaction, or `high_watermark` if none is open.
@@ -622,8 +639,9 @@ impl Producers {
 
     pub fn restore(&mut self, checkpoint: &[u8]) -> Result<(), Error> {
         let (committed, queues) = checkpoint::decode(checkpoint)?;
-        let Self { began_as_mirror, began_frozen, .. } = *self;
-        *self = Self { committed, began_as_mirror, began_frozen, counts: self.counts(), ..Self::new(self.expiration) };
+        let Self { began_as_mirror, began_frozen, returns, expiration_ms, .. } = *self;
+        let counts = self.counts();
+        *self = Self { committed, began_as_mirror, began_frozen, returns, expiration_ms, counts, ..Self::default() };
         self.counts.publish(&self.committed.transactions);
         self.queues.restore(&queues);
         Ok(())

@@ -160,6 +160,11 @@ pub trait Machine: Debug + Send + 'static {
         Vec::new()
     }
 
+    /// Returns the payload of a [`ControlType::ProducerExpiry`] entry that a new leader appends before any other batch.
+    fn outdated_producers(&self) -> Option<Bytes> {
+        None
+    }
+
     /// Leader only: called for each entry when the leader proposes and appends it, before it is committed. The calls
     /// come in log order.
     fn appended(&mut self, entry: &MachineEntry<'_>);

@@ -6,7 +6,7 @@ use flowstone_protocol::{Error, ErrorCode, TopicId, pb};
 
 use crate::cluster::transactor::{Transactor, committed, settled};
 use crate::queues::support::*;
-use crate::queues::world::{Topic, World, error_of, soon, until};
+use crate::queues::world::{Topic, World, error_of, sequenced, soon, until};
 
 const KEEPS: (&str, &str) = ("cluster.undelete_window", "1d");
 const GROUP: &str = "readers";
@@ -148,6 +148,32 @@ async fn transactions_that_end_while_the_topic_is_deleted_keep_their_outcomes() 
     }
     let end = settled(&world, &orders, 0).await;
     assert_eq!(committed(&world, None, &orders, 0, end).await, ["committed", "open", "later"]);
+}
+
+#[tokio::test]
+async fn producer_that_begins_again_after_the_return_is_not_told_that_it_repeats_itself() {
+    let mut world = cluster(1, &[KEEPS]).await;
+    let orders = create_topic(&world, "orders", 1, &[]).await;
+    for sequence in 0..7 {
+        put_batch(&world, &orders, 0, sequenced(5, 0, sequence, "before")).await;
+    }
+    world.any().delete("orders").await.expect("deleted");
+    undelete_as(&world, "orders", "", false).await.expect("back");
+    // The partition remembers the offsets of the last five batches, and only the sequence numbers of the others.
+    for sequence in [0, 6] {
+        let answer = until("a final answer", async || {
+            match world.any().produce(&orders, 0, sequenced(5, 0, sequence, "after")).await {
+                Err(error) if error.is_retriable() => Err(error.to_string()),
+                answer => Ok(answer),
+            }
+        });
+        assert_refused(answer.await, ErrorCode::ProducerExpired, "new producer id");
+    }
+    // Producers from after the return stay known, also to the next leader.
+    let offset = put_batch(&world, &orders, 0, sequenced(5, 1, 0, "after")).await;
+    world.stop(1).await;
+    world.start(1).await;
+    assert_eq!(put_batch(&world, &orders, 0, sequenced(5, 1, 0, "after")).await, offset);
 }
 
 #[tokio::test]

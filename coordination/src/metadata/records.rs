@@ -194,6 +194,7 @@ fn show_created_with(topic: &Topic, show_entry: impl Fn(&PartitionEntry) -> Part
         had_local_limit: topic.had_local_limit,
         origins: topic.origins.iter().map(Origin::show).collect(),
         former_names: topic.former_names.to_vec(),
+        returns: topic.returns,
         mirror: topic.mirror.as_ref().map(|mirror| mirror.show()),
         is_frozen: topic.is_frozen,
         writers_version: topic.writers_version,

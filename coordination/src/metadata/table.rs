@@ -136,6 +136,8 @@ pub struct Topic {
     pub origins: Arc<[Origin]>,
     /// The names under which the topic was deleted, the latest first. Empty unless it was undeleted.
     pub former_names: Arc<[String]>,
+    /// How often the topic has come back from its deletion. Its partitions forget their producers each time.
+    pub returns: u32,
     /// Set if the topic was created as a mirror topic. It stays after the promotion, because the logs keep their holes.
     pub mirror: Option<Arc<Mirror>>,
     pub is_frozen: bool,

@@ -45,6 +45,7 @@ pub(super) fn encode(known: &Known, queues: Vec<Deliveries>) -> Bytes {
         restored_to: known.restored_to.get(),
         writers: known.writers.as_deref().map(|state| (*state).into()),
         queues,
+        returns: known.returns,
     };
     checkpoint.encode_to_vec().into()
 }
@@ -90,9 +91,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(Known, Vec<Deliveries>), Error> {
         restored_to,
         writers,
         queues,
+        returns,
     } = ProducersCheckpoint::decode(bytes).map_err(|error| malformed(&format!("is malformed: {error}")))?;
     let writers = writers.filter(|_| !is_injected(Bug::ForgetWriters)).map(|entry| Box::new(entry.into()));
-    let mut known = Known { restored_to: Offset::new(restored_to), writers, ..Known::default() };
+    let mut known = Known { restored_to: Offset::new(restored_to), writers, returns, ..Known::default() };
     for state in producers {
         let id = ProducerId::new(state.producer_id);
         known.insert(id, producer(state)?);

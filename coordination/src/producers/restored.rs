@@ -23,6 +23,7 @@ impl Producers {
         known.idle.clear();
         known.forgotten = Forgotten::default();
         known.restored_to = end;
+        known.returns = 0;
         self.counts.publish(&self.committed.transactions);
         self.restore_writers();
         self.queues.continue_restored(end);

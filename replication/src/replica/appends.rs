@@ -209,7 +209,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Aborts the transactions that were open in the backup from which the log was restored. A leader does this in the
-    /// step in which it begins to serve, so the markers precede all new records. Returns whether it queued a marker.
+    /// step in which it begins to serve, so the markers precede all new records. Returns whether it queued an entry.
     pub(super) fn abort_orphans(&mut self, now: Timestamp) -> Result<bool, Ended> {
         if !self.must_abort_orphans || !self.leadership.is_serving() || !self.raft.takes_proposals() {
             return Ok(false);
@@ -221,7 +221,14 @@ impl<M: Machine> Replica<M> {
             self.raft.log_mut().reserve_privileged(batch.len())?;
             self.queue_marker(batch);
         }
-        Ok(!markers.is_empty())
+        Ok(self.expire_outdated_producers() || !markers.is_empty())
+    }
+
+    /// Removes the producers from before the topic's deletion. Returns whether it queued an entry. If the disk has no space
+    /// for it, retention tries again.
+    fn expire_outdated_producers(&mut self) -> bool {
+        let payload = self.machine.outdated_producers();
+        payload.is_some_and(|payload| self.accept_control(ControlType::ProducerExpiry, payload).is_ok())
     }
 
     pub(super) fn trim(&mut self, to: TrimTo, reply: Reply<Result<Offset, Error>>, fx: &mut Effects<M>) {

@@ -197,6 +197,7 @@ mod tests {
             had_local_limit: false,
             origins: Arc::default(),
             former_names: Arc::default(),
+            returns: 0,
             mirror: None,
             is_frozen: false,
             writers_version: 0,

@@ -550,6 +550,7 @@ impl Reconciler {
             if topic.is_frozen {
                 machine.begin_frozen();
             }
+            machine.begin_returned(topic.returns);
             let opened = match start_of(&wanted, data_dir, starts).await {
                 Ok(start) => open_handle(&shards, ReplicaSpec { start, ..spec }, machine).await,
                 // The reader of the archive has logged it, once for all partitions.

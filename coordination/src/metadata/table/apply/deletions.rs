@@ -55,7 +55,8 @@ impl MetadataTable {
         let topic = &deleted.topic;
         let earlier = topic.former_names.iter().filter(|name| **name != topic.name);
         let former_names = std::iter::once(&topic.name).chain(earlier).take(FORMER_NAMES_MAX).cloned().collect();
-        self.insert(Topic { name: record.name, former_names, changed_at: at, ..Topic::clone(topic) });
+        let returns = topic.returns + 1;
+        self.insert(Topic { name: record.name, former_names, returns, changed_at: at, ..Topic::clone(topic) });
         // The cluster's defaults may have changed meanwhile.
         self.reconfigured(id, at)
     }
