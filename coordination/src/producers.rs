@@ -128,7 +128,7 @@ struct Known {
     restored_to: Offset,
     /// The log's last entry about who may append; `None` if there was none.
     writers: Option<Box<WritersState>>,
-    /// Number of the topic's last return from a deletion for which the log has removed the producers.
+    /// Number of the topic's last return from a deletion for which the log has marked the producers.
     returns: u32,
 }
 
@@ -306,6 +306,16 @@ impl Producers {
             return refuse(
                 ErrorCode::ConcurrentTransactions,
                 format!("a transaction of producer {id} ended here while this batch was checked; send it again"),
+            );
+        }
+        if known.may_have_begun_again(batch) {
+            return refuse(
+                ErrorCode::ProducerExpired,
+                format!(
+                    "producer {id} sent sequence {} before the topic was deleted, too; this batch may or may not be \
+                     stored; take a new producer id",
+                    batch.base_sequence
+                ),
             );
         }
         let (first, last) = (batch.base_sequence, batch.last_sequence());

@@ -1,6 +1,6 @@
 //! Permissions and quotas of a running stream. The permissions of all calls are tested in the program `broker`.
 
-use flowstone_protocol::pb::AclOperation::Read;
+use flowstone_protocol::pb::AclOperation::{All, AlterConfigs, Read};
 use flowstone_protocol::pb::ResourceType::{Group, Topic};
 use flowstone_protocol::pb::admin_client::AdminClient;
 use flowstone_protocol::pb::log_client::LogClient;
@@ -92,5 +92,27 @@ async fn reader_cannot_use_foreign_transactions_or_letters_nor_move_a_queue_that
     let seeks = vec![pb::QueueSeek { to: Some(pb::queue_seek::To::Offset(0)), ..Default::default() }];
     let seek = pb::SeekQueueRequest { name: "mail".into(), seeks, force: true, dry_run: false };
     assert_refused(ann.seek_queue(seek).await.map_err(error_of), ErrorCode::PermissionDenied, "alter");
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_of_a_deleted_topic_cannot_put_a_name_of_its_own_into_another_queue() {
+    let (secured, mut root, _) = secured_mail().await;
+    secured.create_topic("hidden").await;
+    secured.add_acls(vec![allow("*", All, Topic, "ann.jobs")]).await;
+    let window = pb::AlterClusterConfigRequest { set: entries(&[("undelete.window", "1h")]), ..Default::default() };
+    root.admin.alter_cluster_config(window).await.expect("set");
+    for name in ["jobs", "hidden"] {
+        root.delete(name).await.expect("deleted");
+    }
+    let mut ann = AdminClient::new(secured.channel(Some("ann")).await);
+    let listed = ann.list_deleted_topics(pb::ListDeletedTopicsRequest::default()).await.expect("listed").into_inner();
+    assert_eq!(listed.topics.iter().map(|topic| topic.name.as_str()).collect::<Vec<_>>(), ["jobs"]);
+
+    let request = pb::UndeleteTopicRequest { name: "jobs".into(), new_name: "ann.jobs".into(), ..Default::default() };
+    assert_refused(ann.undelete_topic(request.clone()).await.map_err(error_of), ErrorCode::PermissionDenied, "mail");
+    secured.add_acls(vec![allow("*", AlterConfigs, Group, "mail")]).await;
+    let back = ann.undelete_topic(request).await.expect("back").into_inner();
+    assert!(back.warnings.iter().any(|warning| warning.contains("need `read` on topic `ann.jobs`")), "{back:?}");
     secured.stop().await;
 }

@@ -157,6 +157,8 @@ async fn producer_that_begins_again_after_the_return_is_not_told_that_it_repeats
     for sequence in 0..7 {
         put_batch(&world, &orders, 0, sequenced(5, 0, sequence, "before")).await;
     }
+    let retried = sequenced(6, 0, 0, "retried");
+    let first_attempt = put_batch(&world, &orders, 0, retried.clone()).await;
     world.any().delete("orders").await.expect("deleted");
     undelete_as(&world, "orders", "", false).await.expect("back");
     // The partition remembers the offsets of the last five batches, and only the sequence numbers of the others.
@@ -169,7 +171,10 @@ async fn producer_that_begins_again_after_the_return_is_not_told_that_it_repeats
         });
         assert_refused(answer.await, ErrorCode::ProducerExpired, "new producer id");
     }
-    // Producers from after the return stay known, also to the next leader.
+    // Another producer keeps its sequence numbers, as librdkafka does.
+    assert_eq!(put_batch(&world, &orders, 0, retried).await, first_attempt);
+    assert_eq!(put_batch(&world, &orders, 0, sequenced(6, 0, 1, "next")).await, first_attempt + 1);
+    // The next leader does not doubt the producers that have written since the return.
     let offset = put_batch(&world, &orders, 0, sequenced(5, 1, 0, "after")).await;
     world.stop(1).await;
     world.start(1).await;

@@ -64,6 +64,13 @@ impl UnreadTopics {
         }
     }
 
+    /// Lets the time of a group's unread topics begin again, for the topics that `is_excused` selects.
+    pub fn excuse(&mut self, group: &str, is_excused: impl Fn(TopicId) -> bool) {
+        if let Some(unread) = self.0.get_mut(group) {
+            unread.retain(|topic, _| !is_excused(*topic));
+        }
+    }
+
     /// Removes all groups for which `stays` returns `false`.
     pub fn retain(&mut self, stays: impl Fn(&str) -> bool) {
         self.0.retain(|name, _| stays(name));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flowstone_deliveries::QueueId;
-use flowstone_protocol::internal::{QueueAction, QueueRequest, QueueTopic};
+use flowstone_protocol::internal::{ConfigValue, QueueAction, QueueRequest, QueueTopic};
 use flowstone_protocol::{
     BrokerId, ClusterId, Error, ErrorCode, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp,
     TopicId, TopicPartition,
@@ -21,6 +21,7 @@ use super::upkeep;
 use super::usage::{DiskUsage, Usage};
 use super::wholeness::{FoundReplicas, Wholeness};
 use crate::access::Authority;
+use crate::config::queue::HOLD_BYTES;
 use crate::coordinator::StateMachine;
 use crate::transactions::state::Decision;
 
@@ -328,6 +329,27 @@ fn queue_follows_a_topic_to_its_new_name_in_any_order() {
     for (delete_queue_first, undelete_queue_first) in [(false, false), (false, true), (true, false), (true, true)] {
         check(delete_queue_first, undelete_queue_first);
     }
+}
+
+#[test]
+fn topic_returns_neither_to_a_queue_that_removed_it_nor_without_its_hold() {
+    let mut cluster = keeping(1);
+    cluster.create("jobs", 1, 1);
+    let alter =
+        |name: &str| QueueRequest { action: QueueAction::Alter.into(), name: name.to_owned(), ..Default::default() };
+    cluster.run_queue(QueueAction::Create, "left", 1, &["jobs"]).expect("created");
+    cluster.run_queue(QueueAction::Create, "holding", 2, &["jobs"]).expect("created");
+    let hold = vec![ConfigValue { key: HOLD_BYTES.to_owned(), value: "1GiB".to_owned() }];
+    cluster.run_all(vec![MetadataCommand::Queue(Box::new(QueueRequest { set: hold, ..alter("holding") }))]);
+    let topic = cluster.delete_by("jobs", "User:ann");
+    let removal = QueueRequest { remove_topics: vec!["jobs".to_owned()], ..alter("left") };
+    cluster.run_all(vec![MetadataCommand::Queue(Box::new(removal))]);
+    cluster.run_queue(QueueAction::Delete, "holding", 2, &[]).expect("deleted");
+
+    assert!(cluster.undelete(topic, "jobs").expect_err("refused").message.contains("queue undelete holding"));
+    cluster.run_queue(QueueAction::Undelete, "holding", 2, &[]).expect("back");
+    cluster.undelete(topic, "jobs").expect("back");
+    assert_eq!(cluster.table().queue_table().reading("jobs").map(|queue| queue.id).collect::<Vec<_>>(), [QueueId(2)]);
 }
 
 #[test]

@@ -74,6 +74,7 @@ fn state(id: ProducerId, producer: &Producer) -> ProducerState {
         }),
         last_index: producer.last_index.get(),
         continuation: producer.continuation.map(encode_continuation),
+        predates_return: producer.predates_return,
     }
 }
 
@@ -156,6 +157,7 @@ fn producer(state: ProducerState) -> Result<Producer, Error> {
         ended,
         continuation: state.continuation.map(decode_continuation).transpose()?,
         last_index: RaftIndex::new(if state.last_index > 0 { state.last_index } else { last_of_batches }),
+        predates_return: state.predates_return,
     })
 }
 

@@ -86,6 +86,8 @@ pub(super) struct Producer {
     pub(super) continuation: Option<Continuation>,
     /// Raft index of the producer's last entry in the log.
     pub(super) last_index: RaftIndex,
+    /// Whether the producer has not written since its topic came back from a deletion.
+    pub(super) predates_return: bool,
 }
 
 /// Change that one log entry (a record batch or a transaction marker) makes to a producer's state.
@@ -146,12 +148,14 @@ impl Producer {
             ended: None,
             continuation: None,
             last_index: RaftIndex::default(),
+            predates_return: false,
         }
     }
 
     /// Updates the producer's state for one of its record batches or transaction markers. A new producer epoch clears
     /// the list of the producer's recent batches.
     pub(super) fn take(&mut self, said: &ProducerChange) {
+        self.predates_return = false;
         match *said {
             ProducerChange::Wrote { epoch, transactional, batch, .. } => {
                 self.enter(epoch);

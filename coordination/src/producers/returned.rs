@@ -1,18 +1,18 @@
-//! Lets the producers of a partition expire when its topic comes back from a deletion.
-//!
-//! Otherwise a record could be acknowledged and lost:
+//! Keeps a partition from taking new batches for duplicates after its topic has come back from a deletion:
 //!
 //! 1. A producer writes sequences 0 to 9, and the topic is deleted.
 //! 2. The producer forgets the topic, but keeps its id and epoch. A new topic would not know these.
-//! 3. The topic comes back, and the producer sends sequence 0. That would be acknowledged as a duplicate.
+//! 3. The topic comes back, and the producer sends sequence 0. That must not be acknowledged as a duplicate.
 //!
-//! Transactional producers keep their state, because each marker ends their sequence numbers anyway.
+//! Other clients continue with sequence 10, and librdkafka ends with a fatal error if that is refused. So the producers
+//! are marked, and not removed. Transactional ones need no mark, because each marker ends their sequence numbers anyway.
 
 use bytes::Bytes;
-use flowstone_protocol::ProducerId;
+use flowstone_protocol::BatchHeader;
 use flowstone_protocol::internal::ProducersExpired;
 use prost::Message;
 
+use super::producer::{Batch, Producer};
 use super::{Known, Producers};
 
 impl Producers {
@@ -21,12 +21,12 @@ impl Producers {
         self.returns = returns;
     }
 
-    /// Returns whether the log has yet to remove the producers from before the topic's last deletion.
+    /// Returns whether the log has yet to mark the producers from before the topic's last deletion.
     pub(super) fn has_outdated_producers(&self) -> bool {
         self.committed.returns < self.returns
     }
 
-    /// Returns the payload of the control batch that removes these producers; `None` if the log has it.
+    /// Returns the payload of the control batch that marks these producers; `None` if the log has it.
     pub fn outdated_producers(&self) -> Option<Bytes> {
         let expired = ProducersExpired { producer_ids: Vec::new(), returns: self.returns };
         self.has_outdated_producers().then(|| expired.encode_to_vec().into())
@@ -34,16 +34,24 @@ impl Producers {
 }
 
 impl Known {
-    /// Removes the producers without transactions, unless that was done for this return of the topic.
+    /// Marks the producers without transactions, unless that was done for this return of the topic.
     pub(super) fn note_return(&mut self, returns: u32) {
-        if returns <= self.returns {
-            return;
+        if returns > self.returns {
+            self.returns = returns;
+            for producer in self.producers.values_mut() {
+                producer.predates_return = !producer.transactional;
+            }
         }
-        self.returns = returns;
-        // In the order of `idle`, which is the same on every replica.
-        let is_plain = |id: &&ProducerId| self.producers.get(*id).is_some_and(|producer| !producer.transactional);
-        for id in self.idle.values().filter(is_plain).copied().collect::<Vec<_>>() {
-            self.forget(id);
-        }
+    }
+}
+
+impl Producer {
+    /// Returns whether `batch` has sequence numbers from before the topic's deletion, but is not known to be a retry. A
+    /// retry has the timestamp of its first attempt.
+    pub(super) fn may_have_begun_again(&self, batch: &BatchHeader) -> bool {
+        let is_retried = |seen: &Batch| {
+            (seen.first, seen.last, seen.timestamp) == (batch.base_sequence, batch.last_sequence(), batch.max_timestamp)
+        };
+        self.predates_return && self.has_written(batch) && !self.batches.iter().any(is_retried)
     }
 }

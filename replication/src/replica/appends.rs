@@ -221,12 +221,12 @@ impl<M: Machine> Replica<M> {
             self.raft.log_mut().reserve_privileged(batch.len())?;
             self.queue_marker(batch);
         }
-        Ok(self.expire_outdated_producers() || !markers.is_empty())
+        Ok(self.mark_outdated_producers() || !markers.is_empty())
     }
 
-    /// Removes the producers from before the topic's deletion. Returns whether it queued an entry. If the disk has no space
+    /// Marks the producers from before the topic's deletion. Returns whether it queued an entry. If the disk has no space
     /// for it, retention tries again.
-    fn expire_outdated_producers(&mut self) -> bool {
+    fn mark_outdated_producers(&mut self) -> bool {
         let payload = self.machine.outdated_producers();
         payload.is_some_and(|payload| self.accept_control(ControlType::ProducerExpiry, payload).is_ok())
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_coordination::access::Mode;
 use flowstone_coordination::metadata::commands::{
     DeletedCommand, MetadataCommand, check_may_return, unknown_deleted_topic,
 };
@@ -44,6 +45,9 @@ pub fn undelete<'a>(
         let mut at_deletion = None;
         if returned(node, &request).is_none() {
             let deleted = find(node, &request.name, &request.topic_id)?.swap_remove(0);
+            if request.new_name != request.name {
+                check_queues(node, caller, &deleted)?;
+            }
             incomplete = check_topic(node, &deleted, &request).await?;
             request.topic_id = show_id(deleted.topic.id);
             at_deletion = Some(Arc::clone(&deleted.topic));
@@ -57,15 +61,22 @@ pub fn undelete<'a>(
         let recoveries = incomplete.iter().map(|partition| recover(node, &topic.name, *partition, deadline));
         let mut warnings = join_all(recoveries).await;
         warnings.extend(wait_for_leaders(node, topic.id, at_deletion.as_deref(), deadline).await);
-        let queues = node.table.with(|table| {
-            let names = table.queue_table().reading(&topic.name).map(|queue| queue.name.clone());
-            names.collect::<Vec<_>>()
-        });
+        let mut queues: Vec<_> =
+            node.table.with(|table| table.queue_table().reading(&topic.name).map(|queue| queue.name.clone()).collect());
+        queues.retain(|name| caller.may(Operation::Describe, Resource::Group(name)));
+        let has_acls = node.table.with(|table| table.config().access_mode() != Mode::Open);
+        if has_acls && request.new_name != request.name && !queues.is_empty() {
+            warnings.push(format!(
+                "the workers of queue(s) {} now need `read` on topic `{}`, and are refused without it",
+                listed(queues.iter()),
+                topic.name
+            ));
+        }
         Ok(pb::UndeleteTopicResponse {
             topic_id: show_id(topic.id),
             name: topic.name.clone(),
             partitions: topic.partitions.len() as i32,
-            queues: queues.into_iter().filter(|name| caller.may(Operation::Describe, Resource::Group(name))).collect(),
+            queues,
             warnings,
         })
     })
@@ -82,6 +93,13 @@ fn check_request(caller: &Caller, request: &pb::UndeleteTopicRequest) -> Result<
     caller.check_change(Operation::Create, Resource::Topic(&request.new_name), request)?;
     // Kafka's clients can create such a name, so a topic may get it back.
     if request.new_name == request.name { Ok(()) } else { refuse_internal_look(&request.new_name) }
+}
+
+/// Checks that the caller may add a topic to the queues that get the new name. Otherwise a reader of the old topic could
+/// put jobs of its own into another team's queue.
+fn check_queues(node: &Node, caller: &Caller, deleted: &DeletedTopic) -> Result<(), Error> {
+    let names: Vec<_> = node.table.with(|table| deleted.queues(table).map(|queue| queue.name.clone()).collect());
+    names.iter().try_for_each(|name| caller.check(Operation::AlterConfigs, Resource::Group(name)))
 }
 
 /// Returns the topic if it is back as `request` asks.

@@ -50,7 +50,7 @@ pub fn unknown_deleted_topic(name: &str) -> Error {
 /// Checks that `deleted` can come back under `name`.
 ///
 /// # Errors
-/// The name is invalid or taken, a limit is reached, the topic has missed an erasure, or its settings no longer fit.
+/// The name is invalid or taken, a limit is reached, the topic has missed an erasure or lost a hold, or its settings no longer fit.
 pub fn check_may_return(
     table: &MetadataTable,
     deleted: &DeletedTopic,
@@ -79,6 +79,15 @@ pub fn check_may_return(
             );
             refusal
         })?;
+    }
+    let is_deleted = |queue: &&Queue| table.queue_table().deleted_with_id(queue.id).is_some();
+    if let Some(queue) = deleted.queues(table).filter(is_deleted).find(|queue| queue.settings.hold_bytes.is_some()) {
+        let text = format!(
+            "the deleted queue `{0}` has held jobs in this topic, which retention would delete at once; first run \
+             `flowstone queue undelete {0}`, or give its jobs up with `flowstone queue purge {0}`",
+            queue.name.escape_debug()
+        );
+        return Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(topic.name.as_str()));
     }
     topics::check_topic_count(table)
         .and_then(|()| topics::check_partition_count(table, topic.partitions.len()))
@@ -165,11 +174,10 @@ fn undelete(
     let mut records = vec![Kind::TopicUndeleted(TopicUndeleted { topic_id: show_topic(id), name: name.clone() })];
     records.extend(mirrors::end_if_renamed(&deleted.topic, &name, now));
     // A partition removes the progress of queues that do not read its topic, so they get it in the same step.
-    for (queue, starts) in &deleted.readers {
-        let Some(before) = table.queue_table().with_id(*queue) else { continue };
+    for before in deleted.queues(table).filter(|queue| table.queue_table().with_id(queue.id).is_some()) {
         let mut after = Queue::clone(before);
-        after.topics.insert(name.clone(), Arc::clone(starts));
-        if after != **before {
+        after.topics.insert(name.clone(), Arc::clone(&deleted.readers[&before.id]));
+        if after != *before {
             dead_letters::check(table, &after)?;
             records.push(Kind::QueueChanged(after.show(Some(before))));
         }

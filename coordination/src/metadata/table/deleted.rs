@@ -11,7 +11,7 @@ use flowstone_storage::feature_level::UNDELETE;
 
 use super::super::deletion::Deletion;
 use super::super::owed_markers::OwedMarkers;
-use super::super::queues::QueueTopic;
+use super::super::queues::{Queue, QueueTopic};
 use super::{MetadataTable, Topic};
 
 /// A deleted topic whose replicas' files are kept.
@@ -25,6 +25,19 @@ pub struct DeletedTopic {
     /// Where each queue that has read the topic began in it. A queue knows its topics by name, so its own entry may
     /// belong to a newer topic by the time this one comes back.
     pub(in crate::metadata) readers: BTreeMap<QueueId, Arc<QueueTopic>>,
+}
+
+impl DeletedTopic {
+    /// Returns the queues that get the topic back: those that have read it, and have not removed its name since. Some of
+    /// them may be deleted.
+    pub fn queues<'a>(&'a self, table: &'a MetadataTable) -> impl Iterator<Item = &'a Queue> {
+        let queues = table.queue_table();
+        let known = self.readers.keys().filter_map(|id| match queues.with_id(*id) {
+            Some(living) => Some(&**living),
+            None => queues.deleted_with_id(*id).map(|deleted| &deleted.queue),
+        });
+        known.filter(|queue| queue.reads(&self.topic.name))
+    }
 }
 
 /// All deleted topics that can still come back. Several of them may have had the same name.

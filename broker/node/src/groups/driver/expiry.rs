@@ -76,6 +76,9 @@ impl Driver {
         } else {
             self.unread.update(name, &group, now);
         }
+        // No member can read a deleted topic, so its offsets wait for its return or its purge.
+        let deleted = self.node.table.with(|table| Arc::clone(table.deleted_topics()));
+        self.unread.excuse(name, |topic| deleted.get(topic).is_some());
     }
 
     pub(super) async fn sweep(&mut self) {
