@@ -63,6 +63,8 @@ def under_load(context: Context) -> str:
     orders.read_newest()
     served = time.monotonic() - began
 
+    # librdkafka's admin client waits for the controller that it knows, which may be the dead broker.
+    client = Client(context, cluster.bootstrap)
     expect_equal(cluster.json("topic", "describe", orders.name)["topic_id"], id, "the topic's id")
     expect_equal(client.setting(orders.name, "retention.ms"), "-1", "the topic's retention")
     expect_equal(client.committed(GROUP, orders.name), offsets, "the group's offsets")
@@ -184,7 +186,7 @@ def full_disk(context: Context) -> str:
 
     purged = names - {topic["name"] for topic in deleted(cluster)}
     expect(purged, "no deleted topic has given way")
-    wait_for(f"{purged} in the audit log", lambda: all(name in purges(cluster) for name in purged))
+    wait_for(f"{purged} in the audit log", lambda: audited_purges(cluster) == purged)
     return f"{megabytes} MB were written to disks of {DISK_MEGABYTES} MB without a refusal; {len(purged)} of 5 gave way"
 
 
@@ -192,9 +194,10 @@ def deleted(cluster: Cluster) -> Any:
     return cluster.json("topic", "list", "--deleted")
 
 
-def purges(cluster: Cluster) -> str:
-    """Returns the lines of the audit log that tell of purges."""
-    return json.dumps([record["value"] for record in cluster.records("__audit") if "purge" in str(record["value"])])
+def audited_purges(cluster: Cluster) -> set[str]:
+    """Returns the topics of which the audit log says that they gave way to a disk."""
+    events = [json.loads(record["value"]) for record in cluster.records("__audit")]
+    return {event["resource"].removeprefix("topic ") for event in events if "disk" in event.get("detail", "")}
 
 
 class Use(NamedTuple):
