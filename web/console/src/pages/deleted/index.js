@@ -82,7 +82,7 @@ function noneText(things) {
 
 /** @param {string} name */
 function nameCell(name) {
-  return h('div.wrap.deleted-name', shown(name));
+  return h('div.name.deleted-name', { title: shown(name) }, shown(name));
 }
 
 /** @param {Schemas['KeptTopic']} topic */

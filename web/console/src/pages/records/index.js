@@ -38,13 +38,13 @@ export default function records(page) {
       { main: true, disabled: refusal(topic.allowed, { operation: 'write', topic: name }) },
     ),
   };
-  let wasDenied = false;
+  let wasRefused = false;
   return () => {
-    // A denied read is not repeated by itself, so it begins again when the permission arrives.
-    const isDenied = (described.error instanceof ApiError && described.error.status === 403)
+    // A refused read is not repeated by itself, so it begins again when the permission arrives, or the topic is back.
+    const isRefused = (described.error instanceof ApiError && [403, 404].includes(described.error.status))
       || described.data?.allowed.includes('read') === false;
-    if (wasDenied && !isDenied) queueMicrotask(() => browser.reload());
-    wasDenied = isDenied;
+    if (wasRefused && !isRefused) queueMicrotask(() => browser.reload());
+    wasRefused = isRefused;
     return topicPage(page, described, (topic) => browser.view(topic.partitions), options);
   };
 }
