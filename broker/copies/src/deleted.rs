@@ -60,9 +60,12 @@ pub(crate) fn kin(table: &MetadataTable, name: &str) -> Vec<Arc<DeletedTopic>> {
     kin.cloned().collect()
 }
 
-/// Returns the deleted topics that the queues of the topic `name` have used for their dead letters.
+/// Returns the deleted topics that the living and deleted queues of the topic `name` have used for their dead letters.
 fn dead_letter_kin(table: &MetadataTable, name: &str) -> Vec<Arc<DeletedTopic>> {
-    let queues = table.queues().filter(|queue| queue.reads(name));
+    let deleted_queues = table.queue_table().deleted().map(|deleted| &deleted.queue);
+    let living = table.topic_named(name);
+    let queues = table.queues().map(|queue| &**queue).chain(deleted_queues);
+    let queues = queues.filter(|queue| living.map_or(queue.reads(name), |topic| queue.has_read(name, topic.id)));
     let names = queues.filter_map(|queue| queue.settings.dead_letter_topic.as_deref());
     names.flat_map(|letters| kin(table, letters)).collect()
 }

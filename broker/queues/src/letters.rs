@@ -5,6 +5,7 @@
 //! queue's description has the error.
 
 mod batches;
+pub(crate) mod namesakes;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use futures::FutureExt;
 use tokio::sync::oneshot;
 
 use self::batches::{Limits, Origin, batches};
+use self::namesakes::Namesakes;
 use crate::Queues;
 use crate::broker_calls::{AppendDeadLetters, DeadLetters};
 
@@ -53,7 +55,9 @@ pub(crate) async fn write(node: &Node, queue: &Queue, source: &OpenPartition, le
     let write_all = async {
         let (tp, limits) = target(node, name, partition)?;
         let copies = queue.settings.copies_dead_records;
-        let origin = Origin { queue: &queue.name, topic: &source.topic, partition, copies };
+        let is_name_shared = node.table.with(Namesakes::of).has_other(&source.topic, source.tp.topic);
+        let topic_id = is_name_shared.then_some(source.tp.topic);
+        let origin = Origin { queue: &queue.name, topic: &source.topic, topic_id, partition, copies };
         for batch in batches(&origin, letters, limits, node.clock.stamp())? {
             send(node, tp, batch.bytes).await.map_err(|error| error.with_topic(name).with_partition(tp.partition))?;
             written.offsets.extend(batch.offsets);

@@ -9,6 +9,10 @@ use crate::connect;
 /// Returns a remark on the first of the `typed` names that the error `message` mentions, if it is that of a deleted
 /// topic or queue, and of no living one.
 pub(crate) async fn remark(common: &Common, typed: &[(Kind, String)], message: &str) -> Option<String> {
+    // The command has already said what to do with the deleted topic.
+    if message.contains("`flowstone topic purge ") {
+        return None;
+    }
     let is_missing =
         |(kind, name): &&(Kind, String)| matches!(kind, Kind::Topic | Kind::Queue) && mentions(message, name);
     let (kind, name) = typed.iter().find(is_missing)?;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use flowstone_client::{Client, Error, ErrorCode};
-use flowstone_protocol::ErrorCode as Code;
+use flowstone_protocol::{ErrorCode as Code, pb};
 
 use crate::calls::error;
 
@@ -24,6 +24,7 @@ pub(crate) struct Origins {
     /// Those in which the keys are erased.
     pub(crate) own: BTreeSet<String>,
     /// Those of `own` that have dead letters of other topics. A letter of such a letter does not name the first topic.
+    /// A former name is here if another topic has had it too.
     pub(crate) shared: BTreeSet<String>,
     /// The other topics that a queue is known to read.
     pub(crate) others: BTreeSet<String>,
@@ -34,6 +35,8 @@ pub(crate) struct Origins {
 pub(crate) struct Left {
     /// Indexes of the named keys that stay, with all their forms.
     pub(crate) keys: BTreeSet<usize>,
+    /// The first few of the other topics that their letters name.
+    origins: BTreeSet<String>,
     /// A sentence that names the records from elsewhere. It has no key.
     pub(crate) foreign: Option<String>,
     /// Why letters stay that should be erased, or may do so.
@@ -52,6 +55,35 @@ impl Origins {
 
     /// Reads a partition in which a search has found `hits`, and returns what must stay.
     pub(crate) async fn left(&self, client: &Client, topic: &str, partition: i32, hits: &Hits) -> Left {
+        let left = self.read(client, topic, partition, hits).await;
+        let mut origins = self.clone();
+        let mut has_former_names = false;
+        for name in left.origins.iter().filter(|name| !self.own.contains(*name)) {
+            has_former_names |= origins.add_if_former(client, name).await;
+        }
+        if has_former_names { origins.read(client, topic, partition, hits).await } else { left }
+    }
+
+    /// Adds `name` if one of the own topics had it before it was undeleted. Returns whether that is so. A user who may
+    /// not erase under that name is not told, and the letters stay with a warning.
+    async fn add_if_former(&mut self, client: &Client, name: &str) -> bool {
+        let request =
+            pb::MarkDeletedTopicsRequest { topic: name.to_owned(), has_dead_letters: false, validate_only: true };
+        let Ok(namesakes) = client.mark_deleted_topics(&request).await else { return false };
+        if !namesakes.related_topics.iter().any(|renamed| self.own.contains(renamed)) {
+            return false;
+        }
+        let is_free = client.keys(name).metadata().await.is_err_and(|error| error.code() == ErrorCode::UnknownTopic);
+        let are_all_own = namesakes.related_topics.iter().all(|renamed| self.is_own(renamed));
+        if !(is_free && are_all_own && namesakes.places.is_empty()) {
+            self.shared.insert(name.to_owned());
+        }
+        self.others.remove(name);
+        self.own.insert(name.to_owned());
+        true
+    }
+
+    async fn read(&self, client: &Client, topic: &str, partition: i32, hits: &Hits) -> Left {
         let mut left = Left::default();
         let mut wanted = BTreeSet::new();
         let mut names = BTreeSet::new();
@@ -65,6 +97,7 @@ impl Origins {
                 left.keys.insert(named);
                 count += 1;
                 if names.len() < NAMED_MAX {
+                    left.origins.extend((!origin.is_empty()).then(|| origin.to_owned()));
                     names.insert(if origin.is_empty() { "a producer" } else { origin }.escape_debug().to_string());
                 }
             }

@@ -30,7 +30,8 @@ impl Grant {
         queue.topics.keys().try_for_each(|name| caller.check(Operation::Read, Resource::Topic(name)))?;
         if let Some(name) = deleted.or(queue.topics.keys().next().filter(|_| topics.is_empty())) {
             let message = format!(
-                "topic `{name}` of queue `{}` was deleted; create it again, or remove it with `flowstone queue alter`",
+                "topic `{name}` of queue `{}` was deleted; try `flowstone topic undelete`, create it again, or remove it \
+                 with `flowstone queue alter`",
                 queue.name
             );
             return Err(Error::new(ErrorCode::UnknownTopic, message).with_topic(name));

@@ -8,7 +8,7 @@ use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::records::offsets::confirm_leadership;
 use flowstone_broker_node::routing::{find, parse_tp};
-use flowstone_protocol::{Error, ErrorCode, Offset, RaftIndex, Timestamp, pb};
+use flowstone_protocol::{Error, ErrorCode, Offset, RaftIndex, Timestamp, TopicId, pb};
 use flowstone_replication::Erased;
 use flowstone_storage::data_dir::SET_ASIDE_NAME;
 use flowstone_storage::{Erasure, ErasureChange, KeyHash};
@@ -68,13 +68,16 @@ pub fn describe_all<'a>(
             pb::ReplicaErasures { is_known: true, erasures: erasures.collect(), ..unknown }
         });
         let replicas = join_all(replicas).await;
-        Ok(pb::DescribeErasuresResponse { replicas, dead_letter_topics: dead_letter_topics(keys, &topic.name) })
+        Ok(pb::DescribeErasuresResponse { replicas, dead_letter_topics: dead_letter_topics(keys, &topic.name, id) })
     })
 }
 
-fn dead_letter_topics(keys: &Keys, topic: &str) -> Vec<String> {
+/// Returns the living dead-letter topics of a topic's queues. A deleted queue counts while it can come back.
+fn dead_letter_topics(keys: &Keys, topic: &str, id: TopicId) -> Vec<String> {
     keys.node.table.with(|table| {
-        let queues = table.queues().filter(|queue| queue.topics.contains_key(topic));
+        let deleted = table.queue_table().deleted().map(|deleted| &deleted.queue);
+        let living = table.queues().map(|queue| &**queue).filter(|queue| queue.reads(topic));
+        let queues = living.chain(deleted.filter(|queue| queue.has_read(topic, id)));
         let names: BTreeSet<_> = queues.filter_map(|queue| queue.settings.dead_letter_topic.clone()).collect();
         names.into_iter().filter(|name| table.topic_named(name).is_some()).collect()
     })

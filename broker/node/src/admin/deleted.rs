@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flowstone_coordination::metadata::commands::{
     DeletedCommand, MetadataCommand, MetadataReply, unknown_deleted_topic,
 };
-use flowstone_coordination::metadata::table::{DeletedTopic, MetadataTable};
+use flowstone_coordination::metadata::table::{DeletedTopic, MetadataTable, Topic};
 use flowstone_coordination::metadata::wholeness::{FoundReplicas, Wholeness};
 use flowstone_protocol::peer::{KeptReplica, KeptReplicasRequest, KeptReplicasResponse};
 use flowstone_protocol::{BrokerId, Error, ReplicaId, TopicId, pb};
@@ -49,7 +49,7 @@ pub fn list<'a>(
         let mut wanted: Vec<_> = table.deleted_topics().all().filter(is_wanted).cloned().collect();
         wanted
             .sort_by(|one, other| one.topic.name.cmp(&other.topic.name).then(other.deletion.at.cmp(&one.deletion.at)));
-        let survey = Survey::of(node, &wanted).await;
+        let survey = Survey::of(node, wanted.iter().map(|deleted| &*deleted.topic).collect()).await;
         let has_no_window = table.default_undelete_window().is_none() && table.config().undelete_window().is_none();
         Ok(pb::ListDeletedTopicsResponse {
             topics: wanted.iter().map(|deleted| survey.describe(&table, deleted)).collect(),
@@ -105,7 +105,16 @@ pub(super) fn find(node: &Node, name: &str, id: &[u8]) -> Result<Vec<Arc<Deleted
     let id = if id.is_empty() { None } else { Some(sent_id(id)?) };
     let is_meant = |deleted: &&Arc<DeletedTopic>| id.is_none_or(|id| id == deleted.topic.id);
     let found: Vec<_> = node.table.with(|table| table.deleted_topics().named(name).filter(is_meant).cloned().collect());
-    if found.is_empty() { Err(unknown_deleted_topic(name)) } else { Ok(found) }
+    if !found.is_empty() {
+        return Ok(found);
+    }
+    let mut error = unknown_deleted_topic(name);
+    if let Some(id) = id {
+        error.message = format!(
+            "no deleted topic `{name}` with the id {id} is kept; `flowstone topic list --deleted` shows the ids"
+        );
+    }
+    Err(error)
 }
 
 pub(super) fn show_id(id: TopicId) -> Bytes {
@@ -121,10 +130,10 @@ pub(super) fn listed(items: impl ExactSizeIterator<Item = impl ToString>) -> Str
 
 impl Survey {
     /// Asks the running brokers for their files of `topics`.
-    pub(super) async fn of(node: &Node, topics: &[Arc<DeletedTopic>]) -> Self {
-        let mut brokers: BTreeSet<BrokerId> = topics.iter().flat_map(|deleted| brokers_of(deleted)).collect();
+    pub(super) async fn of(node: &Node, topics: Vec<&Topic>) -> Self {
+        let mut brokers: BTreeSet<BrokerId> = topics.iter().flat_map(|topic| brokers_of(topic)).collect();
         node.table.with(|table| brokers.retain(|id| table.broker(*id).is_some_and(|broker| !broker.fenced)));
-        let topic_ids = topics.iter().map(|deleted| show_id(deleted.topic.id)).collect();
+        let topic_ids = topics.iter().map(|topic| show_id(topic.id)).collect();
         let call = &calls::KeptReplicas(KeptReplicasRequest { topic_ids });
         let ask = |broker: BrokerId| async move {
             if broker != node.id {
@@ -143,13 +152,13 @@ impl Survey {
         survey
     }
 
-    pub(super) fn wholeness(&self, table: &MetadataTable, deleted: &DeletedTopic) -> Wholeness {
-        Wholeness::of(table, &deleted.topic, &self.found)
+    pub(super) fn wholeness(&self, table: &MetadataTable, topic: &Topic) -> Wholeness {
+        Wholeness::of(table, topic, &self.found)
     }
 
     fn describe(&self, table: &MetadataTable, deleted: &DeletedTopic) -> pb::DeletedTopic {
         let DeletedTopic { topic, deletion, missed_erasure_at, .. } = deleted;
-        let Wholeness { incomplete, awaited } = self.wholeness(table, deleted);
+        let Wholeness { incomplete, awaited } = self.wholeness(table, topic);
         let (state, detail) = if !incomplete.is_empty() {
             let detail = format!("most replicas of partition(s) {} are gone", listed(incomplete.iter()));
             (pb::DeletedTopicState::Incomplete, detail)
@@ -170,14 +179,14 @@ impl Survey {
             detail,
             incomplete_partitions: incomplete.iter().map(|partition| partition.get()).collect(),
             bytes: places.filter_map(|place| self.bytes.get(&place.replica)).sum(),
-            broker_ids: brokers_of(deleted).into_iter().map(BrokerId::get).collect(),
+            broker_ids: brokers_of(topic).into_iter().map(BrokerId::get).collect(),
             missed_erasure_at_ms: missed_erasure_at.map_or(0, |at| at.get()),
         }
     }
 }
 
-fn brokers_of(deleted: &DeletedTopic) -> BTreeSet<BrokerId> {
-    deleted.topic.entries().flat_map(|(_, entry)| entry.places()).map(|place| place.broker).collect()
+fn brokers_of(topic: &Topic) -> BTreeSet<BrokerId> {
+    topic.entries().flat_map(|(_, entry)| entry.places()).map(|place| place.broker).collect()
 }
 
 impl Runs<calls::KeptReplicas> for Node {

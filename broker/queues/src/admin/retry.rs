@@ -28,6 +28,7 @@ use super::jobs::{ANSWER_MAX, changeable, named_partition, partition_of, readabl
 use super::leader::{address, addressed, ask_leader};
 use crate::Queues;
 use crate::broker_calls::{DeadJob, LettersRequest, ReopenJobs, ReopenRequest, RetryLetters};
+use crate::letters::namesakes::Namesakes;
 
 /// Maximum number of partitions whose jobs are opened at the same time.
 const AT_ONCE: usize = 32;
@@ -66,11 +67,12 @@ impl Runs<RetryLetters> for Queues {
             let node = &*self.node;
             let (queue, tp) = addressed(node, &request.at).await?;
             let origins = origins::read(node, tp, &request.offsets).await?;
+            let namesakes = node.table.with(Namesakes::of);
             let (mut letters, mut repeats) = (BTreeMap::new(), Vec::new());
             let mut jobs = BTreeMap::<TopicPartition, BTreeMap<i64, DeadJob>>::new();
             // A job has several letters if it has died twice, or a crash has repeated the copy. The newest one counts.
             for (&letter, origin) in request.offsets.iter().zip(origins).rev() {
-                match origin.and_then(|origin| job_of(node, &queue, origin)) {
+                match origin.and_then(|origin| job_of(node, &queue, &namesakes, origin)) {
                     Ok((tp, job)) => match jobs.entry(tp).or_default().entry(job.offset) {
                         Entry::Vacant(first) => _ = first.insert(job),
                         Entry::Occupied(newer) => repeats.push((job, *newer.get())),
@@ -97,11 +99,17 @@ impl Runs<RetryLetters> for Queues {
 }
 
 /// Returns the job of a letter, or why `queue` does not have it.
-fn job_of(node: &Node, queue: &Queue, origin: Origin) -> Result<(TopicPartition, DeadJob), String> {
+fn job_of(
+    node: &Node,
+    queue: &Queue,
+    namesakes: &Namesakes,
+    origin: Origin,
+) -> Result<(TopicPartition, DeadJob), String> {
     if origin.queue != queue.name {
         return Err(format!("it is a dead letter of queue `{}`; retry it there", origin.queue.escape_debug()));
     }
-    let tp = partition_of(node, queue, &origin.topic, origin.partition).map_err(|error| error.message)?;
+    let topic = node.table.with(|table| namesakes.present_name(table, &origin.topic, origin.topic_id))?;
+    let tp = partition_of(node, queue, &topic, origin.partition).map_err(|error| error.message)?;
     let start = node.table.with(|table| queue.start_in(table.topic(tp.topic)?, tp.partition)?.offset);
     // A standby's copy is younger than its letters too. The start keeps a wrong clock from refusing the queue's own.
     if origin.died_at < queue.created_at && queue.mirror.is_none() && start > Some(Offset::new(origin.job.offset)) {

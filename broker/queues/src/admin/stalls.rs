@@ -95,10 +95,27 @@ fn missing_topic_note(table: &MetadataTable, queue: &Queue) -> Option<pb::Health
         return Some(note(KIND, format!("queue `{name}` reads no topic"), remedy));
     }
     let first = missing.next()?;
+    let kept = table.deleted_topics().named(first).next();
+    let renamed = queue.topics_in(table).find(|topic| topic.had_name(first));
     let topics = match missing.count() {
         0 => format!("the topic `{first}` of queue `{name}` was"),
         more => format!("the topic `{first}` and {more} more of queue `{name}` were"),
     };
+    if kept.is_some() {
+        let remedy = advice!(
+            queues_get_their_topics_back,
+            "`flowstone topic undelete {first}` brings it back, with its unfinished records"
+        );
+        return Some(note(KIND, format!("{topics} deleted"), remedy));
+    }
+    if let Some(renamed) = renamed {
+        let what = format!("queue `{name}` still has the name `{first}` of its topic `{}`", renamed.name);
+        let remedy = advice!(
+            queues_get_their_topics_back,
+            "remove the old name with `flowstone queue alter {name} --remove-topic {first}`"
+        );
+        return Some(note(KIND, what, remedy));
+    }
     let remedy = advice!(
         queues_get_their_topics_back,
         "restore or create the topic, or remove it with `flowstone queue alter {name} --remove-topic {first}`"
@@ -114,11 +131,16 @@ fn missing_dead_letter_notes(table: &MetadataTable) -> impl Iterator<Item = pb::
             "the dead-letter topic `{topic}` of queue `{}` does not exist, so records that are given up stay open",
             queue.name
         );
-        let remedy = advice!(
-            stalled_and_full_queue_goes_on,
-            "create the topic, or name another one with `flowstone queue alter {} --dead-letters TOPIC`",
-            queue.name
-        );
+        let remedy = match table.deleted_topics().named(topic).next() {
+            Some(_) => {
+                advice!(queues_get_their_topics_back, "`flowstone topic undelete {topic}` brings its letters back")
+            }
+            None => advice!(
+                stalled_and_full_queue_goes_on,
+                "create the topic, or name another one with `flowstone queue alter {} --dead-letters TOPIC`",
+                queue.name
+            ),
+        };
         queue.live_mirror(table).is_none().then(|| note(KIND, what, remedy))
     })
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use flowstone_protocol::batch::HEADER_BYTES;
-use flowstone_protocol::{Compression, Error, Offset, PartitionId, RecordBatchBuilder, Timestamp};
+use flowstone_protocol::{Compression, Error, Offset, PartitionId, RecordBatchBuilder, Timestamp, TopicId};
 use flowstone_queues::{DELIVER_AT_HEADER, Letter};
 
 const HEADERS: [&str; 6] = [
@@ -13,6 +13,8 @@ const HEADERS: [&str; 6] = [
     "__dlq.errors.delivery.count",
     "__dlq.errors.message",
 ];
+/// A seventh header, for a topic whose name is not enough.
+const TOPIC_ID_HEADER: &str = "__dlq.errors.topic.id";
 /// The message for a rejection without a reason.
 const REJECTED: &str = "Offset rejected by client.";
 const EXHAUSTED: &str = "Offset delivery count exceeded the threshold.";
@@ -21,6 +23,8 @@ const EXHAUSTED: &str = "Offset delivery count exceeded the threshold.";
 pub(super) struct Origin<'a> {
     pub(super) queue: &'a str,
     pub(super) topic: &'a str,
+    /// Set if another topic has had the same name.
+    pub(super) topic_id: Option<TopicId>,
     pub(super) partition: PartitionId,
     /// Whether a letter has its record's key, value and headers.
     pub(super) copies: bool,
@@ -50,6 +54,7 @@ pub(super) fn batches(
     now: Timestamp,
 ) -> Result<Vec<Batch>, Error> {
     let mut batches = Vec::<Batch<RecordBatchBuilder>>::new();
+    let topic_id = origin.topic_id.map(|id| id.to_string());
     for letter in letters {
         let values = values(origin, &letter);
         let own = HEADERS.iter().zip(&values).map(|(name, value)| (name.as_bytes(), Some(value.as_bytes())));
@@ -59,11 +64,13 @@ pub(super) fn batches(
             let kept = record.headers.iter().filter(|(name, _)| is_kept(name));
             headers.extend(kept.map(|(name, value)| (&name[..], value.as_deref())));
         }
+        let copied_headers = headers.len();
         headers.extend(own);
+        headers.extend(topic_id.as_ref().map(|id| (TOPIC_ID_HEADER.as_bytes(), Some(id.as_bytes()))));
         let mut bytes = RecordBatchBuilder::record_bytes_max(key, value, headers.iter().copied());
         let is_too_large = HEADER_BYTES + bytes > limits.bytes_max;
         if is_too_large {
-            (key, value, headers) = (None, None, headers.split_off(headers.len() - HEADERS.len()));
+            (key, value, headers) = (None, None, headers.split_off(copied_headers));
             bytes = RecordBatchBuilder::record_bytes_max(key, value, headers.iter().copied());
         }
         let is_full = |batch: &Batch<RecordBatchBuilder>| {
@@ -106,5 +113,5 @@ fn values(origin: &Origin<'_>, letter: &Letter) -> [String; 6] {
 
 /// Returns whether a letter keeps a header of its record. It must not wait again, and must name only one origin.
 fn is_kept(name: &[u8]) -> bool {
-    name != DELIVER_AT_HEADER.as_bytes() && HEADERS.iter().all(|own| own.as_bytes() != name)
+    name != DELIVER_AT_HEADER.as_bytes() && HEADERS.iter().chain([&TOPIC_ID_HEADER]).all(|own| own.as_bytes() != name)
 }

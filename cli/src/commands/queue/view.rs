@@ -125,7 +125,13 @@ fn topics(queue: &QueueDefinition) -> String {
 fn topic_problems(queue: &QueueDefinition) -> Vec<String> {
     let missing = queue.topics.iter().filter(|topic| topic.topic_id.is_none());
     let mut problems: Vec<_> = missing
-        .map(|it| format!("topic {} does not exist; create it, or use `flowstone queue alter --remove-topic`", it.name))
+        .map(|topic| {
+            format!(
+                "topic {} does not exist; create it, or use `flowstone queue alter --remove-topic`; but if `flowstone \
+                 topic list --deleted` shows it, `flowstone topic undelete` brings it back with its jobs",
+                topic.name
+            )
+        })
         .collect();
     match queue.hidden_topics {
         0 if queue.topics.is_empty() => {

@@ -4,12 +4,12 @@ use super::{DeleteArgs, TrimArgs};
 use crate::command_line::args::Common;
 use crate::commands::queue::losses;
 use crate::commands::undoing::{Prospect, Thing};
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Exit, Failure, Outcome};
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Format, List, Row};
 use crate::values::position::From;
 use crate::values::topics::Topics;
-use flowstone_client::{Client, DeleteTopic, OffsetSpec, TopicDescription};
+use flowstone_client::{Admin, Client, DeleteTopic, OffsetSpec, TopicDescription};
 use serde::Serialize;
 use std::io::{self, IsTerminal};
 
@@ -103,6 +103,11 @@ pub(super) async fn delete(client: &Client, args: &DeleteArgs, common: &Common) 
                 deleted.push(Deleted::new(&topic, args.dry_run));
             }
             Err(error) if error.is_not_found() && args.if_exists => say(format_args!("there is no topic {name}")),
+            Err(error) if error.is_not_found() && args.now && is_kept(&admin, &name).await => {
+                let purge = Thing::Topic.command("purge", &name, "", common);
+                let message = format!("topic {name} is already deleted; {purge} removes its files now");
+                return Err(Failure::new(Exit::NotFound, message));
+            }
             Err(error) => return Err(error.into()),
         }
     }
@@ -142,6 +147,11 @@ pub(super) async fn delete(client: &Client, args: &DeleteArgs, common: &Common) 
         topic.kept_until_ms = deletion.kept.until_ms();
     }
     output::print_done(format, &List(deleted))
+}
+
+/// Returns whether a deleted topic with this name is known to be kept.
+async fn is_kept(admin: &Admin, name: &str) -> bool {
+    admin.list_deleted_topics(Some(name)).await.is_ok_and(|listed| !listed.topics.is_empty())
 }
 
 /// The partitions selected by the second argument of `topic trim`.

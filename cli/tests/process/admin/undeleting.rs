@@ -1,7 +1,7 @@
 //! Tests the commands that undo deletions, and what other commands say about them.
 
 use crate::daemon::Daemon;
-use crate::running::Ended;
+use crate::running::{Ended, flowstone};
 use flowstone_broker::{Broker, Config, Listeners};
 use flowstone_test_support::LIGHT_SETTINGS;
 use flowstone_test_support::blocking::until;
@@ -25,6 +25,30 @@ impl Site {
         let site = Site { broker: Daemon::start(&folder.path().join("data")), _folder: folder };
         site.run("topic create orders").ok();
         site.broker.feed(&["produce", "orders"], b"apples\n").ok();
+        site
+    }
+
+    /// Makes the next job of the queue `mail` a dead letter, and waits until the topic `dead` has `letters`.
+    #[track_caller]
+    fn reject(&self, letters: &str) {
+        let server = &self.broker.server;
+        flowstone(&["queue", "work", "mail", "--server", server, "-n", "1", "--", "sh", "-c", "exit 65"]).ok();
+        until("the dead letter", || (self.letters() == letters).then_some(()));
+    }
+
+    #[track_caller]
+    fn letters(&self) -> String {
+        self.run("consume dead -e -f %v").text()
+    }
+
+    /// Returns a site whose queue `mail` has given up the job `ann:pears` of the topic `jobs`.
+    fn with_dead_letter() -> Site {
+        let site = Site::new();
+        site.run("topic create dead -p 1").ok();
+        site.run("topic create jobs -p 1").ok();
+        site.run("queue create mail --topic jobs --dead-letters dead").ok();
+        site.broker.feed(&["produce", "jobs", "-k", ":"], b"ann:pears\n").ok();
+        site.reject("pears");
         site
     }
 
@@ -65,6 +89,10 @@ fn deleted_topic_is_listed_and_comes_back_under_another_name() {
     assert_eq!((&listed[0]["name"], &listed[0]["state"]), (&"orders".into(), &"whole".into()), "{listed}");
     assert!(site.run("topic list --deleted").text().starts_with("NAME    STATE  PARTITIONS"));
     assert_eq!(site.run("topic list --deleted bills.* -o name").text(), "");
+
+    site.run("topic delete orders --now").fails(3, &["`flowstone topic purge orders"]);
+    let other_id = "6122c360-df50-0ab6-2b76-c5681e7524e4";
+    site.run(&format!("topic undelete orders --id {other_id}")).fails(3, &["with the id", other_id]);
 
     site.run("topic create orders").ok();
     site.run("topic undelete orders").fails(1, &["topic undelete orders --as NEW"]);
@@ -110,6 +138,42 @@ fn deleted_queue_comes_back_with_its_progress() {
     site.run("queue create mail --topic orders").ok();
     site.run("queue delete mail --now").ok();
     assert_eq!(site.run("queue list --deleted -o name").text(), "");
+}
+
+#[test]
+fn erasure_covers_the_dead_letters_of_a_deleted_queue_and_of_a_former_name() {
+    let site = Site::with_dead_letter();
+    site.run("queue delete mail --force").ok();
+    site.run("topic delete jobs --yes").ok();
+    site.run("topic undelete jobs --as old").ok();
+    site.run("key erase old ann --yes --wait").ok();
+    assert_eq!(site.letters(), "");
+
+    site.run("topic delete dead --yes").ok();
+    site.broker.feed(&["produce", "old", "-k", ":"], b"bob:plums\n").ok();
+    site.run("key erase old bob --yes").fails(0, &["topic purge dead"]);
+    site.run("topic undelete dead").fails(1, &["--without-erasures"]);
+}
+
+#[test]
+fn dead_letter_is_retried_in_its_own_topic_and_not_in_a_newer_one_with_that_name() {
+    let site = Site::with_dead_letter();
+    site.run("topic delete jobs --yes").ok();
+    site.run("topic create jobs -p 1").ok();
+    // The same value at the same offset, so that only the topic tells the jobs apart.
+    site.broker.feed(&["produce", "jobs", "-k", ":"], b"bob:pears\n").ok();
+    assert_eq!(site.run("queue take mail -n 1 -f %k").text(), "bob");
+    site.run("queue retry mail --dry-run").fails(1, &[]);
+
+    site.run("topic undelete jobs --as old").ok();
+    site.run("queue retry mail").ok();
+    assert_eq!(site.run("queue take mail -n 1 -f %k").text(), "ann");
+
+    site.broker.feed(&["produce", "jobs", "-k", ":"], b"cyd:plums\n").ok();
+    site.reject("pearsplums");
+    site.run("queue retry mail").ok();
+    assert_eq!(site.run("queue take mail -n 1 -f %k").text(), "cyd");
+    site.run("key erase old ann --yes").fails(1, &["name dead as a topic"]);
 }
 
 #[test]

@@ -38,7 +38,8 @@ fn deleted_topics_are_marked_and_named_until_their_purge(broker: &Daemon) {
     broker.run(&["topic", "undelete", "crm-gone"]).ok();
     broker.run(&["topic", "delete", "crm-gone", "--yes"]).ok();
     erase("crm-.*", &["--yes", "--wait"]).ok();
-    erase("named", &["--yes"]).fails(3, &["topic purge named"]);
+    let said = erase("named", &["--yes"]).fails(3, &["topic purge named"]);
+    assert!(said.matches("topic purge named").count() == 1 && !said.contains("topic undelete"), "{said}");
     for topic in deleted {
         broker.run(&["topic", "undelete", topic, "--as", "back"]).fails(1, &["--without-erasures"]);
     }

@@ -18,8 +18,9 @@ use crate::scan::{Scan, detached};
 
 /// The header of a dead letter that names its queue.
 const QUEUE_HEADER: &str = "__dlq.errors.group";
-/// The headers that name its job.
-const JOB_HEADERS: [&str; 3] = ["__dlq.errors.topic", "__dlq.errors.partition", "__dlq.errors.offset"];
+/// The headers that name its job. It has the last one only if several topics have had the same name.
+const JOB_HEADERS: [&str; 4] =
+    ["__dlq.errors.topic", "__dlq.errors.partition", "__dlq.errors.offset", "__dlq.errors.topic.id"];
 /// Number of letters in one plan, and in one request.
 const PLANNED_MAX: usize = 1_000_000;
 const REQUESTED_MAX: usize = 1_000;

@@ -11,7 +11,7 @@ use flowstone_broker_node::records::read::{PartitionReader, ReadFrom, Turns};
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::murmur2::murmur2;
 use flowstone_protocol::record::records;
-use flowstone_protocol::{Error, ErrorCode, Offset, Record, Timestamp, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, Offset, Record, Timestamp, TopicId, TopicPartition};
 use flowstone_replication::ReadAnswer;
 use tokio::sync::oneshot;
 
@@ -28,6 +28,7 @@ const NAME_BYTES_MAX: usize = 1 << 10;
 pub(super) struct Origin {
     pub(super) queue: String,
     pub(super) topic: String,
+    pub(super) topic_id: Option<TopicId>,
     pub(super) partition: i32,
     pub(super) job: DeadJob,
     pub(super) died_at: Timestamp,
@@ -99,7 +100,15 @@ fn origin(letter: &Record) -> Option<Origin> {
         letter: letter.offset.get(),
     };
     let (queue, topic) = (header("group")?.to_owned(), header("topic")?.to_owned());
-    Some(Origin { queue, topic, partition: header("partition")?.parse().ok()?, job, died_at: letter.timestamp })
+    let topic_id = header("topic.id").and_then(|id| id.parse().ok());
+    Some(Origin {
+        queue,
+        topic,
+        topic_id,
+        partition: header("partition")?.parse().ok()?,
+        job,
+        died_at: letter.timestamp,
+    })
 }
 
 #[cfg(test)]
@@ -116,8 +125,14 @@ mod tests {
         let headers = headers.iter().map(|(name, value)| (name.as_bytes(), Some(value.as_bytes())));
         batch.append(Timestamp::new(1), None, Some(&b"job"[..]), headers).expect("it fits");
         let (batch, job) = (batch.build(), DeadJob { offset: 17, fingerprint: Some(murmur2(b"job")), letter: 0 });
-        let origin =
-            Origin { queue: "mail".into(), topic: "jobs".into(), partition: 2, job, died_at: Timestamp::new(1) };
+        let origin = Origin {
+            queue: "mail".into(),
+            topic: "jobs".into(),
+            topic_id: None,
+            partition: 2,
+            job,
+            died_at: Timestamp::new(1),
+        };
         assert_eq!(parse(std::slice::from_ref(&batch), &[0], 1 << 10), [(0, Ok(origin))]);
         for (at, byte) in (0..batch.len()).flat_map(|at| [0, 1, b'-', b'9', 0x7f, 0xff].map(|byte| (at, byte))) {
             let mut changed = batch.to_vec();

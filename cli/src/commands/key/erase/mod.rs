@@ -98,7 +98,8 @@ impl Run {
         let receipt = self.look(!self.args.no_search).await;
         if receipt.replicas.is_empty() {
             // Such a receipt is not printed.
-            warn(receipt.deleted_topics());
+            let errors: Vec<_> = receipt.topics.iter().filter_map(|topic| topic.error.as_ref()).collect();
+            warn_unless_in(&errors, receipt.deleted_topics());
         }
         if receipt.is_never_erased() {
             let message = format!(
@@ -136,7 +137,8 @@ impl Run {
     }
 
     async fn warn_of(&self, report: &Report) {
-        warn(report.warnings.iter().chain(&report.doubts));
+        let errors: Vec<_> = report.topics.iter().filter_map(|topic| topic.error.as_ref()).collect();
+        warn_unless_in(&errors, report.warnings.iter().chain(&report.doubts));
         if report.not_found.is_empty() || report.topics.iter().all(|topic| topic.error.is_some()) {
             return;
         }
@@ -200,6 +202,12 @@ impl Run {
 
 fn warn(warnings: impl IntoIterator<Item = impl std::fmt::Display>) {
     warnings.into_iter().for_each(|warning| say(format_args!("warning: {warning}")));
+}
+
+/// Leaves out the warnings that one of the `errors` repeats.
+fn warn_unless_in(errors: &[&Error], warnings: impl IntoIterator<Item = impl std::fmt::Display>) {
+    let warnings = warnings.into_iter().map(|warning| warning.to_string());
+    warn(warnings.filter(|warning| errors.iter().all(|error| !error.message().contains(warning.as_str()))));
 }
 
 fn is_refused(report: &Report) -> bool {

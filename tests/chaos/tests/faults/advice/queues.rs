@@ -9,7 +9,24 @@ fn queues_get_their_topics_back() {
     for number in 0..21 {
         operator.ok(&format!("queue create q{number} --topic jobs"));
     }
+    operator.ok("cluster config set undelete.window=1d");
     operator.ok("topic delete jobs --yes");
+    let advice = operator.is_told(HEALTH, "with its unfinished records");
+    operator.follows(&advice, "topic undelete");
+    operator.ok("topic create dead -p 1");
+    operator.ok("queue alter q0 --dead-letters dead");
+    operator.ok("topic create other -p 1");
+    operator.ok("queue alter q0 --add-topic other");
+    operator.ok("topic delete other --yes");
+    operator.ok("topic undelete other --as renamed");
+    let advice = operator.is_told(HEALTH, "remove the old name with");
+    operator.follows(&advice, "queue alter");
+    operator.ok("queue alter q0 --remove-topic renamed");
+    operator.ok("topic delete dead --yes");
+    let advice = operator.is_told(HEALTH, "brings its letters back");
+    operator.follows(&advice, "topic undelete");
+
+    operator.ok("topic delete jobs --yes --now");
     operator.is_told(DOCTOR, "restore or create the topic");
     let advice = operator.is_told(HEALTH, "shows all queues");
     assert!(operator.follows(&advice, "queue list").contains("q9"));
@@ -26,7 +43,7 @@ fn stalled_and_full_queue_goes_on() {
     let mut operator = Operator::of(1);
     operator.create_on("jobs", "1");
     operator.ok("queue create mail --topic jobs --dead-letters dead --attempts 1 --hold 1MiB");
-    operator.ok("topic delete dead --yes");
+    operator.ok("topic delete dead --yes --now");
     operator.ok("queue work mail -n 1 -- false");
     let advice = operator.is_told(HEALTH, "shows the cause in each partition");
     assert!(operator.follows(&advice, "queue describe").contains("dead letters cannot be written"));
