@@ -242,7 +242,8 @@ def many(context: Context) -> str:
     expect(late.folders <= TOPICS_MAX + 50, f"folders stay:\n{report}")
     expect(late.open_files <= early.open_files + 50, f"files stay open:\n{report}")
     expect(late.memory_kib <= early.memory_kib * 1.25, f"the memory grows:\n{report}")
-    expect(late.metadata_kib <= early.metadata_kib * 1.25, f"the metadata grows:\n{report}")
+    # The metadata's log has every change, until its retention of 128 MiB applies. A topic must add only a few records.
+    expect(late.metadata_kib <= 1000 + TOPICS, f"the metadata's log takes more than 1 KiB for each topic:\n{report}")
 
     newest = f"topic-{TOPICS // 50 * 50}"
     cluster.cli("topic", "undelete", newest)
