@@ -261,6 +261,15 @@ async fn topic_without_its_files_is_incomplete_and_returns_with_a_lost_range() {
     undelete_as(&world, "orders", "", true).await.expect("back");
     let lost = world.described(1, "orders").await.partitions.iter().map(|all| all.lost.len()).collect::<Vec<_>>();
     assert!(lost[0] > 0 && lost[1] == 0, "{lost:?}");
+    let repeated = pb::UndeleteTopicRequest {
+        name: "orders".into(),
+        topic_id: orders.id.clone(),
+        accept_loss: true,
+        ..Default::default()
+    };
+    let warnings =
+        soon("a repetition", world.any().admin.undelete_topic(repeated)).await.expect("back").into_inner().warnings;
+    assert!(warnings.iter().any(|warning| warning.contains("lost")), "{warnings:?}");
     world.produce(&orders, 0, "new").await;
     assert_eq!(world.values(&orders, 1).await, ["kept"]);
 }

@@ -307,7 +307,8 @@ impl Admin {
         Box::pin(async move {
             let UndeleteTopic { mut request, id } = undeletion;
             request.topic_id = self.chosen_topics(&request.name, id.as_deref()).await?.swap_remove(0);
-            let response = self.cluster.call_admin(&request).await.map_err(explain_old_broker)?;
+            // A second broker would answer sooner, but without the warnings that the first one is still collecting.
+            let response = self.cluster.call_admin_moving(false, &request).await.map_err(explain_old_broker)?;
             // The cache may still have another topic under this name. If the call fails, the watch corrects that.
             let _ = self.cluster.ask_for_topic(&response.name).await;
             Ok(UndeletedTopic {

@@ -9,7 +9,6 @@ use flowstone_coordination::metadata::commands::{
     DeletedCommand, MetadataCommand, check_may_return, unknown_deleted_topic,
 };
 use flowstone_coordination::metadata::table::{DeletedTopic, Topic};
-use flowstone_coordination::metadata::wholeness::Wholeness;
 use flowstone_protocol::{Error, ErrorCode, PartitionId, TopicId, TopicPartition, pb};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -24,7 +23,7 @@ use crate::cluster::broker_calls::{self as calls, Running, Runs};
 use crate::node::Node;
 
 /// Time for which the answer waits until all partitions serve. It is shorter than a client's wait for an answer.
-const SERVED_MAX: Duration = Duration::from_secs(8);
+const SERVED_MAX: Duration = Duration::from_secs(6);
 /// Pause between two looks at the partitions, and between two attempts to recover one.
 const PAUSE: Duration = Duration::from_millis(50);
 const RECOVERY_PAUSE: Duration = Duration::from_millis(250);
@@ -43,7 +42,12 @@ pub fn undelete<'a>(
         node.control.caught_up().await?;
         let mut incomplete = Vec::new();
         let mut at_deletion = None;
-        if returned(node, &request).is_none() {
+        if let Some(topic) = returned(node, &request) {
+            // The call is repeated, and the first one may have ended before its recoveries.
+            if request.accept_loss {
+                incomplete = incomplete_partitions(node, &topic).await;
+            }
+        } else {
             let deleted = find(node, &request.name, &request.topic_id)?.swap_remove(0);
             if request.new_name != request.name {
                 check_queues(node, caller, &deleted)?;
@@ -60,6 +64,9 @@ pub fn undelete<'a>(
         let deadline = Instant::now() + SERVED_MAX;
         let recoveries = incomplete.iter().map(|partition| recover(node, &topic.name, *partition, deadline));
         let mut warnings = join_all(recoveries).await;
+        if request.accept_loss && warnings.is_empty() && !topic.lost.is_empty() {
+            warnings.push(format!("partition(s) {} have lost records", listed(topic.lost.keys())));
+        }
         warnings.extend(wait_for_leaders(node, topic.id, at_deletion.as_deref(), deadline).await);
         let mut queues: Vec<_> =
             node.table.with(|table| table.queue_table().reading(&topic.name).map(|queue| queue.name.clone()).collect());
@@ -111,12 +118,11 @@ fn returned(node: &Node, request: &pb::UndeleteTopicRequest) -> Option<Arc<Topic
 /// Checks that `deleted` may come back. Returns the partitions that then need a recovery.
 async fn check_topic(
     node: &Node,
-    deleted: &Arc<DeletedTopic>,
+    deleted: &DeletedTopic,
     request: &pb::UndeleteTopicRequest,
 ) -> Result<Vec<PartitionId>, Error> {
     node.table.with(|table| check_may_return(table, deleted, &request.new_name, request.without_erasures))?;
-    let survey = Survey::of(node, std::slice::from_ref(deleted)).await;
-    let Wholeness { incomplete, .. } = node.table.with(|table| survey.wholeness(table, deleted));
+    let incomplete = incomplete_partitions(node, &deleted.topic).await;
     if incomplete.is_empty() || request.accept_loss {
         return Ok(incomplete);
     }
@@ -127,6 +133,11 @@ async fn check_topic(
         listed(incomplete.iter())
     );
     Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(request.name.as_str()))
+}
+
+async fn incomplete_partitions(node: &Node, topic: &Topic) -> Vec<PartitionId> {
+    let survey = Survey::of(node, vec![topic]).await;
+    node.table.with(|table| survey.wholeness(table, topic)).incomplete
 }
 
 impl Runs<calls::UndeleteTopic> for Node {
@@ -190,8 +201,9 @@ async fn wait_for_leaders(node: &Node, id: TopicId, at_deletion: Option<&Topic>,
     let has_new_leader = |tp: TopicPartition| {
         let before = at_deletion.and_then(|topic| topic.partition(tp.partition)?.leader());
         let led = node.leader(tp);
+        let is_dead = |broker| node.table.with(|table| table.broker(broker).is_none_or(|known| known.fenced));
         // A recovered partition may begin with lower epochs.
-        led.by.is_some() && before.is_none_or(|before| led.epoch != before.epoch)
+        led.alive(is_dead).is_some() && before.is_none_or(|before| led.epoch != before.epoch)
     };
     let unserved = || -> Vec<PartitionId> {
         let Some(topic) = node.table.with(|table| table.topic(id).cloned()) else { return Vec::new() };

@@ -168,7 +168,10 @@ fn undelete(
     if let Some(topic) = table.topic(id).filter(|topic| topic.name == name) {
         return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(topic))));
     }
-    let deleted = table.deleted_topics().get(id).ok_or_else(|| unknown_deleted_topic(&name))?;
+    let deleted = table.deleted_topics().get(id).ok_or_else(|| {
+        let text = format!("the deleted topic with id {id} has just been purged, or has come back under another name");
+        Error::new(ErrorCode::UnknownTopic, text)
+    })?;
     check_may_return(table, deleted, &name, without_erasures)?;
 
     let mut records = vec![Kind::TopicUndeleted(TopicUndeleted { topic_id: show_topic(id), name: name.clone() })];

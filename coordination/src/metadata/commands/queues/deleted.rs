@@ -39,10 +39,6 @@ pub(super) fn returning(table: &MetadataTable, id: QueueId, name: &str) -> Resul
     let deleted = table.queue_table().deleted_with_id(id).ok_or_else(|| unknown_deleted_queue(name))?;
     let mut queue = Queue { name: name.to_owned(), ..deleted.queue.clone() };
     if name != deleted.queue.name {
-        // The source has no queue of this name, so a copier would delete it.
-        queue.mirror = None;
-    }
-    if name != deleted.queue.name {
         // The mirror's source has no queue with this name, so its copier would delete it again.
         queue.mirror = None;
     }
