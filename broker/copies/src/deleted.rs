@@ -14,7 +14,7 @@ use flowstone_protocol::pb::{CopyKind, CopyPlace, CopyState};
 use flowstone_protocol::{Error, TopicId, pb};
 
 use crate::broker_calls::{MissErasure, Topics};
-use crate::status::{mirrors, shares_records, shown};
+use crate::kinship::{mirrors, shares_records, shown};
 use crate::{Answer, Copies};
 
 /// Time for which a mark is not renewed. One erasure makes a call for each partition.

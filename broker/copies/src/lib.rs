@@ -16,6 +16,7 @@
 mod broker_calls;
 pub mod deleted;
 pub mod destination;
+mod kinship;
 pub mod recorded;
 mod replicas;
 pub mod source;

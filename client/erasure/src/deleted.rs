@@ -5,16 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use flowstone_client::copies::Copies;
 use flowstone_client::keys::ErasureState::{Pending, Unknown};
 use flowstone_client::{Client, Error, ErrorCode, Result};
-use flowstone_notation::moment::rfc3339;
 use flowstone_protocol::pb;
 use futures::FutureExt;
 
 use crate::calls::several;
-use crate::receipt::Place;
+use crate::receipt::{DELETED_TOPIC, Place, sentence};
 use crate::scope::Scope;
-
-/// The kind of their places in a receipt.
-pub(crate) const KIND: &str = "deleted_topic";
 
 /// The cluster's answer for each name that a request covers.
 pub(crate) struct Deleted(BTreeMap<String, Result<Copies>>);
@@ -56,7 +52,7 @@ impl Deleted {
             match answer {
                 Ok(copies) => {
                     for place in copies.places.iter().filter(|place| ids.insert(place.name.clone())) {
-                        let pending = Place::new(name, KIND, &place.name, Pending, place.detail.clone());
+                        let pending = Place::new(name, DELETED_TOPIC, &place.name, Pending, place.detail.clone());
                         places.push(Place { until_ms: place.until_ms, ..pending });
                     }
                 }
@@ -72,7 +68,7 @@ impl Deleted {
     /// Names the deleted topics, and the renamed ones that `scope` lacks.
     pub(crate) fn warnings(&self, scope: &Scope) -> Vec<String> {
         let mut warnings = Vec::new();
-        for place in self.places().iter().filter(|place| place.kind == KIND) {
+        for place in self.places().iter().filter(|place| place.kind == DELETED_TOPIC) {
             warnings.push(sentence(place.until_ms, &place.detail));
         }
         for (name, copies) in self.0.iter().filter_map(|(name, answer)| Some((name, answer.as_ref().ok()?))) {
@@ -84,10 +80,3 @@ impl Deleted {
     }
 }
 
-/// Joins a place's `detail` and its time.
-pub(crate) fn sentence(until_ms: Option<i64>, detail: &str) -> String {
-    match until_ms {
-        Some(until_ms) => format!("until {}, {detail}", rfc3339(until_ms)),
-        None => detail.to_owned(),
-    }
-}

@@ -3,11 +3,14 @@
 use flowstone_client::Error;
 use flowstone_client::keys::ErasureState::{self, Done, Pending, Unknown};
 use flowstone_client::keys::ReplicaErasure;
+use flowstone_notation::moment::rfc3339;
 use serde::Serialize;
 
-use crate::deleted;
 use crate::key::Key;
 use crate::report::code_and_message;
+
+/// The kind of a deleted topic's place.
+pub(crate) const DELETED_TOPIC: &str = "deleted_topic";
 
 /// How far the latest erasures of some keys have got. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, Serialize)]
@@ -115,8 +118,8 @@ impl Receipt {
 
     /// Returns a sentence for each deleted topic that may have the records, with its time and the command that purges it.
     pub fn deleted_topics(&self) -> impl Iterator<Item = String> {
-        let places = self.places.iter().filter(|place| place.kind == deleted::KIND);
-        places.map(|place| deleted::sentence(place.until_ms, &place.detail))
+        let places = self.places.iter().filter(|place| place.kind == DELETED_TOPIC);
+        places.map(|place| sentence(place.until_ms, &place.detail))
     }
 
     /// Leaves the keys' own bytes out. Their hashes stay.
@@ -170,6 +173,14 @@ impl Receipt {
 impl Place {
     pub(crate) fn new(topic: &str, kind: &'static str, name: &str, state: ErasureState, detail: String) -> Self {
         Self { topic: topic.into(), kind, name: name.into(), records: state, all: state, until_ms: None, detail }
+    }
+}
+
+/// Joins a place's `detail` and its time.
+pub(crate) fn sentence(until_ms: Option<i64>, detail: &str) -> String {
+    match until_ms {
+        Some(until_ms) => format!("until {}, {detail}", rfc3339(until_ms)),
+        None => detail.to_owned(),
     }
 }
 

@@ -13,7 +13,6 @@ use flowstone_protocol::{Error, ErrorCode};
 use super::archive::{BACKUP_INTERVAL, BACKUP_RETENTION, INTERVALS, Interval, SWEEP_INTERVAL};
 use super::autopilot;
 use super::clock;
-use super::guards::Guard;
 use super::log_level;
 use super::protection::{self, DELETE_TOPIC_ENABLE, PROTECTED};
 use super::queue::{self, QueueConfigs};
@@ -150,7 +149,7 @@ impl ClusterConfig {
                 || key == clock::IGNORED
                 || key == COPY_LIMIT
                 || key == DELETE_TOPIC_ENABLE
-                || Guard::of_cluster(key).is_some()
+                || key.strip_prefix(TOPIC).is_some_and(topic::guard_values::is_guard)
                 || Limit::set_by(key).is_some()
                 || SIZES.contains(&key)
                 || queue_defaults::key_of(key).is_some()
@@ -387,7 +386,7 @@ mod tests {
         assert_eq!(**config.topic_defaults(), overrides(&[("flowstone.flush", "relaxed")]));
         assert_eq!(config.log_level(), Some("debug"));
         let entries: Vec<_> = config.entries().collect();
-        let of_topics = inheritable_keys().filter(|key| Guard::named(key.name).is_none());
+        let of_topics = inheritable_keys().filter(|key| !topic::guard_values::is_guard(key.name));
         assert_eq!(entries.len(), 1 + autopilot::KEYS.len() + of_topics.count() + INTERVALS.len());
         assert!(entries.is_sorted());
         let of =

@@ -3,6 +3,8 @@
 //! Values are sent and stored as text in canonical form: milliseconds and bytes as plain numbers, -1 for "unlimited".
 //! Users may write values with units (`retention.ms=7d`).
 
+pub(super) mod guard_values;
+
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
@@ -12,7 +14,6 @@ use flowstone_protocol::{Compression, Error, ErrorCode};
 use flowstone_storage::{CompactionConfig, feature_level};
 
 use crate::config::archive::{self, AS_RETENTION, ENABLE, LOCAL_BYTES, LOCAL_MS};
-use crate::config::guards;
 use crate::config::protection::{self, PROTECTED};
 use crate::config::units;
 use crate::config::validation::{self, Validation};
@@ -234,15 +235,15 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         canonical: schema_check,
     },
     TopicKey {
-        name: guards::FLUSH_MESSAGES,
-        default: guards::NO_LIMIT,
+        name: guard_values::FLUSH_MESSAGES,
+        default: guard_values::NO_LIMIT,
         doc: "Kafka's limit on unflushed records. Any limit means `flowstone.flush=quorum`, also where that is \
               `relaxed`. It is listed only where it is set.",
-        canonical: guards::record_count,
+        canonical: guard_values::record_count,
     },
     TopicKey {
-        name: guards::FLUSH_MS,
-        default: guards::NO_LIMIT,
+        name: guard_values::FLUSH_MS,
+        default: guard_values::NO_LIMIT,
         doc: "As `flush.messages`, for the age of unflushed records. It is listed only where it is set.",
         canonical: milliseconds,
     },
@@ -280,15 +281,15 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         canonical: milliseconds,
     },
     TopicKey {
-        name: guards::BEFORE_MAX,
-        default: guards::NO_LIMIT,
+        name: guard_values::BEFORE_MAX,
+        default: guard_values::NO_LIMIT,
         doc: "How far a produced record's timestamp may be behind the broker's clock. Copiers, restores and queues' \
               dead letters are exempt. It is listed only where it is set.",
         canonical: milliseconds,
     },
     TopicKey {
-        name: guards::DIFFERENCE_MAX,
-        default: guards::NO_LIMIT,
+        name: guard_values::DIFFERENCE_MAX,
+        default: guard_values::NO_LIMIT,
         doc: "Kafka 3's limit on timestamps, for each direction in which no other limit is set. It is listed only \
               where it is set.",
         canonical: milliseconds,
@@ -319,7 +320,7 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         canonical: positive_count,
     },
     TopicKey {
-        name: guards::COPY_DISABLE,
+        name: guard_values::COPY_DISABLE,
         default: "false",
         doc: "`true` keeps the records out of the archive, as `remote.storage.enable=false` does. It is listed only \
               where it is set.",
@@ -433,7 +434,8 @@ pub fn effective<'a>(defaults: &'a TopicOverrides, overrides: &'a TopicOverrides
 
 /// Returns whether the records of a topic with these settings go to the archive.
 pub fn is_archived(defaults: &TopicOverrides, overrides: &TopicOverrides) -> bool {
-    effective(defaults, overrides, ENABLE) == "true" && effective(defaults, overrides, guards::COPY_DISABLE) != "true"
+    effective(defaults, overrides, ENABLE) == "true"
+        && effective(defaults, overrides, guard_values::COPY_DISABLE) != "true"
 }
 
 /// Returns whether a topic with these settings of its own has an index of its keys.
@@ -504,7 +506,8 @@ impl TopicConfig {
         // Only closed segments can be compacted.
         let segment_age_max = if compacts { lag_max } else { None };
         let after_max = number("message.timestamp.after.max.ms", value("message.timestamp.after.max.ms"))?;
-        let is_relaxed = guards::is_relaxed(defaults, overrides) && !guards::limits_unflushed(defaults, overrides);
+        let is_relaxed =
+            guard_values::is_relaxed(defaults, overrides) && !guard_values::limits_unflushed(defaults, overrides);
         let config = TopicConfig {
             deletes,
             is_archived,
@@ -517,8 +520,8 @@ impl TopicConfig {
             segment_bytes: number("segment.bytes", value("segment.bytes"))?,
             segment_age: Some(segment_age_max.map_or(segment_age, |age| age.min(segment_age))),
             max_message_bytes: number("max.message.bytes", value("max.message.bytes"))?,
-            timestamp_ahead_max: guards::ahead_max(defaults, overrides, Duration::from_millis(after_max)),
-            timestamp_behind_max: guards::behind_max(defaults, overrides),
+            timestamp_ahead_max: guard_values::ahead_max(defaults, overrides, Duration::from_millis(after_max)),
+            timestamp_behind_max: guard_values::behind_max(defaults, overrides),
             compression: match value("compression.type") {
                 "producer" => CompressionPolicy::Producer,
                 "uncompressed" => CompressionPolicy::Codec(Compression::None),

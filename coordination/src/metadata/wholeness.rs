@@ -55,8 +55,9 @@ fn files_of(table: &MetadataTable, entry: &PartitionEntry, place: &ReplicaLocati
     }
     match found.get(&place.broker) {
         Some(replicas) if replicas.contains(&place.replica) => Files::Found,
-        // A topic that was deleted right after its creation may never have had files.
-        Some(_) if entry.leader().is_some() => Files::Gone,
+        // A topic that was deleted before its first election may never have had files. The only broker of a cluster
+        // records no leaders.
+        Some(_) if entry.leader().is_some() || table.brokers().count() == 1 => Files::Gone,
         Some(_) | None => Files::Unknown,
     }
 }

@@ -12,7 +12,7 @@ use super::broker::broker_id;
 use super::groups::{Kind, ReplicaLocation};
 use super::machine::Listener;
 use super::network::Node;
-use super::undelete::OTHER_NAME;
+use super::undeletion::OTHER_NAME;
 use super::world::{Event, World};
 use crate::broker::outbox::Out;
 

@@ -58,6 +58,7 @@ mod trace;
 mod transactions;
 mod transcript;
 mod undelete;
+mod undeletion;
 mod vanishing;
 mod ways_out;
 mod world;

@@ -16,28 +16,10 @@ use crate::coordination::MetadataView;
 use crate::groups::Kind;
 use crate::network::Node;
 use crate::plan::{Fault, Plan};
+use crate::undeletion::OTHER_NAME;
 use crate::world::World;
 
-/// The other name under which the main topic may come back.
-pub(crate) const OTHER_NAME: &str = "simulated-old";
 const FIRST_DELETION_AT: Duration = Duration::from_secs(3);
-
-/// The main topic according to the newest committed metadata, and the operator's next step.
-#[derive(Debug, Default)]
-pub(crate) struct Undeletion {
-    is_deleted: bool,
-    pub(crate) has_other_name: bool,
-    owes_markers: bool,
-    /// Time from which the operator asks for the next deletion or return.
-    acts_at: Duration,
-}
-
-impl Undeletion {
-    /// Returns whether the topic is back, and has all its markers.
-    pub(crate) fn is_over(&self) -> bool {
-        !self.is_deleted && !self.owes_markers
-    }
-}
 
 impl Plan {
     /// Derives random settings from a seed, for a run in which a topic is deleted and comes back.

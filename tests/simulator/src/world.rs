@@ -40,7 +40,7 @@ use super::queues::Queueing;
 use super::time::{LocalClock, RATE_ONE};
 use super::trace::Trace;
 use super::transcript::Transcripts;
-use super::undelete::Undeletion;
+use super::undeletion::Undeletion;
 use crate::broker::host::Hosting;
 use crate::broker::outbox::{Answer, Out};
 use crate::clients::callers::Callers;

@@ -44,8 +44,11 @@ pub fn undelete<'a>(
         prepare(node).await?;
         let is_repeated = controller::find(node, name).is_ok_and(|queue| queue.id.0 == request.id);
         if !is_repeated {
-            change.id = find(node, &request.name, request.id)?[0].queue.id.0;
+            let deleted = find(node, &request.name, request.id)?.swap_remove(0);
+            check_topics(caller, &deleted.queue)?;
+            change.id = deleted.queue.id.0;
             let planned = plan(node, &change)?;
+            // It may get topics that have come back under other names.
             check_topics(caller, &planned)?;
             check_holds(node, caller, &planned)?;
             controller::apply(node, change, &planned).await?;

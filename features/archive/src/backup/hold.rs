@@ -40,7 +40,9 @@ pub struct HoldFile {
 /// out, since it leaves out the topics that are deleted at its time.
 pub(crate) fn is_awaited(table: &MetadataTable, hold: HoldId) -> bool {
     let deleted = table.deleted_topics().all().map(|deleted| &deleted.topic);
-    let mut entries = table.topics().chain(deleted).flat_map(|topic| topic.entries());
+    // The only broker of a cluster records no leaders, so its partitions would seem to wait for ever.
+    let returned = table.topics().filter(|topic| topic.returns > 0 && table.brokers().count() > 1);
+    let mut entries = returned.chain(deleted).flat_map(|topic| topic.entries());
     // A backup may take a cut from the files of an earlier one, which has a lower number.
     let is_held = |cut: &BackupId| cut.cluster == hold.backup.cluster && cut.number <= hold.backup.number;
     entries.any(|(_, entry)| entry.leader().is_none() && entry.restored().is_some_and(|cut| is_held(&cut.backup)))

@@ -82,7 +82,14 @@ impl<'a> Translator<'a> {
                 }
             })?;
             if dormant.is_some() {
-                guards::check_dormant(self.node, self.stored, key, &text, edits)?;
+                let flush = edits.iter().find(|edit| edit.name == "flowstone.flush");
+                guards::check_dormant(
+                    self.node,
+                    self.stored,
+                    key,
+                    &text,
+                    flush.and_then(|edit| edit.value.as_deref()),
+                )?;
                 let text = checked.effective.filter(|_| !checked.keeps_text).unwrap_or(text);
                 changes.set.extend(self.stores_texts.then_some((setting, text)));
                 continue;

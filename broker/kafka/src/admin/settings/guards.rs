@@ -5,7 +5,6 @@ use flowstone_coordination::config::guards::{IN_EFFECT, are_kept, in_effect, is_
 use flowstone_coordination::metadata::upgrade::level_refusal;
 use flowstone_storage::feature_level::GUARDS;
 
-use super::changes::Edit;
 use super::entry::{Entry, entry};
 use super::key::{Key, Place};
 use super::stored::Stored;
@@ -17,7 +16,8 @@ pub(super) fn can_hold(node: &Node, place: Place) -> bool {
     !matches!(place, Place::Broker(_)) && node.table.with(|table| are_kept(table.feature_level()))
 }
 
-/// Checks the value `text` for a guard that cannot take effect. `edits` are all operations on the resource.
+/// Checks the value `text` for a guard that cannot take effect. `flush` is the value that the same request gives
+/// `flowstone.flush`.
 ///
 /// A value passes if no record needs it. So does the stored value: tools send it again with each change of another
 /// setting, and the health names it.
@@ -26,9 +26,9 @@ pub(super) fn check_dormant(
     stored: &Stored,
     key: &Key,
     text: &str,
-    edits: &[Edit],
+    flush: Option<&str>,
 ) -> Result<(), Refusal> {
-    let is_needed = key.guard().is_some_and(|guard| guard.is_needed(text, has_relaxed(node, stored, edits)));
+    let is_needed = key.guard().is_some_and(|guard| guard.is_needed(text, has_relaxed(node, stored, flush)));
     if !is_needed || stored.values(key).next() == Some((stored.place, text)) {
         return Ok(());
     }
@@ -43,11 +43,10 @@ pub(super) fn check_dormant(
     }))
 }
 
-/// Returns whether the resource's settings may apply to a topic with `flowstone.flush=relaxed` after `edits`.
-fn has_relaxed(node: &Node, stored: &Stored, edits: &[Edit]) -> bool {
+/// Returns whether the resource's settings may apply to a topic with `flowstone.flush=relaxed` once it is set to `flush`.
+fn has_relaxed(node: &Node, stored: &Stored, flush: Option<&str>) -> bool {
     let defaults = stored.cluster.topic_defaults();
-    let asked = edits.iter().find(|edit| edit.name == "flowstone.flush").and_then(|edit| edit.value.as_deref());
-    let own = match asked {
+    let own = match flush {
         Some(value) => value.trim().eq_ignore_ascii_case("relaxed"),
         None => is_relaxed(defaults, &stored.topic),
     };
