@@ -11,8 +11,8 @@ use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, ErrorCode, TopicId, TopicPartition, pb};
 use flowstone_storage::{ErasedKey, ErasureChange};
 
+use crate::kinship::mirrors;
 use crate::replicas::Answers;
-use crate::status::mirrors;
 use crate::{Answer, Copies, deleted, invalid, topic};
 
 pub fn repeat<'a>(

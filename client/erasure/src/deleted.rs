@@ -79,4 +79,3 @@ impl Deleted {
         warnings
     }
 }
-

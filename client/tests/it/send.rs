@@ -207,6 +207,7 @@ fn topics(admin: Admin) {
         admin.list_offsets(&[(&name, 0, OffsetSpec::End)]).await?;
         admin.list_offsets_linearizable(&[(&name, 0, OffsetSpec::End)]).await?;
         admin.delete_topic_with(flowstone_client::DeleteTopic::new(&name)).await?;
+        admin.trim_as_copier("m", &name, 0, 0).await?;
         admin.undelete_window().await?;
         admin.list_deleted_topics(Some(&name)).await?;
         admin.undelete_topic(flowstone_client::UndeleteTopic::new(&name)).await?;
@@ -277,6 +278,7 @@ fn mirrors(client: flowstone_client::Client, mirrors: flowstone_client::Mirrors,
         mirrors.freeze(&topics, true).await?;
         mirrors.forget(&name, None, &topics, true).await?;
         client.erasure_copies(&name, &[]).await?;
+        client.mark_deleted_topics(&Default::default()).await?;
         mirrors.unfreeze(&topics, true).await
     });
 }

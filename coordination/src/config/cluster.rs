@@ -387,7 +387,8 @@ mod tests {
         assert_eq!(config.log_level(), Some("debug"));
         let entries: Vec<_> = config.entries().collect();
         let of_topics = inheritable_keys().filter(|key| !topic::guard_values::is_guard(key.name));
-        assert_eq!(entries.len(), 1 + autopilot::KEYS.len() + of_topics.count() + INTERVALS.len());
+        let single = [LOG_LEVEL, undelete::WINDOW_KEY];
+        assert_eq!(entries.len(), single.len() + autopilot::KEYS.len() + of_topics.count() + INTERVALS.len());
         assert!(entries.is_sorted());
         let of =
             |key: &str| entries.iter().find(|(known, ..)| known == key).map(|(_, value, is_set)| (*value, *is_set));

@@ -89,4 +89,3 @@ pub(crate) fn replaced_defaults<'a>(cluster: &ClusterConfig, changed: impl Itera
     let texts = changed.filter_map(|key| Guard::of_cluster(key)?.in_broker).map(given::key_of);
     texts.filter(|text| cluster.settings().contains_key(text)).collect()
 }
-

@@ -6,7 +6,7 @@ use flowstone_protocol::pb;
 
 use super::faults::stopped;
 use super::{described, file, run, sync};
-use crate::support::{client, cluster, records, send};
+use crate::support::{client, cluster, records};
 use crate::world::{World, until};
 
 /// Starts a broker that keeps deleted topics.
@@ -31,8 +31,12 @@ async fn has(world: &World, topic: &str, expected: &str) {
 }
 
 async fn put(client: &Client, topic: &str, key: &str) {
-    let producer = client.producer().build().await.unwrap();
-    producer.send(Record::to(topic).key(key).value(key)).await.unwrap().await.unwrap();
+    try_put(client, topic, key).await.unwrap();
+}
+
+async fn try_put(client: &Client, topic: &str, key: &str) -> flowstone_client::Result<()> {
+    let producer = client.producer().build().await?;
+    producer.send(Record::to(topic).key(key).value(key)).await?.await.map(drop)
 }
 
 fn indexed(name: &str) -> NewTopic {
@@ -92,7 +96,7 @@ async fn undeleted_mirror_topic_is_copied_on_under_its_name_and_is_promoted_unde
     let refusal = to.admin().undelete_topic(undeletion()).await.unwrap_err();
     assert!(refusal.message().contains("--without-erasures"), "{refusal}");
     to.admin().undelete_topic(undeletion().without_erasures(true)).await.unwrap();
-    until("a writable topic", async || send(&to, "old", 0, &["own"]).await.map_err(|error| error.to_string())).await;
+    until("a writable topic", async || try_put(&to, "old", "own").await.map_err(|error| error.to_string())).await;
     has(&destination, "old", "ada bob own").await;
     put(&from, "t", "cy").await;
     has(&destination, "t", "bob cy").await;
