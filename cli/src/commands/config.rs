@@ -85,7 +85,16 @@ impl Row for Explained {
 /// if it is set, so that scripts for that release see the same names.
 pub(crate) fn is_new_key(key: &str) -> bool {
     let new_prefixes = ["archive.", "autopilot.", "backup.", "topic.local.retention.", "topic.remote.storage."];
-    KEYS.iter().any(|known| known.name == key && known.is_new())
+    let new_keys = [
+        "topic.flush.messages",
+        "topic.flush.ms",
+        "topic.message.timestamp.before.max.ms",
+        "topic.message.timestamp.difference.max.ms",
+        "topic.remote.log.copy.disable",
+        "undelete.window",
+    ];
+    new_keys.contains(&key)
+        || KEYS.iter().any(|known| known.name == key && known.is_new())
         || new_prefixes.iter().any(|prefix| key.starts_with(prefix))
 }
 
