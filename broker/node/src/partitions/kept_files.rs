@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{Error, ErrorCode, ReplicaId, TopicId};
 use flowstone_storage::DataDir;
+use flowstone_storage::segment_name::SegmentName;
 
 use super::unassigned_files::{held, may_use_files};
 
@@ -22,7 +23,7 @@ pub struct KeptFiles(Weak<DataDir>);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeptFolder {
     pub(crate) topic: TopicId,
-    /// `None` if the files are not those of the replica that the metadata names, as in an unfinished copy.
+    /// `None` if the segments are gone, or are not those of the replica that the metadata names, as in an unfinished copy.
     pub(crate) replica: Option<ReplicaId>,
     /// Disk space that the files take.
     pub(crate) bytes: u64,
@@ -50,14 +51,25 @@ fn folders(data_dir: &DataDir, topics: &[Arc<Topic>]) -> io::Result<Vec<KeptFold
     let mut folders = Vec::new();
     for (tp, entry) in topics.iter().flat_map(|topic| topic.entries()) {
         let Some(place) = entry.places().find(|place| place.directory == data_dir.id()) else { continue };
-        let bytes = match disk_space(&data_dir.replica_dir(tp)) {
+        let folder = data_dir.replica_dir(tp);
+        let (bytes, has_log) = match disk_space(&folder).and_then(|bytes| Ok((bytes, has_segment(&folder)?))) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             measured => measured?,
         };
-        let is_intact = held(data_dir, tp).is_some_and(|held| may_use_files(entry, place.replica, held));
+        let is_intact = has_log && held(data_dir, tp).is_some_and(|held| may_use_files(entry, place.replica, held));
         folders.push(KeptFolder { topic: tp.topic, replica: is_intact.then_some(place.replica), bytes });
     }
     Ok(folders)
+}
+
+/// Returns whether a replica's folder has a segment. Even an empty log has one, unless a person has removed it.
+fn has_segment(folder: &Path) -> io::Result<bool> {
+    for entry in std::fs::read_dir(folder)? {
+        if entry?.file_name().to_str().and_then(SegmentName::of_log_file).is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn disk_space(folder: &Path) -> io::Result<u64> {

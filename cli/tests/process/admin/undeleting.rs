@@ -13,7 +13,7 @@ use tempfile::TempDir;
 /// A broker of a new cluster, with one record in the topic `orders`.
 struct Site {
     broker: Daemon,
-    _folder: TempDir,
+    folder: TempDir,
 }
 
 impl Site {
@@ -22,7 +22,7 @@ impl Site {
     }
 
     fn in_folder(folder: TempDir) -> Site {
-        let site = Site { broker: Daemon::start(&folder.path().join("data")), _folder: folder };
+        let site = Site { broker: Daemon::start(&folder.path().join("data")), folder };
         site.run("topic create orders").ok();
         site.broker.feed(&["produce", "orders"], b"apples\n").ok();
         site
@@ -138,6 +138,37 @@ fn deleted_queue_comes_back_with_its_progress() {
     site.run("queue create mail --topic orders").ok();
     site.run("queue delete mail --now").ok();
     assert_eq!(site.run("queue list --deleted -o name").text(), "");
+}
+
+#[test]
+fn topic_whose_segments_were_removed_is_incomplete_and_returns_with_a_lost_range() {
+    let site = Site::new();
+    site.run("topic create empty -p 3").ok();
+    site.run("topic create bills -p 1").ok();
+    site.broker.feed(&["produce", "bills"], b"rent\n").ok();
+    // A replica is ready once it answers.
+    site.run("consume empty -e").ok();
+    site.run("topic delete empty bills --yes").ok();
+    let listed = |name: &str| site.run(&format!("topic list --deleted {name} -o json")).json()[0].clone();
+    assert_eq!((&listed("empty")["state"], &listed("bills")["state"]), (&"whole".into(), &"whole".into()));
+
+    let Site { broker, folder } = site;
+    let id = broker.run(&["topic", "list", "--deleted", "bills", "-o", "json"]).json()[0]["topic_id"].clone();
+    broker.stop();
+    let data_dir = folder.path().join("data");
+    for file in std::fs::read_dir(data_dir.join("topics").join(id.as_str().expect("an id")).join("0")).expect("kept") {
+        let path = file.expect("a file").path();
+        if path.extension().is_some_and(|extension| extension == "log") {
+            std::fs::remove_file(path).expect("removed");
+        }
+    }
+    let site = Site { broker: Daemon::start(&data_dir), folder };
+    until("the state", || {
+        (site.run("topic list --deleted bills -o json").json()[0]["state"] == "incomplete").then_some(())
+    });
+    site.run("topic undelete bills").fails(1, &["--accept-loss"]);
+    site.run("topic undelete bills --accept-loss").fails(0, &["lost"]);
+    site.broker.feed(&["produce", "bills"], b"water\n").ok();
 }
 
 #[test]
