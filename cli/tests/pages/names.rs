@@ -38,8 +38,8 @@ const KAFKA_KEYS: [&str; 25] = [
     "use.latest.version",
 ];
 /// Beginnings of other names that look like configuration keys: Kafka's security settings, a claim, a setting of Linux, example
-/// topics, a placeholder, a field, the fields of a filter, and a header.
-const OTHER_PREFIXES: [&str; 11] = [
+/// topics, a placeholder, a field, the fields of a filter, and headers.
+const OTHER_PREFIXES: [&str; 12] = [
     "sasl.",
     "realm_access.",
     "ssl.",
@@ -51,6 +51,7 @@ const OTHER_PREFIXES: [&str; 11] = [
     "value.",
     "header.",
     "flowstone.correction",
+    "__dlq.errors.",
 ];
 /// Properties of an Iceberg table.
 const TABLE_PROPERTIES: [&str; 3] = ["flowstone.columns", "flowstone.generation", "flowstone.progress"];
