@@ -13,6 +13,7 @@
 //! - [`access`]: users, roles, ACLs and quotas, which are a part of the metadata.
 //! - [`config`]: settings of topics and of the cluster.
 //! - [`limits`]: the limits that clients share, and their use.
+//! - [`spaces`]: prefixes of names with an owner, limits and rules, which are a part of the metadata.
 //!
 //! This crate must not depend on clocks, threads, sockets or files: time and random seeds are arguments.
 
@@ -28,6 +29,8 @@ pub mod internal_topics;
 pub mod limits;
 pub mod metadata;
 pub mod partition_machine;
+mod prefixes;
 pub mod producers;
 pub mod schemas;
+pub mod spaces;
 pub mod transactions;

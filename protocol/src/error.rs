@@ -62,6 +62,7 @@ impl ErrorCode {
             | Self::ShuttingDown
             | Self::Overloaded
             | Self::DiskFull
+            | Self::SpaceFull
             | Self::StorageFailed
             | Self::Unauthenticated
             | Self::NotCoordinator
@@ -113,6 +114,9 @@ impl ErrorCode {
             | Self::QueueFull
             | Self::TopicProtected
             | Self::TopicDeletionDisabled
+            | Self::UnknownSpace
+            | Self::SpaceAlreadyExists
+            | Self::PolicyViolation
             | Self::CorruptBatch
             | Self::InvalidRecord
             | Self::BatchTooLarge

@@ -217,3 +217,6 @@ pub const LINEAGE: FeatureGate = FeatureGate::at(6);
 /// From this level on, a table's snapshots have short summaries. A cluster at this level cannot go back to release
 /// 0.4.0, which writes and expects long ones.
 pub const SHORT_SUMMARIES: FeatureGate = FeatureGate::at(6);
+
+/// From this level on, the metadata stores spaces. Older brokers cannot read these records.
+pub const SPACES: FeatureGate = FeatureGate::at(6);

@@ -1,0 +1,1 @@
+//! Tests of spaces and their rules.
