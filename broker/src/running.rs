@@ -11,6 +11,7 @@ use flowstone_broker_node::cluster::controller_client::ControllerClient;
 use flowstone_broker_node::metrics::Metrics;
 use flowstone_broker_node::partitions::open::LocalReplicas;
 use flowstone_broker_node::readiness::Readiness;
+use flowstone_broker_usage::TopicUsage;
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::PartitionMachine;
@@ -54,6 +55,7 @@ pub struct RunningBroker {
     pub(crate) replicas: LocalReplicas,
     pub(crate) table: Published<MetadataTable>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) usage: Weak<TopicUsage>,
 }
 
 /// Result of a shutdown.
@@ -77,6 +79,13 @@ impl RunningBroker {
     #[doc(hidden)]
     pub fn add_metrics(&self, collector: impl prometheus_client::collector::Collector) {
         self.metrics.watch(collector);
+    }
+
+    /// Stores who has used which topic in `__usage` now, as the broker otherwise does once an hour. Creates that topic
+    /// if it does not exist. This is for tests.
+    #[doc(hidden)]
+    pub async fn store_usage(&self) -> Result<(), flowstone_protocol::Error> {
+        self.usage.upgrade().ok_or_else(flowstone_protocol::Error::shutting_down)?.store_now().await
     }
 
     /// Reloads the certificate, key and CA files of the configuration section `[tls]` now, if they have changed. The
@@ -180,7 +189,7 @@ pub(crate) struct BrokerTasks {
     pub(crate) cut: watch::Sender<bool>,
     pub(crate) stop_admin: watch::Sender<bool>,
     /// Tasks that end by themselves once `drain` is true: one server for each listener of clients, and the writers of
-    /// the soft state, the history and the key indexes.
+    /// the soft state, the history, the key indexes and `__usage`.
     pub(crate) serving: Vec<JoinHandle<()>>,
     pub(crate) peers_serving: Option<JoinHandle<()>>,
     pub(crate) admin: Option<JoinHandle<()>>,

@@ -32,7 +32,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use flowstone_broker_net::sockets::receiving::CallReservations;
-use flowstone_broker_node::access::{Caller, Operation, Usage};
+use flowstone_broker_node::access::{Caller, Load, Operation, Usage};
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::records::read::{PartitionReader, ReadFrom, Turns, Unsent};
@@ -312,7 +312,8 @@ impl FetchSession {
                 .then(|| Offset::new(wanted.known_high_watermark)),
             committed,
         };
-        let reader = PartitionReader::new(partition, from);
+        let tally = self.node.tally_reads(&self.caller, &partition);
+        let reader = PartitionReader::new(partition, from).counting(tally);
         Ok(Position { generation, session: wanted.session, reader, read: None, in_line: 0 })
     }
 
@@ -507,6 +508,18 @@ impl FetchSession {
         None
     }
 
+    fn load(&self, response: &Fetched) -> Load {
+        let topic = self.positions.get(&response.fetch_id).map(|position| position.reader.tp().topic);
+        self.guard.load(&self.node, Usage::BytesOut, topic, response.bytes)
+    }
+
+    /// Returns whether the next records must wait for a debt, such as that of the client's previous stream.
+    fn must_wait_for_debt(&mut self, cx: &mut Context<'_>) -> bool {
+        let next = self.ready.front().filter(|_| self.credit > 0 && self.errors.is_empty());
+        let load = next.map(|next| self.load(&next.fetched));
+        load.is_some_and(|load| self.guard.must_wait_to_read(&load, cx))
+    }
+
     /// Returns whether the session can send nothing more. Call this only after the client has closed its sending half,
     /// when no further flow control credit can arrive.
     fn is_done(&self) -> bool {
@@ -539,11 +552,12 @@ impl Stream for FetchSession {
             session.ended = true;
             return Poll::Ready(Some(Err(error.to_status())));
         }
-        if session.guard.is_throttled(cx) {
+        if session.guard.is_throttled(cx) || session.must_wait_for_debt(cx) {
             return Poll::Pending;
         }
         if let Some(mut response) = session.next_response() {
-            session.guard.charge(Usage::BytesOut, response.bytes);
+            let load = session.load(&response);
+            session.guard.charge_read(&load);
             response.throttled_ms = session.guard.take_throttled_ms();
             // The response has freed space.
             session.start_reads();

@@ -5,8 +5,8 @@
 //! replicated to a majority, also past a `Metadata` request between them. The next request is read from the socket in
 //! advance, so a disconnect is noticed even while a response is being prepared.
 //!
-//! No request starts during a login, or while the client has to pause because of a quota. If the client's login stops
-//! being valid, the requests that have started are answered, and then the connection is closed.
+//! No request starts during a login, or while the client has to pause because of a quota (see [`super::throttle`]). If
+//! the client's login stops being valid, the requests that have started are answered, and the connection is closed.
 
 use std::collections::VecDeque;
 use std::future::{poll_fn, ready};
@@ -20,12 +20,14 @@ use bytestring::ByteString;
 use flowstone_broker_net::sockets::buffer_space::Reserved;
 use flowstone_broker_net::sockets::busy_poll::BusyPoll;
 use flowstone_broker_net::sockets::connections::{CallGuard, ConnectionCalls};
-use flowstone_broker_node::access::Usage;
+use flowstone_broker_node::access::{Usage, WorkClock, WriteTurn};
+use flowstone_broker_node::metrics::clients::{Port, Visit};
 use flowstone_broker_node::records::write::Writer;
 use flowstone_kafka::messages::{ApiVersionsRequest, ProduceRequest};
 use flowstone_kafka::{
     ApiKey, ErrorCode, Frame, RequestBody, RequestError, RequestHeader, encode_response, parse_request,
 };
+use flowstone_protocol::Error;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, split};
@@ -42,7 +44,7 @@ use super::sasl::{Outcome, Reply, Sasl, Turn};
 use super::server::Server;
 use super::session::Session;
 use super::share::ShareConnection;
-use super::throttle::Throttle;
+use super::throttle::{ReadPace, Throttle, produced};
 
 /// Maximum number of `Produce` requests of a connection that are handled at the same time.
 const PRODUCES_MAX: usize = 64;
@@ -72,6 +74,22 @@ struct Open {
     call: CallGuard,
 }
 
+/// A `Produce` request that has not started.
+struct Unstarted {
+    call: Call,
+    correlation_id: i32,
+    request: ProduceRequest,
+    bytes: usize,
+    at: Instant,
+}
+
+/// A `Produce` request that waits until a quota's debt is paid. It holds no buffer space.
+struct InLine {
+    produce: Unstarted,
+    /// Gives the pause after the request.
+    turn: BoxFuture<'static, Result<Duration, Error>>,
+}
+
 /// State of one connection.
 struct Connection {
     server: Arc<Server>,
@@ -85,8 +103,13 @@ struct Connection {
     /// Requests that are being handled, in the order in which their responses must be sent.
     open: VecDeque<Open>,
     next: Option<Arrived>,
-    /// Pause imposed on a client that has exceeded a quota. No request of this connection starts during the pause.
+    /// No further request is read while this is set.
+    in_line: Option<Box<InLine>>,
+    /// Pause imposed on a client that has exceeded a quota. Only urgent requests start during the pause.
     throttle: Throttle,
+    writes: WriteTurn,
+    reads: Arc<ReadPace>,
+    clock: Arc<WorkClock>,
     busy_poll: BusyPoll,
 }
 
@@ -107,7 +130,13 @@ pub(super) async fn serve(server: Arc<Server>, calls: ConnectionCalls, socket: i
     match session {
         Ok(session) => {
             let mut connection = Connection::new(Arc::clone(&server), session, calls.clone());
-            match connection.exchange(&mut frames, &mut write).await {
+            let clock = Arc::clone(&connection.clock);
+            let ended = {
+                let exchange = pin!(connection.exchange(&mut frames, &mut write));
+                clock.run(exchange).await
+            };
+            clock.charge(connection.session.caller());
+            match ended {
                 Ok(()) => connection.finish_writes().await,
                 Err(reason) => server.report_closed(calls.peer(), &connection.client_id, &reason),
             }
@@ -133,7 +162,11 @@ impl Connection {
             producing: Producing::new(writer),
             open: VecDeque::new(),
             next: None,
+            in_line: None,
             throttle: Throttle::default(),
+            writes: WriteTurn::default(),
+            reads: Arc::default(),
+            clock: Arc::default(),
         }
     }
 
@@ -161,16 +194,22 @@ impl Connection {
                     return Ok(());
                 }
             }
-            let accept = self.accept();
+            let (accept, may_read) = (self.accept(), self.next.is_none() && self.in_line.is_none());
             // A client that pauses is not idle.
-            let _pausing = self.throttle.is_set().then(|| self.calls.begin());
+            let _pausing = (self.throttle.is_set() || self.in_line.is_some()).then(|| self.calls.begin());
+            // An urgent request may be due, and still wait for the one before it.
+            let has_turn = self.open.is_empty() && !self.producing.is_backed_up();
+            let pause = if has_turn { self.pause_of_next() } else { self.throttle };
             tokio::select! {
                 biased;
                 handled = next_handled(&mut self.producing, &mut self.open) => {
                     let Some(handled) = handled else { continue };
                     let Open { api, version, arrived, call, .. } = self.open.pop_front().expect("it was just handled");
                     let Answer { response, throttle } = handled?;
-                    self.throttle = self.throttle.max(throttle);
+                    // The pause for a fetch's bytes applies only to further records.
+                    if !matches!(api, ApiKey::Fetch | ApiKey::ShareFetch) {
+                        self.throttle = self.throttle.max(throttle);
+                    }
                     let error = response.as_ref().map_or(ErrorCode::NONE, Frame::first_error);
                     self.server.metrics.handled(&self.software, api, version, arrived, error);
                     if let Some(response) = response {
@@ -182,8 +221,19 @@ impl Connection {
                     drop(call);
                 }
                 () = &mut drained, if !drains => drains = true,
-                () = self.throttle.passed(), if self.throttle.is_set() => self.throttle = Throttle::default(),
-                received = frames.next(accept), if self.next.is_none() && !drains => match received? {
+                () = pause.passed(), if pause.is_set() => {
+                    if self.throttle.is_over() {
+                        self.throttle = Throttle::default();
+                    }
+                }
+                turn = next_turn(&mut self.in_line), if !self.session.has_ended() => {
+                    let InLine { mut produce, .. } = *self.in_line.take().expect("it has just got its turn");
+                    let pause = turn.map_err(|error| Closed::OverQuota(error.message))?;
+                    self.throttle = self.throttle.max(Throttle::lasting(pause));
+                    produce.call.throttle = self.throttle;
+                    self.start_produce(produce, Reserved::default());
+                }
+                received = frames.next(accept), if may_read && !drains => match received? {
                     Some(received) => self.receive(received)?,
                     None => return Ok(()),
                 },
@@ -203,6 +253,11 @@ impl Connection {
         if starts_soon { Accept::All } else { Accept::Small }
     }
 
+    /// Returns the pause that the next request must wait for.
+    fn pause_of_next(&self) -> Throttle {
+        self.next.as_ref().map_or(self.throttle, |next| self.throttle.of_request(next.header.api, next.at))
+    }
+
     /// Runs a SASL login, whose first request is `first`. The connection's later requests are then attributed to the
     /// user that has logged in.
     async fn log_in(
@@ -219,6 +274,11 @@ impl Connection {
             let Turn { reply, outcome } = turn;
             if let Outcome::LoggedIn(caller) = &outcome {
                 self.session.logged_in(caller.clone())?;
+                node.note_connection(
+                    &self.calls,
+                    Visit { port: Port::Kafka, caller, client_id: &self.client_id },
+                    None,
+                );
                 self.producing.replace_writer(Writer::new(Arc::clone(&node), caller.clone(), Producing::answer));
             }
             match reply {
@@ -280,7 +340,7 @@ impl Connection {
     /// Starts to handle the connection's next received request, unless that request must wait, for example for earlier
     /// requests.
     fn start_next(&mut self) -> Result<(), Closed> {
-        if self.throttle.is_set() || self.session.has_ended() {
+        if !self.pause_of_next().is_over() || self.session.has_ended() {
             return Ok(());
         }
         let may_start = |next: &mut Arrived| {
@@ -290,14 +350,15 @@ impl Connection {
         };
         let Some(Arrived { header, body, bytes, reserved, at }) = self.next.take_if(may_start) else { return Ok(()) };
         let RequestHeader { api, version, correlation_id: id, .. } = header;
+        let mut throttle = Throttle::default();
         if api != ApiKey::ApiVersions {
             if !self.session.admit(api, &self.client_id)? {
                 return Ok(());
             }
-            self.throttle = Throttle::charge(self.session.caller(), Usage::Requests, 1);
-        }
-        if api == ApiKey::Produce {
-            self.throttle = self.throttle.max(Throttle::charge(self.session.caller(), Usage::BytesIn, bytes));
+            let caller = self.session.caller();
+            let pause = caller.throttle(Usage::Requests, 1).max(self.clock.charge(caller));
+            throttle = Throttle::lasting(pause).of_request(api, at);
+            self.throttle = self.throttle.max(throttle);
         }
         let call = Call {
             node: Arc::clone(&self.server.node),
@@ -308,29 +369,24 @@ impl Connection {
             listener: Arc::clone(&self.server.name),
             fetch_sessions: Arc::clone(&self.server.fetch_sessions),
             share_connection: Arc::clone(&self.share_connection),
-            throttle: self.throttle,
+            throttle,
+            reads: Arc::clone(&self.reads),
         };
+        let visit = Visit { port: Port::Kafka, caller: self.session.caller(), client_id: &self.client_id };
+        self.server.node.note_connection(&self.calls, visit, None);
         let handled = match (api, body) {
             (_, None) => ready(Ok(Some(encode_response(version, id, &unknown_version(&call))?).into())).boxed(),
             (ApiKey::ApiVersions, Some(body)) => {
                 let request: ApiVersionsRequest = body.decode()?;
                 self.software = self.server.metrics.software(&request.client_software_name);
+                let software = format!("{}/{}", request.client_software_name, request.client_software_version);
+                let software = Some(software.as_str()).filter(|_| !request.client_software_name.is_empty());
+                self.server.node.note_connection(&self.calls, visit, software);
                 ready(Ok(Some(encode_response(version, id, &api_versions(&call, &request))?).into())).boxed()
             }
             (ApiKey::Produce, Some(body)) => {
-                let request: ProduceRequest = body.decode()?;
-                let (is_answered, throttle) = (request.acks != 0, call.throttle);
-                self.busy_poll.received(bytes, is_answered && self.open.is_empty());
-                let written = self.producing.begin(call, request, reserved);
-                let handled = written.map(move |mut written| match written.error {
-                    Some(error) if !is_answered => Err(Closed::Refused(error.message)),
-                    _ if !is_answered => Ok(None.into()),
-                    _ => {
-                        written.response.throttle_time_ms = throttle.ms();
-                        Ok(Some(encode_response(version, id, &written.response)?).into())
-                    }
-                });
-                handled.boxed()
+                let produce = Unstarted { call, correlation_id: id, request: body.decode()?, bytes, at };
+                return self.admit_produce(produce, reserved);
             }
             // The group copies and limits what it keeps of this request, so the wait for its members needs no space.
             (ApiKey::JoinGroup, Some(body)) => handle(call, id, body).boxed(),
@@ -338,6 +394,37 @@ impl Connection {
         };
         self.open.push_back(Open { api, version, arrived: at, handled, call: self.calls.begin() });
         Ok(())
+    }
+
+    /// Charges a `Produce` request and starts it, unless it must wait in line.
+    fn admit_produce(&mut self, mut produce: Unstarted, reserved: Reserved) -> Result<(), Closed> {
+        let Call { node, caller, .. } = &produce.call;
+        let load = produced(node, caller, &produce.request, produce.bytes);
+        if !produce.request.topic_data.is_empty() && self.writes.must_wait(caller.owed(&load)) {
+            let turn = caller.line_up(load).map_err(|error| Closed::OverQuota(error.message))?;
+            self.in_line = Some(Box::new(InLine { produce, turn }));
+        } else {
+            self.throttle = self.throttle.max(Throttle::lasting(caller.charge(&load)));
+            produce.call.throttle = self.throttle;
+            self.start_produce(produce, reserved);
+        }
+        Ok(())
+    }
+
+    fn start_produce(&mut self, Unstarted { call, correlation_id, request, bytes, at }: Unstarted, reserved: Reserved) {
+        let (is_answered, version, throttle) = (request.acks != 0, call.version, call.throttle);
+        self.busy_poll.received(bytes, is_answered && self.open.is_empty());
+        let written = self.producing.begin(call, request, reserved);
+        let handled = written.map(move |mut written| match written.error {
+            Some(error) if !is_answered => Err(Closed::Refused(error.message)),
+            _ if !is_answered => Ok(None.into()),
+            _ => {
+                written.response.throttle_time_ms = throttle.ms();
+                Ok(Some(encode_response(version, correlation_id, &written.response)?).into())
+            }
+        });
+        let handled: BoxFuture<'static, Handled> = handled.boxed();
+        self.open.push_back(Open { api: ApiKey::Produce, version, arrived: at, handled, call: self.calls.begin() });
     }
 
     /// Sends a response. The client normally has `limits.idle_timeout` to read the response, because a consumer may
@@ -417,6 +504,14 @@ fn joins_produces(request: &Arrived) -> bool {
         ApiKey::Produce => true,
         ApiKey::Metadata => request.bytes <= PASSED_METADATA_BYTES_MAX,
         _ => false,
+    }
+}
+
+/// Waits until the request in line may start. Never completes without one. Cancel-safe.
+async fn next_turn(in_line: &mut Option<Box<InLine>>) -> Result<Duration, Error> {
+    match in_line {
+        Some(in_line) => in_line.turn.as_mut().await,
+        None => std::future::pending().await,
     }
 }
 

@@ -59,11 +59,19 @@ pub fn begin(keys: &Arc<Keys>, caller: &Caller, request: pb::KeyRequest) -> Call
         Work::Append(append) => (0, append.batch_bytes()),
     };
     let memory_bytes = CALL_BYTES + key.len() + result_bytes + written_bytes;
+    let tally = match &work {
+        Work::Get { .. } | Work::History(_) => keys.node.tally_reads(caller, &partition),
+        Work::Append(_) => keys.node.tally_writes(caller, &partition),
+    };
     let keys = Arc::clone(keys);
     let result = Box::pin(async move {
         let result = run(&keys, &partition, &key, work, looks_elsewhere)
             .await
             .map_err(|error| keys.node.explain(error, &partition));
+        if let Ok(result) = &result {
+            let record_bytes = |record: &pb::KeyRecord| key.len() + record.value.as_ref().map_or(0, Bytes::len);
+            tally.add(written_bytes + result.records.iter().map(record_bytes).sum::<usize>());
+        }
         answered(&keys, request_id, received, result)
     });
     Call { memory_bytes, written_bytes, result }

@@ -1,10 +1,10 @@
-//! Creates the internal topics of the coordinators and of the audit log when they are first needed.
+//! Creates the internal topics of the coordinators, of the audit log and of the history of use when they are first needed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flowstone_coordination::internal_topics::{AUDIT_TOPIC, InternalTopic};
+use flowstone_coordination::internal_topics::{AUDIT_TOPIC, InternalTopic, USAGE_TOPIC};
 use flowstone_coordination::metadata::commands::{MetadataCommand, MetadataReply, check_registry};
 use flowstone_protocol::{Error, ErrorCode, TopicId, pb};
 use futures::future::BoxFuture;
@@ -41,7 +41,7 @@ pub async fn ensured(node: &Arc<Node>, kind: InternalTopic) -> Result<Known, Err
 }
 
 /// Asks the controller to create an internal topic, and waits for a while until the topic is available on this broker.
-pub(crate) async fn create_internal(node: &Node, name: &str) -> Result<(), Error> {
+pub async fn create_internal(node: &Node, name: &str) -> Result<(), Error> {
     let request = pb::CreateTopicRequest { name: name.to_owned(), ..Default::default() };
     let made = node.control.run(node, &Caller::broker(node.id), EnsureInternalTopic(request)).await?;
     let id = made.topic.as_ref().and_then(|topic| TopicId::from_slice(&topic.topic_id)).ok_or_else(odd_answer)?;
@@ -87,6 +87,7 @@ impl Runs<EnsureInternalTopic> for Node {
             let command = match InternalTopic::named(&request.name) {
                 Some(topic) => MetadataCommand::EnsureInternalTopic { topic, topic_id, seed },
                 None if request.name == AUDIT_TOPIC => MetadataCommand::EnsureAuditTopic { topic_id, seed },
+                None if request.name == USAGE_TOPIC => MetadataCommand::EnsureUsageTopic { topic_id, seed },
                 None => {
                     let what =
                         "there is no internal topic with this name; run the same version of Flowstone on all brokers";

@@ -1,6 +1,7 @@
 //! Metrics of the broker, and their output at `/metrics` as Prometheus text. Names have the form
 //! `flowstone_<what>_<unit>[_total]`. Each label has a bounded number of values.
 
+pub mod clients;
 pub mod collector;
 mod journal;
 pub mod latencies;
@@ -17,6 +18,7 @@ use std::time::Instant;
 
 use flowstone_broker_net::sockets::connections::ConnectionMetrics;
 use flowstone_protocol::Error;
+use flowstone_usage::{Meter, OpenConnections};
 use parking_lot::RwLock;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
@@ -100,6 +102,9 @@ pub struct Metrics {
     pub(crate) transactions_committed: Counter,
     pub(crate) transactions_aborted: Counter,
     pub topics: TopicMetrics,
+    /// Who has used which topic in the current hour. It has too many rows for `/metrics`.
+    pub clients: Meter,
+    pub open_connections: OpenConnections,
     /// Latencies of produced batches, in finer buckets than those of `/metrics`.
     pub write_latencies: Latencies,
 }
@@ -194,6 +199,8 @@ impl Default for Metrics {
             transactions_committed,
             transactions_aborted,
             topics: TopicMetrics::default(),
+            clients: Meter::new(flowstone_broker_config::now),
+            open_connections: OpenConnections::default(),
             write_latencies: Latencies::default(),
         }
     }

@@ -1,5 +1,7 @@
 //! Connects a worker of any protocol to its queue.
 
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -25,12 +27,37 @@ pub async fn join(queues: &Arc<Queues>, caller: &Caller, join: Join, sink: Sink)
     let inbox = queues.inbox(&queue);
     let worker = queues.next_worker();
     let host = caller.address().map(|address| address.ip().to_canonical().to_string()).unwrap_or_default();
+    let sink = counting(queues, caller, &queue, sink);
     let (reply, joined) = oneshot::channel();
     inbox.send(Event::Join(Box::new(Joining { worker, join, host, sink, reply })));
     // Made before the wait, so that the worker also leaves if this future is dropped.
     let link = WorkerLink { queue, worker, inbox, backlog: Arc::default(), departure: Departure::Lost };
     joined.await.unwrap_or_else(|_| Err(queues.why_ended(&link.queue)))?;
     Ok(link)
+}
+
+/// Returns a sink that counts the deliveries for `caller`, and passes all notices on. While it exists, the worker uses
+/// those of the queue's topics that it may read, even if no job arrives.
+fn counting(queues: &Queues, caller: &Caller, queue: &Queue, mut sink: Sink) -> Sink {
+    let (node, caller, name) = (Arc::clone(&queues.node), caller.clone(), queue.name.clone());
+    let topics = node.table.with(|table| Vec::from_iter(queue.topics_in(table).cloned()));
+    let readable = topics.iter().filter(|topic| caller.may(Operation::Read, Resource::Topic(&topic.name)));
+    let mut tallies: HashMap<_, _> = readable.map(|topic| (topic.id, node.tally_work(&caller, topic, &name))).collect();
+    Box::new(move |notice| {
+        if let Notice::Deliver(delivery) = &notice {
+            let id = delivery.tp.topic;
+            // The queue has got the topic, or the worker its permission, after the worker has joined.
+            if let Entry::Vacant(entry) = tallies.entry(id)
+                && let Some(topic) = node.table.with(|table| table.topic(id).cloned())
+            {
+                entry.insert(node.tally_work(&caller, &topic, &name));
+            }
+            if let Some(tally) = tallies.get(&id) {
+                tally.add(delivery.bytes());
+            }
+        }
+        sink(notice);
+    })
 }
 
 /// A worker's membership in a queue. Dropping it makes the worker leave as [`Departure::Lost`].

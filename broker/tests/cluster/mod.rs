@@ -24,5 +24,6 @@ mod transactions;
 pub(crate) mod transactor;
 mod unreachable;
 mod upgrades;
+mod usage;
 
 use flowstone_test_worlds::{cluster as world, secured};

@@ -19,7 +19,9 @@ mod replicas;
 mod schemas;
 mod secured_client;
 mod shares;
+mod spaces;
 mod topics;
 mod transactions;
+mod usage;
 
 use flowstone_test_worlds::{cluster, secured, single as world};

@@ -82,6 +82,8 @@ async fn metrics_and_their_documentation_agree() {
     documented.retain(|name| !name.starts_with("flowstone_table_"));
     // These have values only with a queue. The tests of queues check them.
     documented.retain(|name| !name.starts_with("flowstone_queue_"));
+    // These have values only with a space. The tests of spaces and of usage check them.
+    documented.retain(|name| !name.starts_with("flowstone_space_"));
     // These need a registry or a refused record. The tests of validation check them.
     for name in ["records_refused_total", "subjects", "versions", "bytes"] {
         assert!(documented.remove(format!("flowstone_schema_{name}").as_str()), "{name}");

@@ -179,6 +179,7 @@ impl Producing {
         request: ProduceRequest,
         reserved: Reserved,
     ) -> impl Future<Output = Written> + Send + 'static {
+        self.writer.set_client_id(&call.client_id);
         let count = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
         let state = BatchResults { results: vec![None; count], open: count, ..BatchResults::default() };
         let reserved = Arc::new(reserved);

@@ -4,6 +4,7 @@
 //! once the handshake timeout or the idle timeout has expired. The wrapper also runs TLS, so the handshake timeout
 //! covers the TLS handshake too. This module does not depend on the protocol that a client speaks.
 
+use std::any::Any;
 use std::fmt::Debug;
 use std::future::Future;
 use std::io;
@@ -337,6 +338,8 @@ struct CallsState {
     /// Users that have sent requests on this connection, each with a guard that counts the connection against that
     /// user's quotas.
     quotas: Mutex<Vec<(String, QuotaGuard)>>,
+    /// See [`ConnectionCalls::attached`].
+    attached: OnceLock<Box<dyn Any + Send + Sync>>,
     since: Instant,
     open: AtomicUsize,
     /// When the last call on the connection ended, in milliseconds after the connection was accepted.
@@ -424,6 +427,12 @@ impl ConnectionCalls {
         Ok(())
     }
 
+    /// Returns a value that lives until the connection closes. The first call makes it, and `make` gets the
+    /// connection's age. Returns `None` if that call has made a value of another type.
+    pub fn attached<T: Any + Send + Sync>(&self, make: impl FnOnce(Duration) -> T) -> Option<&T> {
+        self.state.attached.get_or_init(|| Box::new(make(self.state.since.elapsed()))).downcast_ref()
+    }
+
     /// Counts a request as in progress until the returned guard is dropped. Meanwhile, the connection is not idle.
     pub fn begin(&self) -> CallGuard {
         self.state.open.fetch_add(1, Ordering::Relaxed);
@@ -507,6 +516,7 @@ impl GuardedSocket {
             remote: OnceLock::new(),
             is_authenticated: AtomicBool::new(false),
             quotas: Mutex::default(),
+            attached: OnceLock::new(),
             since: Instant::now(),
             open: AtomicUsize::new(0),
             last_end_ms: AtomicU64::new(0),

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use flowstone_coordination::config::topic::{TopicConfig, TopicOverrides};
 use flowstone_coordination::coordinator::Published;
-use flowstone_coordination::internal_topics::AUDIT_TOPIC;
+use flowstone_coordination::internal_topics::{AUDIT_TOPIC, USAGE_TOPIC};
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::queues::QueueTable;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC_ID, MetadataTable, Topic};
@@ -513,8 +513,8 @@ impl Reconciler {
         }
         let WantedReplica { tp, replica: replica_id, peers, start, .. } = wanted.clone();
         self.replicas.set(tp, LocalReplica::Opening);
-        // The cluster works without its audit log. So that topic gets no reserved disk space, and cannot fail `/readyz`.
-        let is_vital = topic.internal && topic.name != AUDIT_TOPIC;
+        // The cluster works without these topics. So they get no reserved disk space, and cannot fail `/readyz`.
+        let is_vital = topic.internal && ![AUDIT_TOPIC, USAGE_TOPIC].contains(&topic.name.as_str());
         let spec = ReplicaSpec {
             tp,
             replica: replica_id,

@@ -120,10 +120,12 @@ async fn submit(
         // Looks the counters up now, because the reply runs on the shard's thread, which must not wait for locks.
         node.counters(&partition);
     }
+    let tally = (bytes > 0).then(|| node.tally_writes(caller, &partition));
     let (node, replica, (sender, receiver)) = (Arc::clone(node), partition.replica.clone(), oneshot::channel());
     let reply = Reply::new(move |answer: Result<WritersAnswer, Error>| {
         if bytes > 0 && answer.as_ref().is_ok_and(|answer| answer.is_appended) {
             node.counters(&partition).count_written(bytes, records);
+            tally.iter().for_each(|tally| tally.add(bytes));
         }
         // Fails if the stream has ended.
         drop(sender.send(answer.map_err(|error| node.explain(error, &partition))));

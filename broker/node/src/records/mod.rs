@@ -9,6 +9,7 @@ pub mod leader_epoch;
 pub mod list_offsets;
 mod lookup;
 pub mod offsets;
+pub mod own;
 pub mod poll;
 pub mod preferred_replica;
 pub mod published;

@@ -105,6 +105,7 @@ pub async fn poll_session(
     mut position_of: impl FnMut(Turn) -> Result<PollFrom, Error> + Send,
 ) -> (Vec<Turn>, Vec<Result<Polled, Refusal>>) {
     watch.set_conditions(&node.access.rules(), settings.committed, settings.any_replica);
+    watch.revisit_if_due(std::time::Instant::now());
     let mut session = Session { watch, position_of: &mut position_of, visited: Vec::new() };
     let mut poll = LongPoll::new(node, caller, settings);
     let is_drained = poll.gather(Some(&mut session)).await;
@@ -169,7 +170,9 @@ impl<'a> LongPoll<'a> {
 
     fn add(&mut self, positions: Vec<Result<PollFrom, Error>>) {
         let (node, caller, settings) = (self.node, self.caller, self.settings);
-        self.partitions.extend(positions.into_iter().map(|from| PolledPartition::open(node, caller, settings, from?)));
+        let mut tally = None;
+        let open = |from: Result<PollFrom, Error>| PolledPartition::open(node, caller, settings, from?, &mut tally);
+        self.partitions.extend(positions.into_iter().map(open));
     }
 
     /// Runs two checks for each partition that this broker leads: whether the client's position has diverged from the

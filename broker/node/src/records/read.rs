@@ -7,6 +7,7 @@ use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, RaftIndex, TopicPartition};
 use flowstone_replication::{ReadAnswer, ReadRequest, Reply};
 use flowstone_storage::ReadError;
+use flowstone_usage::Tally;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 
@@ -78,6 +79,8 @@ pub struct PartitionReader {
     erased_to: RaftIndex,
     /// Latest step of the erasures that the last finished read has obeyed.
     hidden_to: RaftIndex,
+    /// Counts for the client; `None` if the broker reads for itself.
+    tally: Option<Tally>,
 }
 
 /// Belongs to the batches of a finished read that wait before they are sent.
@@ -121,7 +124,15 @@ impl PartitionReader {
             turn: None,
             erased_to,
             hidden_to: erased_to,
+            tally: None,
         }
+    }
+
+    /// Counts the batches for a client. That client uses the topic for as long as the reader exists, even if no record
+    /// arrives.
+    #[must_use]
+    pub fn counting(self, tally: Tally) -> Self {
+        Self { tally: Some(tally), ..self }
     }
 
     pub fn tp(&self) -> TopicPartition {
@@ -265,9 +276,17 @@ impl PartitionReader {
             self.from.last_epoch = None;
         }
         if !answer.bytes.is_empty() {
-            node.counters(&self.partition).count_read(&answer.bytes);
+            self.count(node, &answer);
         }
         Ok(Some(answer))
+    }
+
+    /// Counts verified batches that the client gets.
+    pub(crate) fn count(&self, node: &Node, answer: &ReadAnswer) {
+        node.counters(&self.partition).count_read(&answer.bytes);
+        if let Some(tally) = &self.tally {
+            tally.add(answer.bytes.len());
+        }
     }
 
     /// Removes the erased records from a verified answer.

@@ -158,6 +158,11 @@ impl<T: Send + 'static> Writer<T> {
         Self { warn, ..self }
     }
 
+    /// Sets the client id under which batches are counted, for a protocol that sends it with each request.
+    pub fn set_client_id(&mut self, id: &str) {
+        self.caller.set_client_id(id);
+    }
+
     /// Returns whether the most recently received batch is still being validated, or is waiting for buffer space.
     pub fn is_preparing(&self) -> bool {
         self.preparing.is_some()
@@ -294,6 +299,10 @@ impl<T: Send + 'static> Writer<T> {
     fn check_target(&self, tp: TopicPartition) -> Result<Arc<OpenPartition>, Error> {
         let partition = find(&self.node, &self.caller, Operation::Write, tp)?;
         self.node.disk_space.check().map_err(|error| self.node.explain(error, &partition))?;
+        if let Err(error) = self.node.limits.overrides.spaces().check_takes_records(&partition.topic) {
+            self.node.refusals.note(&self.caller, &partition, &error);
+            return Err(self.node.explain(error, &partition));
+        }
         Ok(partition)
     }
 
@@ -409,10 +418,12 @@ impl<T: Send + 'static> Writer<T> {
         let (producer, bytes, records) = (header.producer_id, batch.len(), header.data_records());
         // Looks the counters up now, because the reply runs on the shard's thread, which must not wait for locks.
         node.counters(&partition);
+        let tally = node.tally_writes(&self.caller, &partition);
         let reply = Reply::new(move |produced: Result<Produced, Error>| {
             node.metrics.answered(Api::Produce, received, produced.as_ref().err());
             if produced.as_ref().is_ok_and(|produced| !produced.is_duplicate) {
                 node.counters(&partition).count_written(bytes, records);
+                tally.add(bytes);
             }
             // The coordinator's answer may have arrived after the marker of its transaction.
             if produced.as_ref().is_err_and(|error| error.code == ErrorCode::ConcurrentTransactions) {

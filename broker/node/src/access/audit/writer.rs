@@ -11,10 +11,8 @@ use flowstone_coordination::internal_topics::AUDIT_TOPIC;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_levels::gates;
 use flowstone_protocol::peer::AuditEvents;
-use flowstone_protocol::{BatchHeader, Compression, Error, ErrorCode, PartitionId, RecordBatchBuilder, TopicPartition};
-use flowstone_replication::{Acks, Produce, Reply};
+use flowstone_protocol::{Compression, Error, ErrorCode, PartitionId, TopicPartition};
 use futures::future::BoxFuture;
-use tokio::sync::oneshot;
 
 use super::Audit;
 use super::repeats::INTERVAL;
@@ -22,7 +20,7 @@ use crate::access::Caller;
 use crate::cluster::broker_calls::{AppendAudit, Runs, send};
 use crate::coordinator_topics::create_internal;
 use crate::node::Node;
-use crate::routing::local_replica;
+use crate::records::own;
 
 /// Size in bytes at which a batch of audit events is full and takes no further events.
 const BATCH_BYTES: usize = 128 << 10;
@@ -122,28 +120,7 @@ impl Runs<AppendAudit> for Node {
             if events.is_empty() {
                 return Ok(());
             }
-            let partition = local_replica(self, audit_partition(self).ok_or_else(not_ready)?)?;
-            self.disk_space.check()?;
-            let (mut batch, now) = (RecordBatchBuilder::new(Compression::None), self.clock.stamp());
-            for event in &events {
-                batch.append(now, None, Some(event), [])?;
-            }
-            let batch = batch.build();
-            let header = BatchHeader::parse(&batch)?;
-            let permit = partition.replica.reserve(batch.len()).await;
-            let (sender, appended) = oneshot::channel();
-            let reply = Reply::new(move |produced| drop(sender.send(produced)));
-            partition.replica.append(Produce {
-                batch,
-                header,
-                number: None,
-                keys: None,
-                passes_holds: true,
-                acks: Acks::Quorum,
-                permit,
-                reply,
-            });
-            appended.await.map_err(|_| Error::shutting_down())?.map(drop)
+            own::append(self, audit_partition(self).ok_or_else(not_ready)?, Compression::None, &events).await
         })
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use flowstone_protocol::{BrokerId, Error, LeaderEpoch, Offset, ProducerId, TopicPartition};
 use flowstone_replication::{OffsetQuery, ReadAnswer, ReadBytes, ReplicaStatus};
+use flowstone_usage::Tally;
 use futures::FutureExt;
 
 use super::PollSettings;
@@ -88,14 +89,25 @@ pub(super) struct PolledPartition {
 impl PolledPartition {
     /// Starts a fetch from one partition: finds this broker's replica, and checks that the replica may serve the
     /// client.
-    pub(super) fn open(node: &Node, caller: &Caller, settings: &PollSettings, from: PollFrom) -> Result<Self, Refusal> {
+    ///
+    /// `previous` has the tally of the previous partition's topic. It saves most lookups, since clients group their
+    /// partitions by topic.
+    pub(super) fn open(
+        node: &Node,
+        caller: &Caller,
+        settings: &PollSettings,
+        from: PollFrom,
+        previous: &mut Option<Tally>,
+    ) -> Result<Self, Refusal> {
         let &PollSettings { committed, any_replica, .. } = settings;
         let partition = find(node, caller, Operation::Read, from.tp)?;
         let status = partition.replica.status();
         check(&status, from.leader_epoch, any_replica)?;
         let start =
             ReadFrom { offset: from.offset, last_epoch: None, any_replica, known_high_watermark: None, committed };
-        let reader = PartitionReader::new(Arc::clone(&partition), start);
+        previous.take_if(|tally| tally.topic() != from.tp.topic);
+        let tally = previous.get_or_insert_with(|| node.tally_reads(caller, &partition)).clone();
+        let reader = PartitionReader::new(Arc::clone(&partition), start).counting(tally);
         Ok(Self {
             partition,
             reader,
@@ -260,7 +272,7 @@ impl PolledPartition {
         };
         if self.is_verified {
             self.reader.hide_erased(&mut answer)?;
-            node.counters(&self.partition).count_read(&answer.bytes);
+            self.reader.count(node, &answer);
             // The reader is dropped here, so its position need not advance.
             return Ok(Polled::new(self.from.offset, *answer));
         }

@@ -8,12 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Wake, Waker};
+use std::time::{Duration, Instant};
 
 use flowstone_coordination::access::AccessRules;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+
+/// Interval at which a session's poll visits all partitions. Only a visit counts as a use of the topic, so without them
+/// the reader of an idle topic would seem to be gone.
+const REVISIT_EVERY: Duration = Duration::from_secs(60);
 
 /// Identifies a partition in a [`PartitionWatch`], and is never used again. Earlier turns are served first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +36,8 @@ pub struct PartitionWatch {
     rules: Weak<AccessRules>,
     /// The settings `committed` and `any_replica` of the last poll.
     visibility: (bool, bool),
+    /// When all partitions were last made due for [`REVISIT_EVERY`]; at first, the time of the first poll.
+    revisited: Option<Instant>,
 }
 
 /// Partitions whose waiters have fired since the last [`PartitionWatch::take_due`].
@@ -83,6 +90,14 @@ impl PartitionWatch {
     pub(super) fn set_conditions(&mut self, rules: &Arc<AccessRules>, committed: bool, any_replica: bool) {
         if !std::ptr::eq(self.rules.as_ptr(), Arc::as_ptr(rules)) || self.visibility != (committed, any_replica) {
             (self.rules, self.visibility) = (Arc::downgrade(rules), (committed, any_replica));
+            self.set_all_due();
+        }
+    }
+
+    /// Makes all partitions due once in every [`REVISIT_EVERY`].
+    pub(super) fn revisit_if_due(&mut self, now: Instant) {
+        if now.saturating_duration_since(*self.revisited.get_or_insert(now)) >= REVISIT_EVERY {
+            self.revisited = Some(now);
             self.set_all_due();
         }
     }

@@ -1,0 +1,72 @@
+//! Tells the tables of [`flowstone_usage`] which client uses which topic, and who is behind each connection.
+
+use flowstone_broker_net::sockets::connections::ConnectionCalls;
+use flowstone_coordination::metadata::table::Topic;
+use flowstone_protocol::{TopicId, pb};
+use flowstone_usage::{Activity, BROKER, Tally, Use};
+
+use crate::access::Caller;
+use crate::clock::now;
+use crate::node::Node;
+use crate::partitions::open::OpenPartition;
+
+/// The protocol of a connection.
+#[derive(Clone, Copy, Debug)]
+pub enum Port {
+    Grpc,
+    Kafka,
+}
+
+/// The sender of a request on a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Visit<'a> {
+    pub port: Port,
+    pub caller: &'a Caller,
+    pub client_id: &'a str,
+}
+
+impl Node {
+    /// Returns the tally of what `caller` writes to the partition's topic.
+    pub fn tally_writes(&self, caller: &Caller, partition: &OpenPartition) -> Tally {
+        self.tally(caller, (partition.tp.topic, &partition.topic), Activity::Writes, "")
+    }
+
+    /// Returns the tally of what `caller` reads of the partition's topic.
+    pub fn tally_reads(&self, caller: &Caller, partition: &OpenPartition) -> Tally {
+        self.tally(caller, (partition.tp.topic, &partition.topic), Activity::Reads, "")
+    }
+
+    /// Returns the tally of the jobs that `caller` gets from `topic` as a worker of `queue`.
+    pub fn tally_work(&self, caller: &Caller, topic: &Topic, queue: &str) -> Tally {
+        self.tally(caller, (topic.id, &topic.name), Activity::Works, queue)
+    }
+
+    fn tally(&self, caller: &Caller, (topic, name): (TopicId, &str), activity: Activity, queue: &str) -> Tally {
+        let user = Some(caller.principal()).filter(|principal| !principal.is_empty()).unwrap_or(BROKER);
+        self.metrics.clients.tally(Use { topic, activity, user, client_id: caller.client_id(), queue }, name)
+    }
+
+    /// Lists `connection` until it closes, with the sender of its latest request. `software` is the client's library
+    /// and version, if the request names them.
+    pub fn note_connection(&self, connection: &ConnectionCalls, visit: Visit<'_>, software: Option<&str>) {
+        let Visit { port, caller, client_id } = visit;
+        let listed = connection.attached(|age| {
+            let protocol = match port {
+                Port::Kafka => "kafka",
+                Port::Grpc if connection.relayed().is_some() => "http",
+                Port::Grpc => "grpc",
+            };
+            self.metrics.open_connections.add(pb::ClientConnection {
+                broker_id: self.id.get(),
+                protocol: protocol.to_owned(),
+                address: connection.origin().address.map(|address| address.to_string()).unwrap_or_default(),
+                is_tls: connection.is_tls(),
+                opened_at_ms: now().before(age).get(),
+                ..Default::default()
+            })
+        });
+        if let Some(listed) = listed {
+            listed.note(caller.principal(), || caller.describe().method, client_id, software);
+        }
+    }
+}

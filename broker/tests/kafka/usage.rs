@@ -1,0 +1,44 @@
+//! Tests that Kafka's clients are counted under their user and client id, and that their connections are listed.
+
+use flowstone_protocol::pb::usage_client::UsageClient;
+use flowstone_protocol::pb::{self, AclOperation, ClientActivity, ResourceType};
+
+use crate::kafka::client::{Client, produce_request};
+use crate::kafka::secured::allow;
+use crate::kafka::secured_client::{create_topic, fetch_request, start_secured};
+use crate::kafka::world::{batch, until};
+
+#[tokio::test]
+async fn clients_are_counted_and_their_connections_are_listed_until_they_close() {
+    let secured = start_secured(&[]).await;
+    create_topic(&secured, "orders").await;
+    secured.add_acls(vec![allow("*", AclOperation::All, ResourceType::Topic, "orders")]).await;
+    let (mut ada, mut bob) = (Client::certified(&secured, "ada").await, Client::certified(&secured, "bob").await);
+    ada.call(9, &produce_request("orders", 0, batch(&["x"]))).await;
+    bob.call(12, &fetch_request("orders", Default::default())).await;
+
+    let mut usage = UsageClient::new(secured.local.clone());
+    let request = pb::ListTopicClientsRequest { topics: vec!["orders".to_owned()], window_ms: 0 };
+    let clients = usage.list_topic_clients(request).await.expect("listed").into_inner().clients;
+    let mut seen =
+        Vec::from_iter(clients.iter().map(|it| (&*it.principal, &*it.client_id, it.activity(), it.bytes > 0)));
+    seen.sort_unstable();
+    let expected =
+        [("User:ada", "test", ClientActivity::Writes, true), ("User:bob", "test", ClientActivity::Reads, true)];
+    assert_eq!(seen, expected);
+
+    let mut as_bob = UsageClient::new(secured.channel(Some("bob")).await);
+    let own = as_bob.list_connections(pb::ListConnectionsRequest::default()).await.expect("listed").into_inner();
+    assert!(own.is_only_own && own.connections.iter().all(|it| it.principal == "User:bob"), "{own:?}");
+
+    let of_ada = pb::ListConnectionsRequest { principal: "User:ada".to_owned() };
+    let listed = usage.list_connections(of_ada.clone()).await.expect("listed").into_inner().connections;
+    let seen = Vec::from_iter(listed.iter().map(|it| (&*it.protocol, &*it.login, &*it.client_id, it.is_tls)));
+    assert_eq!(seen, [("kafka", "certificate", "test", true)]);
+    drop(ada);
+    until("the end of the connection", async || {
+        let listed = usage.list_connections(of_ada.clone()).await.expect("listed").into_inner().connections;
+        if listed.is_empty() { Ok(()) } else { Err(format!("{listed:?}")) }
+    })
+    .await;
+}

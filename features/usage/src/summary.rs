@@ -1,0 +1,235 @@
+//! Sums the periods of all brokers, in as much detail as a question needs.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use bytes::Bytes;
+use prost::{Enumeration, Message};
+
+use crate::period::{Activity, COPIER, DAY_MS, OTHER, Period, Row, Span, folded_id};
+
+/// Number of sums from which a new one loses its client id. From twice as many, it loses its user too.
+const SUMS_MAX: usize = 20_000;
+
+/// Which fields of the rows an answer tells apart. The others are empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum Detail {
+    /// All but the topic's name, and only for the question's topics.
+    Clients = 0,
+    /// The topic's id, and whether it has appeared or was used. Every use is called a write. Copiers are left out.
+    Topics = 1,
+    /// The topic's name, the user and the activity, of the rows that have bytes.
+    Users = 2,
+}
+
+/// What is to be summed. It travels between brokers.
+#[derive(Clone, PartialEq, Message)]
+pub struct Question {
+    /// Rows whose latest use is earlier are left out.
+    #[prost(int64, tag = "1")]
+    pub from_ms: i64,
+    /// The present time of the broker that asks.
+    #[prost(int64, tag = "2")]
+    pub now_ms: i64,
+    /// A [`Detail`].
+    #[prost(enumeration = "Detail", tag = "3")]
+    pub detail: i32,
+    /// The topics, for [`Detail::Clients`].
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub topic_ids: Vec<Bytes>,
+    /// For some runs, the first period that the asking broker has from the run's own broker. That one and all later
+    /// ones are left out, in case they were stored meanwhile.
+    #[prost(message, repeated, tag = "5")]
+    pub summed_from: Vec<Span>,
+}
+
+/// The sums of some periods. They travel between brokers.
+#[derive(Clone, PartialEq, Message)]
+pub struct Figures {
+    /// In no order.
+    #[prost(message, repeated, tag = "1")]
+    pub rows: Vec<Row>,
+    /// The periods that were summed, sorted by broker, run and sequence.
+    #[prost(message, repeated, tag = "2")]
+    pub spans: Vec<Span>,
+}
+
+/// Sums that are being built.
+#[derive(Debug)]
+pub struct Summary {
+    question: Question,
+    topics: HashSet<Bytes>,
+    sums: HashMap<Key, Sum>,
+    spans: BTreeMap<(i32, u64, u64), Span>,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Key {
+    topic_id: Bytes,
+    topic: String,
+    activity: i32,
+    user: String,
+    client_id: String,
+    queue: String,
+}
+
+#[derive(Debug, Default)]
+struct Sum {
+    bytes: u64,
+    day_bytes: u64,
+    last_ms: i64,
+}
+
+impl Summary {
+    /// Begins with no period.
+    pub fn new(question: Question) -> Self {
+        let topics = question.topic_ids.iter().cloned().collect();
+        Self { question, topics, sums: HashMap::new(), spans: BTreeMap::new() }
+    }
+
+    /// Adds a period, unless it was added before. A broker stores one twice if a confirmation is lost.
+    pub fn add(&mut self, Period { span, rows }: Period) {
+        let includes =
+            |first: &Span| (first.broker, first.run) == (span.broker, span.run) && first.sequence <= span.sequence;
+        if self.question.summed_from.iter().any(includes) || !self.note(span) {
+            return;
+        }
+        let day_from_ms = self.question.now_ms.saturating_sub(DAY_MS);
+        for row in rows {
+            if let Some(row) = self.reduced(row) {
+                self.sum(Row { day_bytes: if row.last_ms >= day_from_ms { row.bytes } else { 0 }, ..row });
+            }
+        }
+    }
+
+    /// Adds another broker's sums of other periods, for the same question.
+    pub fn merge(&mut self, Figures { rows, spans }: Figures) {
+        for span in spans {
+            self.note(span);
+        }
+        rows.into_iter().for_each(|row| self.sum(row));
+    }
+
+    /// Returns the sums.
+    pub fn finish(self) -> Figures {
+        let row = |(Key { topic_id, topic, activity, user, client_id, queue }, Sum { bytes, day_bytes, last_ms })| {
+            Row { topic_id, topic, activity, user, client_id, queue, bytes, last_ms, day_bytes }
+        };
+        Figures { rows: self.sums.into_iter().map(row).collect(), spans: self.spans.into_values().collect() }
+    }
+
+    /// Returns whether the span is new.
+    fn note(&mut self, span: Span) -> bool {
+        self.spans.insert((span.broker, span.run, span.sequence), span).is_none()
+    }
+
+    /// Returns what the question needs of `row`.
+    fn reduced(&self, row: Row) -> Option<Row> {
+        if row.last_ms < self.question.from_ms {
+            return None;
+        }
+        let (none, last_ms) = (Row::default(), row.last_ms);
+        match self.question.detail() {
+            // The id is that of the question, because a part of a decoded record would keep all of it in memory.
+            Detail::Clients => {
+                Some(Row { topic_id: self.topics.get(&row.topic_id)?.clone(), topic: none.topic, ..row })
+            }
+            Detail::Topics if row.client_id == COPIER => None,
+            Detail::Topics => {
+                let activity = if row.activity() == Activity::Appears { Activity::Appears } else { Activity::Writes };
+                Some(Row {
+                    topic_id: Bytes::copy_from_slice(&row.topic_id),
+                    activity: activity.into(),
+                    last_ms,
+                    ..none
+                })
+            }
+            Detail::Users if row.bytes == 0 => None,
+            Detail::Users => Some(Row { topic_id: none.topic_id, client_id: none.client_id, queue: none.queue, ..row }),
+        }
+    }
+
+    fn sum(&mut self, row: Row) {
+        let Row { topic_id, topic, activity, user, client_id, queue, bytes, last_ms, day_bytes } = row;
+        let mut key = Key { topic_id, topic, activity, user, client_id, queue };
+        if self.question.detail() == Detail::Clients && self.lacks_room(&key, SUMS_MAX) {
+            key.client_id = folded_id(&key.client_id).to_owned();
+        }
+        if !key.user.is_empty() && self.lacks_room(&key, 2 * SUMS_MAX) {
+            (key.user, key.queue) = (OTHER.to_owned(), String::new());
+        }
+        let sum = self.sums.entry(key).or_default();
+        sum.bytes = sum.bytes.saturating_add(bytes);
+        sum.day_bytes = sum.day_bytes.saturating_add(day_bytes);
+        sum.last_ms = sum.last_ms.max(last_ms);
+    }
+
+    fn lacks_room(&self, key: &Key, sums_max: usize) -> bool {
+        self.sums.len() >= sums_max && !self.sums.contains_key(key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: i64 = 10 * DAY_MS;
+
+    fn summary(detail: Detail, summed_from: &[Span]) -> Summary {
+        let (topic_ids, summed_from) = (vec![Bytes::from_static(b"new")], summed_from.to_vec());
+        Summary::new(Question { from_ms: NOW - 7 * DAY_MS, now_ms: NOW, detail: detail.into(), topic_ids, summed_from })
+    }
+
+    /// Returns a row of a topic with the name `orders`.
+    fn row(topic_id: &'static str, client_id: &str, bytes: u64, days_ago: i64) -> Row {
+        let (topic, user, client_id) = ("orders".to_owned(), "ann".to_owned(), client_id.to_owned());
+        let last_ms = NOW - days_ago * DAY_MS;
+        Row { topic_id: topic_id.into(), topic, user, client_id, bytes, last_ms, ..Row::default() }
+    }
+
+    fn period(sequence: u64, rows: Vec<Row>) -> Period {
+        Period { span: Span { sequence, ..Span::default() }, rows }
+    }
+
+    #[test]
+    fn clients_are_summed_in_the_window_and_not_inherited_from_a_namesake() {
+        let mut summary = summary(Detail::Clients, &[]);
+        summary.add(period(0, vec![row("new", "app", 1, 8), row("old", "gone", 2, 3)]));
+        summary.add(period(1, vec![row("new", "app", 4, 3)]));
+        summary.add(period(2, vec![row("new", "app", 8, 0)]));
+        assert_eq!(summary.finish().rows, [Row { topic: String::new(), day_bytes: 8, ..row("new", "app", 12, 0) }]);
+    }
+
+    #[test]
+    fn period_counts_once_if_it_is_stored_twice_or_during_the_question() {
+        let mut recent = summary(Detail::Users, &[]);
+        recent.add(period(1, vec![row("new", "app", 2, 0)]));
+        let recent = recent.finish();
+        let mut stored = summary(Detail::Users, &recent.spans);
+        for (sequence, bytes) in [(0, 1), (0, 1), (1, 2), (2, 4)] {
+            stored.add(period(sequence, vec![row("old", "other app", bytes, 0)]));
+        }
+        let mut both = summary(Detail::Users, &[]);
+        both.merge(recent);
+        both.merge(stored.finish());
+        let Figures { rows, spans } = both.finish();
+        assert_eq!((rows, spans.len()), (vec![Row { day_bytes: 3, ..row("", "", 3, 0) }], 2));
+    }
+
+    #[test]
+    fn copier_is_no_use_but_the_rest_of_a_full_table_is() {
+        let mut summary = summary(Detail::Topics, &[]);
+        summary.add(period(0, vec![row("copied", COPIER, 9, 0), row("crowded", OTHER, 0, 1)]));
+        assert_eq!(Vec::from_iter(summary.finish().rows.into_iter().map(|row| row.topic_id)), ["crowded"]);
+    }
+
+    #[test]
+    fn sums_are_bounded_and_lose_no_bytes() {
+        let mut summary = summary(Detail::Clients, &[]);
+        let of_user = |user: usize| Row { user: user.to_string(), ..row("new", "app", 1, 0) };
+        summary.add(period(0, (0..3 * SUMS_MAX).map(of_user).collect()));
+        let rows = summary.finish().rows;
+        assert_eq!(rows.len(), 2 * SUMS_MAX + 1);
+        assert_eq!(rows.iter().map(|row| row.bytes).sum::<u64>(), 3 * SUMS_MAX as u64);
+    }
+}
