@@ -32,9 +32,9 @@ use command_line::args::Common;
 use command_line::{Cli, Command, deleted_names, similar_names};
 use commands::debug::DebugCommand;
 use commands::{
-    acl, apply, archive, autopilot, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug,
-    dev, docs, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema, table,
-    topic, txn, user, verify, whoami,
+    acl, apply, archive, autopilot, bench, broker, broker_admin, cert, client, cluster, completion, config, consume,
+    debug, dev, docs, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema,
+    space, table, topic, txn, user, verify, whoami,
 };
 use failure::{Exit, Failure, Outcome};
 use output::{status, stdio};
@@ -110,8 +110,10 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
         Command::Role(command) => ask(role::run(command, common)),
         Command::Acl(command) => ask(acl::run(command, common)),
         Command::Quota(command) => ask(quota::run(command, common)),
+        Command::Space(command) => ask(space::run(command, common)),
         Command::Apply(args) => ask(apply::run(args, common)),
         Command::Export(args) => ask(export::run(args, common)),
+        Command::Client(command) => ask(client::run(command, common)),
         Command::Whoami(args) => ask(whoami::run(args, common)),
         Command::Cert(command) => cert::run(command, common),
         Command::Produce(args) => ask(produce::run(args, common)),

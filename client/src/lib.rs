@@ -110,10 +110,12 @@ mod scan;
 pub mod schemas;
 mod secret;
 pub mod security;
+pub mod spaces;
 #[cfg(feature = "testkit")]
 pub mod testkit;
 mod tls;
 pub mod transaction;
+pub mod usage;
 mod waiting;
 
 pub use admin::{
@@ -149,6 +151,7 @@ pub use record::{Payload, Record, RecordMetadata};
 pub use schemas::Schemas;
 pub use secret::Secret;
 pub use security::Security;
+pub use spaces::Spaces;
 pub use tls::Tls;
 pub use transaction::{BodyError, Transaction, TransactionalBuilder, TransactionalProducer};
 pub use waiting::{Wait, WaitFor};

@@ -147,7 +147,7 @@ test('a topic of 1 024 partitions opens, with every tab', { long: true }, async 
   await page.locator('.bins').waitFor();
   await cluster.cli('produce', topic, '-p', 1010, { input: 'new\n' });
   await becomes(async () => (await lastCells(page))[0], 'new');
-  for (const tab of ['partitions', 'groups', 'settings', 'permissions']) {
+  for (const tab of ['partitions', 'groups', 'clients', 'settings', 'permissions']) {
     await visit(page, `#/topics/${topic}/${tab}`);
     assert.equal(await page.getByRole('alert').count(), 0, tab);
   }

@@ -109,6 +109,7 @@ def keys() -> None:
     assert call("describeErasures", body=selection, omit_keys=True)["keys"][0]["key"] is None
     assert call("listErasures")["items"][0]["topic"] == "accounts"
     call("describeKeyIndex", "accounts")
+    assert call("listTopicClients", "accounts")["clients"]
 
 
 def queues() -> None:

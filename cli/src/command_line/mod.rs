@@ -11,9 +11,9 @@ pub(crate) mod tips;
 
 use crate::command_line::args::{Common, Given, VERSION};
 use crate::commands::{
-    acl, apply, archive, autopilot, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug,
-    dev, docs, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema, table,
-    topic, txn, user, verify, whoami,
+    acl, apply, archive, autopilot, bench, broker, broker_admin, cert, client, cluster, completion, config, consume,
+    debug, dev, docs, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema,
+    space, table, topic, txn, user, verify, whoami,
 };
 use crate::failure::{Failure, Outcome};
 use clap::error::ErrorKind;
@@ -92,10 +92,14 @@ pub(crate) enum Command {
     Acl(acl::AclCommand),
     #[command(subcommand, alias = "quotas")]
     Quota(quota::QuotaCommand),
+    #[command(subcommand, alias = "spaces")]
+    Space(space::SpaceCommand),
     Apply(apply::ApplyArgs),
     Export(export::ExportArgs),
     #[command(subcommand, alias = "certs")]
     Cert(cert::CertCommand),
+    #[command(subcommand, alias = "clients")]
+    Client(client::ClientCommand),
     Whoami(whoami::WhoamiArgs),
     Doctor(doctor::DoctorArgs),
     #[command(subcommand, alias = "profiles")]

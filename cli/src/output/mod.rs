@@ -10,6 +10,7 @@ pub(crate) mod shell;
 pub(crate) mod status;
 pub(crate) mod stdio;
 pub(crate) mod template;
+pub(crate) mod usage;
 pub(crate) mod wrap;
 mod yaml;
 

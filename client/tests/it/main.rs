@@ -26,6 +26,7 @@ mod schemas;
 mod security;
 mod transactions;
 mod undeleting;
+mod usage;
 
 // The examples of `docs/build/rust-client.md`, and the check that all public futures are `Send`.
 mod client_page;

@@ -12,6 +12,7 @@ use flowstone_client::schemas::{
     Schemas, Source,
 };
 use flowstone_client::security::{AccessTest, Acl, Operation, PrincipalChange, QuotaKind, Resource};
+use flowstone_client::spaces::{AlterSpace, NewSpace, Spaces};
 use flowstone_client::{
     Admin, AlterClusterConfig, AlterQueue, AlterTopic, Client, Condition, Consumer, Cursor, Event, GroupConsumer, Keys,
     NewQueue, NewTopic, OffsetSpec, Position, Producer, Record, Result, Secret, Security, SeekQueue, StartAt,
@@ -365,6 +366,28 @@ fn security(security: Security, name: String, password: Secret) {
         security.list_copied_quotas().await?;
         security.test_access(AccessTest::new(&name, Operation::Describe, Resource::Cluster)).await?;
         security.list_denials().await
+    });
+}
+
+#[expect(dead_code, reason = "compiled, never run")]
+fn spaces(spaces: Spaces, name: String) {
+    spawnable(async move {
+        spaces.create(NewSpace::new(&name, &name)).await?;
+        spaces.alter(AlterSpace::new(&name)).await?;
+        spaces.delete(&name, false).await?;
+        spaces.list().await?;
+        spaces.list_without_use().await?;
+        spaces.describe(&name).await
+    });
+}
+
+#[expect(dead_code, reason = "compiled, never run")]
+fn usage(admin: Admin) {
+    spawnable(async move {
+        admin.list_topic_clients(&["t"], SOON).await?;
+        admin.list_topic_use(SOON).await?;
+        admin.sum_space_usage(SOON).await?;
+        admin.list_connections(None).await
     });
 }
 

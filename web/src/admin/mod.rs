@@ -21,12 +21,14 @@ mod queues;
 mod quotas;
 mod replicas;
 mod reset;
+mod spaces;
 mod subjects;
 mod topic_list;
 mod topics;
 mod transactions;
 mod trim;
 mod upgrade;
+mod usage;
 mod users;
 
 use http::Method;
@@ -54,6 +56,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::PATCH, "topics/{topic}", DRY_RUN, topics::alter),
         Route::new(Method::DELETE, "topics/{topic}", &["dry_run", "now"], topics::delete),
         Route::new(Method::GET, "topics/{topic}/index", NONE, topics::key_index),
+        Route::new(Method::GET, "topics/{topic}/clients", &["days"], usage::topic_clients),
         Route::new(Method::POST, "topics/{topic}/trim", DRY_RUN, trim::trim),
         Route::new(Method::POST, "topics/{topic}/acknowledge-loss", &["dry_run", "partition"], losses::acknowledge),
         Route::new(Method::POST, "topics/{topic}/restore", DRY_RUN, archive::restore_topic),
@@ -136,5 +139,10 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::GET, "quotas", list![], quotas::list),
         Route::new(Method::PATCH, "quotas/{entity}", NONE, quotas::alter),
         Route::new(Method::DELETE, "quotas/{entity}", NONE, quotas::delete),
+        Route::new(Method::GET, "spaces", list![], spaces::list),
+        Route::new(Method::POST, "spaces", DRY_RUN, spaces::create),
+        Route::new(Method::GET, "spaces/{space}", NONE, spaces::describe),
+        Route::new(Method::PATCH, "spaces/{space}", DRY_RUN, spaces::alter),
+        Route::new(Method::DELETE, "spaces/{space}", DRY_RUN, spaces::delete),
     ]
 }

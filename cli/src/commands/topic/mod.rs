@@ -2,6 +2,7 @@
 
 mod alter;
 pub(crate) mod change;
+mod clients;
 mod deleted;
 mod describe;
 mod freeze;
@@ -19,10 +20,12 @@ use crate::connect::connect;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::output::stdio::say;
 use crate::output::{self, Format, List, OneOrMore};
+use crate::values::moment;
 use crate::values::position::From;
 use crate::values::topics::{self, Topics};
 use clap::{Args, Subcommand};
 use flowstone_client::{Admin, ErrorCode, NewTopic};
+use std::time::Duration;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -48,7 +51,8 @@ Examples:
   flowstone topic list
   flowstone topic list 'orders.*' 'eu-(bills|users)'
   flowstone topic list -o name
-  flowstone topic list --deleted";
+  flowstone topic list --deleted
+  flowstone topic list --unused 30d";
 
 const DESCRIBE_EXAMPLES: &str = "\
 Examples:
@@ -92,6 +96,8 @@ pub(crate) enum TopicCommand {
     List(ListArgs),
     /// Show topics with their partitions and configuration
     Describe(DescribeArgs),
+    /// Show who has written and read a topic lately
+    Clients(clients::ClientsArgs),
     /// Change the configuration of topics, their number of replicas, or give them more partitions
     Alter(AlterArgs),
     /// Delete topics with all their records
@@ -152,6 +158,10 @@ pub(crate) struct ListArgs {
     /// List the deleted topics that can still come back, instead of the living ones
     #[arg(long, conflicts_with = "internal")]
     deleted: bool,
+    /// List the topics that nobody has used for this time, and those for which that is not known
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["internal", "deleted"],
+          value_parser = moment::parse_span_with_unit)]
+    unused: Option<Duration>,
 }
 
 #[derive(Args, Debug)]
@@ -245,6 +255,9 @@ pub(crate) async fn run(command: TopicCommand, common: &Common) -> Outcome {
     match command {
         TopicCommand::Create(args) => create(&client.admin(), &args, common.output).await,
         TopicCommand::List(args) if args.deleted => deleted::list(&client.admin(), &args.names, common).await,
+        TopicCommand::List(ListArgs { names, unused: Some(window), .. }) => {
+            clients::list_unused(&client.admin(), &names, window, common.output).await
+        }
         TopicCommand::List(args) => list(&client.admin(), &args, common.output).await,
         TopicCommand::Describe(args) => {
             let mut described = Vec::new();
@@ -253,6 +266,7 @@ pub(crate) async fn run(command: TopicCommand, common: &Common) -> Outcome {
             }
             output::print(common.output, &as_asked(&args.names, described))
         }
+        TopicCommand::Clients(args) => clients::list(&client.admin(), &args, common.output).await,
         TopicCommand::Alter(args) => alter::run(&client, &args, common.output).await,
         TopicCommand::Delete(args) => remove::delete(&client, &args, common).await,
         TopicCommand::Undelete(args) => deleted::undelete(&client.admin(), &args, common).await,

@@ -1,6 +1,6 @@
 //! Deletes topics and trims partitions. The commands first show what will be lost, and whether that can be undone.
 
-use super::{DeleteArgs, TrimArgs};
+use super::{DeleteArgs, TrimArgs, clients};
 use crate::command_line::args::Common;
 use crate::commands::queue::losses;
 use crate::commands::undoing::{Prospect, Thing};
@@ -115,6 +115,7 @@ pub(super) async fn delete(client: &Client, args: &DeleteArgs, common: &Common) 
         losses::warn_of_deletion(&admin, &Vec::from_iter(deleted.iter().map(|topic| topic.name.as_str()))).await;
     }
     if args.dry_run {
+        clients::warn_of_deletion(&admin, &Vec::from_iter(deleted.iter().map(|topic| topic.name.as_str()))).await;
         deleted.iter().for_each(|topic| say(format_args!("{} would be deleted", topic.describe())));
         if !deleted.is_empty() {
             Prospect::of(&admin, args.now).await.tell();

@@ -33,6 +33,7 @@ const TABS = [
   ['', 'Records'],
   ['partitions', 'Partitions'],
   ['groups', 'Groups'],
+  ['clients', 'Clients'],
   ['settings', 'Settings'],
   ['permissions', 'Permissions'],
 ];

@@ -2,6 +2,7 @@
 
 import { card } from '../../kit/layout.js';
 import { empty } from '../../kit/states.js';
+import { clientsTab } from './clients.js';
 import { pollTopic, topicPage } from './heading.js';
 import { topicList } from './list.js';
 import { partitionsTab } from './partitions.js';
@@ -12,6 +13,7 @@ import { groupsTab, permissionsTab, settingsTab } from './tabs.js';
 const TABS = new Map([
   ['partitions', partitionsTab],
   ['groups', groupsTab],
+  ['clients', clientsTab],
   ['settings', settingsTab],
   ['permissions', permissionsTab],
 ]);
