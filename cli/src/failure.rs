@@ -114,6 +114,7 @@ pub(crate) fn exit_of(error: &flowstone_client::Error) -> Exit {
         | ErrorCode::UnknownSchemaVersion
         | ErrorCode::UnknownSchema
         | ErrorCode::UnknownQueue
+        | ErrorCode::UnknownSpace
         | ErrorCode::UnknownTransaction => Exit::NotFound,
         ErrorCode::PermissionDenied | ErrorCode::Unauthenticated | ErrorCode::InternalTopic => Exit::Denied,
         ErrorCode::InvalidTopicName

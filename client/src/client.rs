@@ -22,6 +22,7 @@ use crate::queue::Queue;
 use crate::retry::FOREVER;
 use crate::schemas::Schemas;
 use crate::security::Security;
+use crate::spaces::Spaces;
 use crate::tls::Tls;
 use crate::waiting::{OnWait, Wait, Waits};
 
@@ -116,6 +117,11 @@ impl Client {
     /// Returns the API for users, roles, ACLs and quotas.
     pub fn security(&self) -> Security {
         Security::new(self.cluster.clone())
+    }
+
+    /// Returns the API for spaces, which give each team a prefix of names with limits and rules.
+    pub fn spaces(&self) -> Spaces {
+        Spaces::new(self.cluster.clone())
     }
 
     /// Returns the API for backups and restores.

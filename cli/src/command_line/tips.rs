@@ -128,6 +128,11 @@ const TIPS: &[Tip] = &[
         &["grant", "allow", "permissions"],
         "`flowstone acl allow` gives a permission, `flowstone role grant` a role",
     ),
+    Tip(
+        "",
+        &["team", "teams", "tenant", "tenants", "namespace", "namespaces"],
+        "`flowstone space` gives each team a prefix with limits, and `flowstone docs teams` has the steps",
+    ),
     Tip("", &["passwd", "password"], "`flowstone user passwd NAME` sets a password"),
     Tip("", &["tls", "ssl"], "`flowstone cert` creates certificates, and `flowstone docs security` has the steps"),
     Tip("", &["metrics", "logs", "monitor", "top"], "`flowstone docs monitoring` says where metrics and logs are"),

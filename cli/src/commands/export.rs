@@ -1,4 +1,4 @@
-//! `flowstone export`: prints a cluster's topics, queues, roles, ACLs, quotas and levels of compatibility as a file for `apply`.
+//! `flowstone export`: prints a cluster's topics, queues, roles, ACLs, quotas, spaces and levels of compatibility as a file for `apply`.
 
 mod left_out;
 
@@ -11,7 +11,7 @@ use crate::output::stdio::say;
 use crate::output::{self, Format};
 use clap::Args;
 
-/// Print topics, queues, their settings, roles, ACLs, quotas and the schemas' levels of compatibility as a file for `flowstone apply`
+/// Print topics, queues, their settings, roles, ACLs, quotas, spaces and the schemas' levels of compatibility as a file for `flowstone apply`
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:

@@ -173,6 +173,13 @@ impl RestoreTopic {
         self
     }
 
+    /// Sets whether the topic comes back even if it exceeds a limit of its [space](crate::spaces), or breaks a rule.
+    #[must_use]
+    pub fn beyond_limits(mut self, beyond_limits: bool) -> Self {
+        self.request.beyond_limits = beyond_limits;
+        self
+    }
+
     /// Sets whether to only check the request.
     #[must_use]
     pub fn validate_only(mut self, validate_only: bool) -> Self {
@@ -236,7 +243,8 @@ impl Archive {
     ///
     /// # Errors
     /// `TOPIC_ALREADY_EXISTS`; `UNKNOWN_TOPIC` if the backup lacks the topic; `INVALID_REQUEST` if the archive has no
-    /// such cluster or backup; `CORRUPT_LOG` if an object is missing, unless [`RestoreTopic::skip_lost`] is set.
+    /// such cluster or backup; `CORRUPT_LOG` if an object is missing, unless [`RestoreTopic::skip_lost`] is set;
+    /// `POLICY_VIOLATION` if the topic does not fit its space, unless [`RestoreTopic::beyond_limits`] is set.
     pub async fn restore_topic(&self, restore: RestoreTopic) -> Result<Restore> {
         self.restore_topic_boxed(restore.request).await
     }

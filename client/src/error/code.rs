@@ -256,6 +256,14 @@ error_codes! {
     TopicProtected = 150,
     /// The cluster has `delete.topic.enable=false`.
     TopicDeletionDisabled = 151,
+    /// No space has this name, or the client may not see it.
+    UnknownSpace = 160,
+    /// A space has this name already.
+    SpaceAlreadyExists = 161,
+    /// The request would break a rule of a space, or exceed its limit on partitions, groups or transactional ids.
+    PolicyViolation = 162,
+    /// The topic's space has used up its limit on disk space. Nothing was appended.
+    SpaceFull = 163,
 }
 
 impl ErrorCode {

@@ -3,6 +3,7 @@
 use super::document::Mistake;
 use super::queues::{PAUSED, Queue, QueueChange};
 use super::read::{File, Named};
+use super::spaces::{SpaceChange, keep_unnamed};
 use super::state::{Section, State, Topic};
 use crate::commands::queue::settings::DEAD_LETTERS;
 use crate::commands::topic::change::{Change, PROTECTED};
@@ -29,6 +30,8 @@ pub(super) enum Prune {
     Quotas,
     /// Levels of compatibility in the schema registry; the schemas stay
     Compatibility,
+    /// Spaces, and the owners, limits and rules of the file's spaces; the topics stay
+    Spaces,
 }
 
 impl Prune {
@@ -44,6 +47,7 @@ impl Prune {
             Prune::Acls => Section::Acls,
             Prune::Quotas => Section::Quotas,
             Prune::Compatibility => Section::Compatibility,
+            Prune::Spaces => Section::Spaces,
         }
     }
 }
@@ -67,6 +71,9 @@ pub(super) struct Diff {
     pub(super) quotas: BTreeMap<(String, QuotaKind), Option<u64>>,
     /// New levels of compatibility, by subject or globally; `None` removes one.
     pub(super) levels: BTreeMap<Option<String>, Option<Compatibility>>,
+    /// As in `altered`, a change may only spell a rule in another way.
+    pub(super) spaces: Vec<SpaceChange>,
+    pub(super) deleted_spaces: Vec<String>,
     /// Numbers of the things that stay although the file does not name them.
     pub(super) kept: BTreeMap<Prune, usize>,
     pub(super) warnings: Vec<String>,
@@ -91,6 +98,7 @@ pub(super) fn diff(file: &File, cluster: &State, prune: &[Prune]) -> Diff {
     diff.topics(file, cluster, prune);
     diff.queues(file, cluster, prune);
     diff.roles(wanted, cluster, prune);
+    diff.spaces(file, cluster, prune);
 
     diff.added_acls = wanted.acls.difference(&cluster.acls).cloned().collect();
     diff.removed_acls = diff.pruned(Prune::Acls, prune, cluster.acls.difference(&wanted.acls).cloned());
@@ -121,6 +129,13 @@ pub(super) fn diff(file: &File, cluster: &State, prune: &[Prune]) -> Diff {
 }
 
 impl Diff {
+    /// Returns the name of the space that `topic` has now, if that space is changed or deleted.
+    pub(super) fn changing_space(&self, cluster: &State, topic: &str) -> Option<String> {
+        let name = cluster.spaces.of_topic(topic)?;
+        let mut changing = self.spaces.iter().map(|change| &change.after.name).chain(&self.deleted_spaces);
+        changing.find(|changing| *changing == name).cloned()
+    }
+
     /// Returns the things that the file does not name, if their kind is pruned. Otherwise counts them as kept.
     fn pruned<T>(&mut self, kind: Prune, prune: &[Prune], unnamed: impl Iterator<Item = T>) -> Vec<T> {
         if prune.contains(&kind) {
@@ -240,6 +255,28 @@ impl Diff {
         }
         let unnamed = known.into_iter().map(|(name, _)| name).filter(|name| !wanted.contains_key(*name));
         self.deleted_queues = self.pruned(Prune::Queues, prune, unnamed.cloned());
+    }
+
+    fn spaces(&mut self, file: &File, cluster: &State, prune: &[Prune]) {
+        let (wanted, present) = (&file.state.spaces.by_name, &cluster.spaces);
+        for (name, space) in wanted {
+            let (before, mut after) = (present.by_name.get(name).cloned(), space.clone());
+            if let Some(before) = before.as_ref().filter(|_| !prune.contains(&Prune::Spaces))
+                && let kept @ 1.. = keep_unnamed(&mut after, before)
+            {
+                *self.kept.entry(Prune::Spaces).or_default() += kept;
+            }
+            let change = SpaceChange { line: file.lines.get(&Named::Space(name.clone())).copied(), before, after };
+            if !change.is_empty() {
+                self.spaces.push(change);
+            }
+        }
+        let unnamed = present.by_name.keys().filter(|name| !wanted.contains_key(*name));
+        let (copied, own): (Vec<_>, Vec<_>) = unnamed.cloned().partition(|name| present.copied.contains(name));
+        if !copied.is_empty() && prune.contains(&Prune::Spaces) {
+            self.warnings.push(format!("spaces that a mirror has copied are not pruned: {}", copied.join(", ")));
+        }
+        self.deleted_spaces = self.pruned(Prune::Spaces, prune, own.into_iter());
     }
 
     fn roles(&mut self, wanted: &State, cluster: &State, prune: &[Prune]) {

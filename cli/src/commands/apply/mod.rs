@@ -1,4 +1,4 @@
-//! `flowstone apply`: makes a cluster's topics, queues, roles, ACLs, quotas and levels of compatibility match a file.
+//! `flowstone apply`: makes a cluster's topics, queues, roles, ACLs, quotas, spaces and levels of compatibility match a file.
 //!
 //! `read` turns the file into a `State`, and `state` fetches the cluster's. `diff` compares the two. `plan` has the
 //! cluster check the result, and only then changes anything. `write` is the reverse of `read`, for `flowstone export`.
@@ -8,6 +8,7 @@ mod document;
 mod plan;
 mod queues;
 mod read;
+mod spaces;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
@@ -61,11 +62,17 @@ A file has any of these sections:
   [quotas]
   billing = { in = "10MB", connections = 100 }
 
+  [spaces.ads]
+  prefix = "ads."
+  owner = "Role:team-ads"
+  disk = "2TB"
+  require = ["replicas>=3"]
+
   [compatibility]
   global = "FULL"
   subjects.orders-value = "NONE""#;
 
-/// Make topics, queues, their settings, roles, ACLs, quotas and the schemas' levels of compatibility match a file
+/// Make topics, queues, their settings, roles, ACLs, quotas, spaces and the schemas' levels of compatibility match a file
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ApplyArgs {
@@ -96,7 +103,7 @@ pub(crate) async fn run(args: ApplyArgs, common: &Common) -> Outcome {
             "note: {copies} role(s), ACL(s) and quota(s) that a mirror has copied are left to its copier"
         ));
     }
-    let plan = Plan::check(&client, &file, diff::diff(&file, &cluster, &args.prune), described).await?;
+    let plan = Plan::check(&client, (&file, &cluster), diff::diff(&file, &cluster, &args.prune), described).await?;
     if !plan.diff.mistakes.is_empty() {
         return Err(refusal(&args.file, plan.diff.mistakes));
     }

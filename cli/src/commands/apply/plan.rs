@@ -4,8 +4,9 @@ use super::diff::Diff;
 use super::document::Mistake;
 use super::queues;
 use super::read::{File, Named};
-use super::state::{Described, Topic};
+use super::state::{Described, State, Topic};
 use crate::command_line::args::Common;
+use crate::commands::space::view;
 use crate::commands::topic::change::{self, Checked};
 use crate::commands::topic::retention::local_limit_warnings;
 use crate::commands::undoing::Thing;
@@ -14,7 +15,7 @@ use crate::output::stdio::say;
 use crate::values::principal::warn_if_open;
 use flowstone_client::schemas::{AlterSettings, Mode, Schemas};
 use flowstone_client::security::{Acl, PrincipalChange, Security};
-use flowstone_client::{Client, DeleteQueue, DeleteTopic, NewTopic};
+use flowstone_client::{Client, DeleteQueue, DeleteTopic, ErrorCode, NewTopic};
 
 /// Maximum number of ACLs or members of roles in one call, so that its changes fit into one batch of the metadata log.
 const CHANGES_PER_CALL: usize = 500;
@@ -51,14 +52,32 @@ fn refused(file: &File, topic: &str, failure: Failure) -> Outcome<Mistake> {
 }
 
 impl Plan {
-    /// Asks the cluster whether it would accept each change of a topic or a queue, and adds its refusals to the diff's mistakes.
-    /// Changes nothing.
-    pub(super) async fn check(client: &Client, file: &File, mut diff: Diff, mut described: Described) -> Outcome<Plan> {
-        let admin = client.admin();
+    /// Asks the cluster whether it would accept each change of a space, a topic or a queue, and adds its refusals to the
+    /// diff's mistakes. Changes nothing.
+    pub(super) async fn check(
+        client: &Client,
+        (file, cluster): (&File, &State),
+        mut diff: Diff,
+        mut described: Described,
+    ) -> Outcome<Plan> {
+        let (admin, spaces) = (client.admin(), client.spaces());
+        for space in &mut diff.spaces {
+            diff.mistakes.extend(space.check(&spaces, &mut diff.warnings).await?);
+        }
+        diff.spaces.retain(|space| !space.is_empty());
+        for name in &diff.deleted_spaces {
+            spaces.delete(name, true).await?;
+        }
         for (name, topic) in &diff.created {
             match admin.create_topic(new_topic(name, topic).validate_only(true)).await {
                 Ok(new) => diff.warnings.extend(local_limit_warnings(&new)),
-                Err(error) => diff.mistakes.push(refused(file, name, error.into())?),
+                Err(error) => match diff.changing_space(cluster, name) {
+                    // One file may raise a limit, and add the topics that need it.
+                    Some(space) if error.code() == ErrorCode::PolicyViolation => diff.warnings.push(format!(
+                        "topic {name} can be created only if the change of space {space} allows it: {error}"
+                    )),
+                    _ => diff.mistakes.push(refused(file, name, error.into())?),
+                },
             }
         }
         let moves_replicas = diff.altered.iter().any(|change| change.replicas.is_some());
@@ -126,9 +145,17 @@ impl Plan {
 
     /// Makes the changes, and begins the moves of replicas. Stops at the first failure.
     ///
-    /// Permissions change last, since the user may lose their own.
+    /// Existing spaces change first, to make room for the topics. New ones follow the topics, because an export may have
+    /// topics that are older than their space's rules. Permissions change last, since the user may lose their own.
     pub(super) async fn carry_out(&self, client: &Client, common: &Common) -> Outcome {
         let (admin, security, diff) = (client.admin(), client.security(), &self.diff);
+        let spaces = client.spaces();
+        for name in &diff.deleted_spaces {
+            spaces.delete(name, false).await?;
+        }
+        for space in diff.spaces.iter().filter(|space| space.before.is_some()) {
+            space.send(&spaces, false).await?;
+        }
         for (name, topic) in &diff.created {
             admin.create_topic(new_topic(name, topic)).await?;
         }
@@ -147,6 +174,13 @@ impl Plan {
         }
         for name in &diff.deleted {
             Thing::Topic.tell_undo(name, &admin.delete_topic_with(DeleteTopic::new(name)).await?, common);
+        }
+        for space in diff.spaces.iter().filter(|space| space.before.is_none()) {
+            // The check could not warn of the topics that are new or changed.
+            let warnings = view::warnings(&space.send(&spaces, false).await?);
+            for warning in warnings.iter().filter(|warning| !diff.warnings.contains(warning)) {
+                say(format_args!("warning: {warning}"));
+            }
         }
         for (subject, level) in &diff.levels {
             client.schemas().alter_settings(AlterSettings::new(subject.as_deref()).compatibility(*level)).await?;

@@ -2,6 +2,7 @@
 
 use super::document::{Mistake, Node, Parsed};
 use super::queues::Queue;
+use super::spaces;
 use super::state::{QUOTA_KEYS, Section, State, Topic};
 use crate::commands::acl::selection::{self, Action};
 use crate::commands::{quota, role};
@@ -28,6 +29,7 @@ pub(super) enum Named {
     Quota(String, QuotaKind),
     /// The level of a subject, or the global one.
     Level(Option<String>),
+    Space(String),
 }
 
 /// The content of a file.
@@ -37,7 +39,7 @@ pub(super) struct File {
     pub(super) lines: BTreeMap<Named, usize>,
 }
 
-/// Reads a file. Fails with the first mistake of each topic, queue, role, ACL, quota and level.
+/// Reads a file. Fails with the first mistake of each topic, queue, role, ACL, quota, level and space.
 pub(super) fn read(bytes: &[u8]) -> Result<File, Vec<Mistake>> {
     let parsed = Parsed::of(bytes).map_err(|mistake| vec![mistake])?;
     let (mut file, mut mistakes) = (File::default(), Vec::new());
@@ -58,6 +60,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<File, Vec<Mistake>> {
                 Section::Acls => mistakes.extend(entry.elements().into_iter().filter_map(|acl| file.acl(acl).err())),
                 Section::Quotas => mistakes.extend(file.quotas(entry).err()),
                 Section::Compatibility => mistakes.extend(file.levels(entry)),
+                Section::Spaces => mistakes.extend(file.space(entry).err()),
             }
         }
     }
@@ -98,6 +101,13 @@ impl File {
             topics.elements().iter().map(|it| it.parse(|name| Ok(name.to_owned()))).collect::<Result<_, _>>()?;
         let settings = self.settings(config, |key| Named::QueueKey(name.to_owned(), key))?;
         self.state.queues.insert(name.to_owned(), Queue { topics, settings, has_hidden_topics: false });
+        Ok(())
+    }
+
+    fn space(&mut self, node: Node<'_>) -> Result<(), Mistake> {
+        self.note(Named::Space(node.key.to_owned()), node.key, node)?;
+        let space = spaces::read(node, &self.state.spaces)?;
+        self.state.spaces.by_name.insert(space.name.clone(), space);
         Ok(())
     }
 
@@ -220,7 +230,8 @@ impl File {
             let Some(limit) = limit else { continue };
             self.note(Named::Quota(entity.clone(), kind), &format!("{key} of {entity}"), limit)?;
             let is_size = matches!(kind, QuotaKind::BytesIn | QuotaKind::BytesOut);
-            let is_possible = is_size || kind == QuotaKind::Requests || quota::client_id_and_user(&entity).is_none();
+            let is_of_connections = matches!(kind, QuotaKind::Connections | QuotaKind::ConnectionRate);
+            let is_possible = !is_of_connections || quota::client_id_and_user(&entity).is_none();
             let value = limit.parse(|text| match positive(text) {
                 _ if !is_possible => Err("a connection has no client id; set this for a user or an address".to_owned()),
                 Err(_) if is_size => quota::byte_rate(text),

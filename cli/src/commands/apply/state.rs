@@ -1,6 +1,8 @@
-//! The topics, queues, roles, ACLs, quotas and levels of compatibility of a cluster or a file, and how a cluster's are fetched.
+//! The topics, queues, roles, ACLs, quotas, spaces and levels of compatibility of a cluster or a file, and how a
+//! cluster's are fetched.
 
 use super::queues::{self, Queue};
+use super::spaces::{self, KnownSpaces};
 use crate::failure::{Exit, Failure, Outcome};
 use crate::values::principal;
 use clap::ValueEnum;
@@ -14,12 +16,14 @@ use std::collections::{BTreeMap, BTreeSet};
 const DESCRIBED_AT_ONCE: usize = 16;
 
 /// The keys of quotas in a file. They are the flags of `quota set`.
-pub(super) const QUOTA_KEYS: [(&str, QuotaKind); 5] = [
+pub(super) const QUOTA_KEYS: [(&str, QuotaKind); 7] = [
     ("in", QuotaKind::BytesIn),
     ("out", QuotaKind::BytesOut),
     ("requests", QuotaKind::Requests),
     ("connections", QuotaKind::Connections),
     ("connection-rate", QuotaKind::ConnectionRate),
+    ("mutation-rate", QuotaKind::MutationRate),
+    ("request-percentage", QuotaKind::RequestPercentage),
 ];
 
 /// A section of the file.
@@ -31,11 +35,19 @@ pub(crate) enum Section {
     Acls,
     Quotas,
     Compatibility,
+    Spaces,
 }
 
 impl Section {
-    pub(crate) const ALL: [Section; 6] =
-        [Section::Topics, Section::Queues, Section::Roles, Section::Acls, Section::Quotas, Section::Compatibility];
+    pub(crate) const ALL: [Section; 7] = [
+        Section::Topics,
+        Section::Queues,
+        Section::Roles,
+        Section::Acls,
+        Section::Quotas,
+        Section::Compatibility,
+        Section::Spaces,
+    ];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -45,6 +57,7 @@ impl Section {
             Section::Acls => "acls",
             Section::Quotas => "quotas",
             Section::Compatibility => "compatibility",
+            Section::Spaces => "spaces",
         }
     }
 }
@@ -63,9 +76,12 @@ pub(crate) struct State {
     /// Pairs of a role and one of its members.
     pub(super) members: BTreeSet<(String, String)>,
     pub(super) acls: BTreeSet<Acl>,
+    /// Whether the cluster may have further ACLs, because the user sees only those of the spaces that it owns.
+    pub(super) has_hidden_acls: bool,
     /// Limits, by entity and kind.
     pub(super) quotas: BTreeMap<(String, QuotaKind), u64>,
     pub(super) levels: Levels,
+    pub(super) spaces: KnownSpaces,
 }
 
 /// The levels of compatibility that are set in the schema registry, by subject. `None` has the global one.
@@ -111,10 +127,15 @@ impl State {
         let hidden = self.queues.extract_if(.., |_, queue| queue.has_hidden_topics);
         let queues = hidden
             .map(|(name, _)| format!("the file leaves out queue {name}, which has topics that are hidden from you"));
-        topics.into_iter().chain(users).chain(queues).collect()
+        let owned = (self.spaces.has_hidden || self.has_hidden_acls).then(|| {
+            "the file has no spaces or ACLs beyond the spaces that you own; ask for `describe` on the cluster"
+                .to_owned()
+        });
+        topics.into_iter().chain(users).chain(queues).chain(owned).collect()
     }
 
-    /// Takes `queues` and `compatibility` out of an export if they are empty, so that earlier releases can read the file.
+    /// Takes `queues`, `compatibility` and `spaces` out of an export if they are empty, so that earlier releases can read
+    /// the file.
     // COMPAT(0.2.0): It refuses a file with sections that it does not know.
     pub(crate) fn leave_out_empty_sections(&mut self) {
         if self.queues.is_empty() {
@@ -122,6 +143,9 @@ impl State {
         }
         if self.levels.is_empty() {
             self.sections.remove(&Section::Compatibility);
+        }
+        if self.spaces.by_name.is_empty() {
+            self.sections.remove(&Section::Spaces);
         }
     }
 
@@ -182,6 +206,7 @@ pub(crate) async fn fetch(
     }
     if sections.contains(&Section::Acls) {
         state.acls.extend(security.list_acls().await?);
+        state.has_hidden_acls = client.spaces().list_without_use().await.is_ok_and(|listed| !listed.is_complete);
     }
     if sections.contains(&Section::Quotas) {
         let quotas = security.list_quotas().await?;
@@ -189,6 +214,9 @@ pub(crate) async fn fetch(
     }
     if sections.contains(&Section::Compatibility) {
         state.levels = levels(&client.schemas()).await.map_err(|it| it.context("the levels of compatibility"))?;
+    }
+    if sections.contains(&Section::Spaces) {
+        state.spaces = spaces::fetch(&client.spaces()).await?;
     }
     Ok((state, described))
 }

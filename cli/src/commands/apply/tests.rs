@@ -30,9 +30,19 @@ billing = [
 [quotas]
 billing = { in = "10MB", out = "18446744073709551615", connection_rate = 5 }
 "10.0.0.7" = { connections = 100 }
+"ClientId:app" = { mutation-rate = 10, request-percentage = 50 }
 [compatibility]
 global = "full"
 subjects."orders.eu-value" = "NONE"
+[spaces.ads]
+prefix = "ads."
+owner = "Role:team-ads"
+partitions = 500
+disk = "2TB"
+transactional_ids = 0
+require = ["retention.ms<=2592000000", "replicas>=3"]
+[spaces.others]
+prefix = ""
 "#;
 
 fn state(text: impl AsRef<[u8]>) -> State {
@@ -45,7 +55,7 @@ fn compared(file: &str, cluster: &str, prune: &[Prune]) -> Diff {
 
 #[test]
 fn written_state_is_read_back_and_needs_no_change() {
-    for text in [SAMPLE, "[topics]\n[queues]\n[roles]\n[acls]\n[quotas]\n[compatibility]"] {
+    for text in [SAMPLE, "[topics]\n[queues]\n[roles]\n[acls]\n[quotas]\n[compatibility]\n[spaces]"] {
         let written = write(&state(text));
         assert_eq!(state(&written), state(text), "{written}");
         assert_eq!(compared(&written, text, Prune::value_variants()), Diff::default());
@@ -92,6 +102,11 @@ fn mistake_is_named_with_its_line() {
         (b"[compatibility]\nsubjects.a = \"both\"", Some(2), "one of NONE, BACKWARD"),
         (b"[compatibility]\nsubjects.\"\" = \"full\"", Some(2), "write a name"),
         (b"[compatibility]\na-value = \"full\"", Some(2), "global, subjects"),
+        (b"[spaces.a]\ndisk = 1", Some(1), "needs its prefix"),
+        (b"[spaces.a]\nprefix = 'a.*'", Some(2), "did you mean 'a.'"),
+        (b"[spaces.a]\nprefix = 'a'\n[spaces.b]\nprefix = 'a.b'", Some(4), "overlaps that of space a"),
+        (b"[spaces.a]\nprefix = 'a'\ndisk = 'much'", Some(3), "write a size"),
+        (b"[spaces.a]\nprefix = 'a'\nrequire = 'replicas'", Some(3), "KEY>=VALUE"),
     ] {
         let (mistakes, text) = (read(text).expect_err("a mistake"), String::from_utf8_lossy(text));
         assert!(matches!(&mistakes[..], [it] if it.line == line && it.what.contains(says)), "{text}: {mistakes:?}");
@@ -100,7 +115,8 @@ fn mistake_is_named_with_its_line() {
 
 #[test]
 fn only_pruned_kinds_are_removed() {
-    let file = "[topics.\"orders.eu\"]\n[queues]\n[roles]\nadmin = \"ann\"\n[acls]\n[quotas]\n[compatibility]";
+    let file =
+        "[topics.\"orders.eu\"]\n[queues]\n[roles]\nadmin = \"ann\"\n[acls]\n[quotas]\n[compatibility]\n[spaces]";
     let removed = |diff: &Diff| {
         let unset = diff.altered.iter().map(|change| change.unset.len()).sum();
         [
@@ -111,10 +127,11 @@ fn only_pruned_kinds_are_removed() {
             diff.removed_acls.len(),
             diff.quotas.len(),
             diff.levels.len(),
+            diff.deleted_spaces.len(),
         ]
     };
-    let (unpruned, all) = (compared(file, SAMPLE, &[]), [1, 2, 1, 3, 8, 4, 2]);
-    assert_eq!(removed(&unpruned), [0; 7]);
+    let (unpruned, all) = (compared(file, SAMPLE, &[]), [1, 2, 1, 3, 8, 4, 2, 2]);
+    assert_eq!(removed(&unpruned), [0; 8]);
     assert_eq!(Vec::from_iter(unpruned.kept.into_values()), all);
     for (at, kind) in Prune::value_variants().iter().enumerate() {
         let expected = std::array::from_fn(|other| if other == at { all[at] } else { 0 });
@@ -183,4 +200,30 @@ fn queue_with_hidden_topics_is_neither_pruned_nor_exported() {
         diff(&read(b"[queues.a]\ntopics = []").expect("a valid file"), &cluster, &[Prune::Queues, Prune::Settings]);
     assert_eq!((found.queues.len(), found.deleted_queues.len(), found.warnings.len()), (0, 0, 2));
     assert_eq!((cluster.leave_out().len(), cluster.queues.len()), (2, 0));
+}
+
+#[test]
+fn space_keeps_what_the_file_does_not_name_unless_it_is_pruned() {
+    let file = "[spaces.ads]\nprefix = 'ads.'\ndisk = '3TB'\nrequire = 'retention.ms <= 7d'";
+    let kept = compared(file, SAMPLE, &[]);
+    let after = &kept.spaces[0].after;
+    assert_eq!((after.limits.disk_bytes, after.limits.partitions), (Some(3_000_000_000_000), Some(500)));
+    assert_eq!(after.rules, ["replicas>=3", "retention.ms <= 7d"]);
+    // The owner, two limits, one rule, and the other space.
+    assert_eq!((after.owner.as_deref(), kept.kept[&Prune::Spaces]), (Some("Role:team-ads"), 5));
+    assert_eq!(kept.changing_space(&state(SAMPLE), "ads.clicks").as_deref(), Some("ads"));
+    assert_eq!(kept.changing_space(&state(SAMPLE), "bills"), None);
+
+    let pruned = compared(file, SAMPLE, &[Prune::Spaces]);
+    assert_eq!(pruned.spaces[0].after, state(file).spaces.by_name["ads"]);
+    assert_eq!(pruned.changing_space(&state(SAMPLE), "bills").as_deref(), Some("others"));
+}
+
+#[test]
+fn space_that_a_mirror_has_copied_is_not_pruned() {
+    let mut cluster = state("[spaces.copy]\nprefix = 'c'\n[spaces.own]\nprefix = 'o'");
+    cluster.spaces.copied.insert("copy".to_owned());
+    let found = diff(&read(b"[spaces]").expect("a valid file"), &cluster, &[Prune::Spaces]);
+    assert_eq!(found.deleted_spaces, ["own"]);
+    assert!(found.warnings[0].ends_with(": copy"), "{:?}", found.warnings);
 }

@@ -3,6 +3,7 @@
 use super::plan::Plan;
 use super::state::{State, Topic};
 use super::write::limit;
+use crate::commands::space;
 use crate::output::{Shown, moves};
 use serde::Serialize;
 
@@ -16,9 +17,10 @@ pub(super) struct Differences(pub(super) Vec<Difference>);
 pub(super) struct Difference {
     /// `add`, `change` or `remove`.
     action: &'static str,
-    /// `topic`, `partitions`, `replicas`, `setting`, `queue`, `queue-topic`, `queue-setting`, `role`, `acl`, `quota` or `compatibility`.
+    /// `topic`, `partitions`, `replicas`, `setting`, `queue`, `queue-topic`, `queue-setting`, `role`, `acl`, `quota`,
+    /// `compatibility`, `space` or `space-setting`.
     kind: &'static str,
-    /// Name of the topic, queue, role or subject, or the principal of the ACL or quota. Empty for the global level.
+    /// Name of the topic, queue, role, subject or space, or the principal of the ACL or quota. Empty for the global level.
     name: String,
     /// What the cluster has; `None` if the thing is added.
     from: Option<String>,
@@ -93,6 +95,17 @@ impl Differences {
         for (subject, level) in &diff.levels {
             let (from, to) = (cluster.levels.get(subject).map(ToString::to_string), level.map(|it| it.to_string()));
             all.push("compatibility", subject.as_deref().unwrap_or_default(), from, to);
+        }
+        for change in &diff.spaces {
+            // The first difference of a new space is its prefix.
+            let parts = space::view::differences(change.before.as_ref(), &change.after);
+            for (at, (from, to)) in parts.into_iter().enumerate() {
+                let kind = if at == 0 && change.before.is_none() { "space" } else { "space-setting" };
+                all.push(kind, &change.after.name, from, to);
+            }
+        }
+        for name in &diff.deleted_spaces {
+            all.push("space", name, Some("with its limits and its owner's rights; the topics stay".to_owned()), None);
         }
         all
     }

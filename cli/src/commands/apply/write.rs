@@ -1,5 +1,6 @@
 //! Writes a cluster's state as the file that `flowstone apply` reads.
 
+use super::spaces;
 use super::state::{QUOTA_KEYS, Section, State};
 use crate::commands::acl::selection;
 use crate::commands::quota;
@@ -27,6 +28,7 @@ pub(crate) fn write(state: &State) -> String {
                 }
             }
             Section::Acls => acls(state, &mut lines),
+            Section::Spaces => lines.extend(state.spaces.by_name.values().flat_map(spaces::write)),
             Section::Compatibility => lines.extend(state.levels.iter().map(|(subject, level)| match subject {
                 Some(subject) => format!("subjects.{} = \"{level}\"", Key::new(subject)),
                 None => format!("global = \"{level}\""),

@@ -36,6 +36,9 @@ pub(crate) struct TopicArgs {
     /// Also give consumer groups the offsets that they had in it; stop their consumers first
     #[arg(long)]
     with_groups: bool,
+    /// Restore it even if it exceeds a limit of its space, or breaks a rule
+    #[arg(long)]
+    beyond_limits: bool,
     #[command(flatten)]
     how: How,
     /// Only check the backup, and show what would be restored
@@ -46,7 +49,7 @@ pub(crate) struct TopicArgs {
 #[derive(Args, Debug)]
 #[command(mut_group("How", |how| how.requires("cluster")), after_help = "\
 Run it against a new cluster of any size, without topics, whose brokers have the old cluster's `archive.url`. It restores topics,
-the offsets of groups, users, permissions, quotas and settings. The old cluster may still run: it loses nothing.
+the offsets of groups, users, permissions, quotas, spaces and settings. The old cluster may still run: it loses nothing.
 
 Examples:
   flowstone cluster restore                      # list the other clusters in the archive
@@ -94,6 +97,7 @@ pub(crate) async fn topic(client: &Client, args: TopicArgs, format: Format) -> O
     let name = args.new_name.clone().unwrap_or_else(|| args.topic.clone());
     let How { at, read, skip_lost, without_erasures } = args.how;
     let request = RestoreTopic::new(&args.topic).new_name(&name).with_groups(args.with_groups);
+    let request = request.beyond_limits(args.beyond_limits);
     let request =
         request.read(read).skip_lost(skip_lost).without_erasures(without_erasures).validate_only(args.dry_run);
     let request = at.into_iter().fold(request, RestoreTopic::at);
@@ -105,6 +109,7 @@ pub(crate) async fn topic(client: &Client, args: TopicArgs, format: Format) -> O
              that topic first. `flowstone backup list --topic {}` shows the backups of each topic that had the name",
             args.topic
         )),
+        ErrorCode::PolicyViolation => Failure::failed(format!("{error}; --beyond-limits restores the topic anyway")),
         _ => error.into(),
     })?;
     output::print(format, &restored)?;

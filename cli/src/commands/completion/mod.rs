@@ -85,6 +85,7 @@ pub(crate) fn kind_of(group: &str, command: &str, id: &str) -> Option<Kind> {
         (_, _, "profile" | "profile_name") => Kind::Profile,
         ("archive" | "backup", _, "cluster") | (_, "restore", "cluster") => Kind::ArchivedCluster,
         ("mirror", _, "mirror") => Kind::Mirror,
+        ("space", _, "space") => Kind::Space,
         ("backup", _, "hold") => Kind::Hold,
         _ => return None,
     })
@@ -115,6 +116,7 @@ mod tests {
             (&["user", "passwd"], "principal"),
             (&["acl", "allow"], "topics"),
             (&["quota", "set"], "entity"),
+            (&["space", "alter"], "space"),
             (&["profile", "use"], "profile_name"),
             (&["cluster", "restore"], "cluster"),
             (&["backup", "list"], "cluster"),

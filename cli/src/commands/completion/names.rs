@@ -27,6 +27,7 @@ pub(crate) enum Kind {
     ArchivedCluster,
     Hold,
     Mirror,
+    Space,
     Subject,
 }
 
@@ -76,6 +77,9 @@ pub(crate) async fn listed(kind: Kind, common: &Common, timeout: Duration) -> Op
             }
             Kind::Hold => client.archive().list_backups(None).await?.holds.into_iter().map(|hold| hold.name).collect(),
             Kind::Mirror => client.mirrors().list().await?.into_iter().map(|mirror| mirror.name).collect(),
+            Kind::Space => {
+                client.spaces().list_without_use().await?.spaces.into_iter().map(|it| it.space.name).collect()
+            }
             Kind::Subject if client.schemas().is_in_use().await? => {
                 client.schemas().subjects(ListSubjects::default()).await?.into_iter().map(|it| it.name).collect()
             }

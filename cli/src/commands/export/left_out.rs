@@ -35,7 +35,7 @@ async fn held(client: &Client, topics: &[TopicDescription], kind: Kind) -> Resul
     Ok(match kind {
         // `State::leave_out` names the mirror topics and the users, also with `--only`.
         Kind::Topics | Kind::Users => None,
-        Kind::TopicSettings | Kind::Queues | Kind::Roles | Kind::Acls | Kind::Quotas => None,
+        Kind::TopicSettings | Kind::Queues | Kind::Roles | Kind::Acls | Kind::Quotas | Kind::Spaces => None,
         Kind::Records => {
             let filled = topics.iter().filter(|it| it.partitions.iter().any(|it| it.records > 0 || it.error.is_some()));
             some_of(filled.map(|topic| &topic.name))
@@ -69,6 +69,10 @@ async fn held(client: &Client, topics: &[TopicDescription], kind: Kind) -> Resul
             Err(error) if error.code() == flowstone_client::ErrorCode::Unsupported => None,
             listed => some_of(std::collections::BTreeSet::from_iter(listed?.topics.iter().map(|topic| &topic.name))),
         },
+        Kind::Usage => {
+            let topics = admin.list_all_topics().await?;
+            some_of(topics.iter().filter(|it| it.internal && it.name == "__usage").map(|it| &it.name))
+        }
         Kind::AuditLog => {
             some_of(admin.list_all_topics().await?.iter().map(|it| &it.name).filter(|it| *it == "__audit"))
         }
