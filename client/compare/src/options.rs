@@ -86,8 +86,10 @@ pub(crate) fn belongs_to_topics(kind: Kind) -> bool {
         | Kind::Roles
         | Kind::Acls
         | Kind::Quotas
+        | Kind::Spaces
         | Kind::ClusterSettings
         | Kind::AuditLog
+        | Kind::Usage
         | Kind::DeletedTopics => false,
     }
 }

@@ -1,21 +1,23 @@
-//! Copies users, ACLs and quotas: reads the source's lists, and hands them to the destination, which decides.
+//! Copies users, ACLs, quotas and spaces: reads the source's lists, and hands them to the destination, which decides.
 //!
 //! It has connections and a task of its own, so its trouble never holds back a record. It keeps nothing that matters:
 //! each pass compares everything.
 
 mod enforcement;
 mod reading;
+mod spaces;
 mod watch;
 
 use std::time::Duration;
 
-use flowstone_client::{Client, ClientBuilder, ErrorCode};
+use flowstone_client::{Client, ClientBuilder, ErrorCode, Security};
 use flowstone_coordination::access::CopyPlan;
 use flowstone_inventory::Kind;
 use flowstone_protocol::pb;
 
 use self::enforcement::Enforcement;
 use self::reading::Reader;
+use self::spaces::SourceSpaces;
 pub(crate) use self::watch::Watch;
 use crate::file::MirrorFile;
 use crate::task::gate::{Gate, NOT_CLEARED};
@@ -45,7 +47,7 @@ pub struct Pass {
     is_early: bool,
 }
 
-/// Copies the users, ACLs and quotas that a copier's file asks for.
+/// Copies the users, ACLs, quotas and spaces that a copier's file asks for.
 #[derive(Debug)]
 pub struct AccessCopier {
     mirror: String,
@@ -90,7 +92,7 @@ impl AccessCopier {
                 is_whole: self.is_whole,
                 ..request
             };
-            if let Err(error) = self.write(&request, &mut pass).await {
+            if let Err(error) = self.write(&request, read.spaces, &mut pass).await {
                 pass.has_ended = error.code() == ErrorCode::NotAMirror;
                 pass.is_early = error.code() == ErrorCode::UnknownTopic;
                 pass.failures.push(format!("at the destination: {error}"));
@@ -120,24 +122,27 @@ impl AccessCopier {
             is_whole: self.is_whole,
             ..request
         };
-        if let Err(error) = self.write(&request, &mut pass).await {
+        if let Err(error) = self.write(&request, read.spaces, &mut pass).await {
             pass.has_ended = error.code() == ErrorCode::NotAMirror;
             pass.failures.push(format!("at the destination: {error}"));
         }
         pass
     }
 
-    /// Replaces the users, ACLs and quotas of a former source that becomes a whole standby. So what was revoked since
-    /// the promotion is revoked there too. Does nothing unless the new source had got its own from a mirror, because the
-    /// former source may then have the only ones.
+    /// Replaces the users, ACLs, quotas and spaces of a former source that becomes a whole standby. So what was revoked
+    /// since the promotion is revoked there too. Does nothing unless the new source had got its own from a mirror, because
+    /// the former source may then have the only ones.
     #[inline(never)]
     pub fn reverse(&mut self, dry_run: bool) -> futures::future::BoxFuture<'_, Pass> {
         Box::pin(async move {
             let read = self.reader.read().await;
             let mut pass = Pass { failures: read.failures, ..Pass::default() };
-            let Some(mut request) = read.request.filter(|_| self.is_whole && !read.copied.is_empty()) else {
-                return pass;
-            };
+            let spaces = read.spaces.filter(|spaces| spaces.has_copies);
+            let has_copies = !read.copied.is_empty() || spaces.is_some();
+            let Some(mut request) = read.request.filter(|_| self.is_whole && has_copies) else { return pass };
+            if read.copied.is_empty() {
+                request.lists = None;
+            }
             if let Some(lists) = request.lists.as_mut().filter(|_| !read.copied.contains(&Kind::Users)) {
                 lists.principals = None;
             }
@@ -145,18 +150,35 @@ impl AccessCopier {
             request.validate_only = dry_run;
             request.is_whole = true;
             request.replaces_own = true;
-            if let Err(error) = self.write(&request, &mut pass).await {
+            if let Err(error) = self.write(&request, spaces, &mut pass).await {
                 pass.failures.push(format!("at the destination: {error}"));
             }
             pass
         })
     }
 
-    async fn write(&mut self, request: &pb::CopyAccessRequest, pass: &mut Pass) -> flowstone_client::Result<()> {
-        let security = match &self.destination {
-            Some(client) => client.security(),
-            None => self.destination.insert(self.builder.clone().connect().await?).security(),
+    async fn write(
+        &mut self,
+        request: &pb::CopyAccessRequest,
+        spaces: Option<SourceSpaces>,
+        pass: &mut Pass,
+    ) -> flowstone_client::Result<()> {
+        let destination = match &self.destination {
+            Some(client) => client.clone(),
+            None => self.destination.insert(self.builder.clone().connect().await?).clone(),
         };
+        Self::write_lists(&destination.security(), request, pass).await?;
+        match spaces {
+            Some(spaces) => spaces.write(&destination, request, pass).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn write_lists(
+        security: &Security,
+        request: &pb::CopyAccessRequest,
+        pass: &mut Pass,
+    ) -> flowstone_client::Result<()> {
         for _ in 0..STEPS_MAX {
             let step = security.copy_access(request).await?;
             pass.changes.extend(step.changes);

@@ -55,7 +55,7 @@ pub struct MirrorFile {
     pub topics: Names,
     /// The source's groups whose offsets to copy.
     pub groups: Names,
-    /// Whether users, ACLs and quotas are copied.
+    /// Whether users, ACLs, quotas and spaces are copied.
     pub access: AccessKinds,
     /// The registry whose schemas are imported.
     pub registry: Option<Remote>,

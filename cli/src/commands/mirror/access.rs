@@ -1,4 +1,4 @@
-//! What `mirror run --dry-run` and `mirror promote` say about users, ACLs and quotas.
+//! What `mirror run --dry-run` and `mirror promote` say about users, ACLs, quotas and spaces.
 
 use crate::command_line::args::Common;
 use crate::failure::{Failure, Outcome};

@@ -10,6 +10,7 @@ mod repair;
 mod reverse;
 pub(crate) mod run;
 mod schemas;
+mod spaces;
 mod starts;
 mod view;
 

@@ -74,6 +74,7 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
             ));
         }
         mirror.problems.iter().for_each(|problem| say(format_args!("warning: {}", printable(problem))));
+        super::spaces::warn(&client).await;
         return force_together(&client, &file, (names, copied), args, common).await;
     } else if args.dry_run {
         let warned = super::access::warn(&file, common).await;
@@ -86,6 +87,7 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
             .map_err(|failure| failure.context("nothing would be promoted"))?;
         check_positions(&client, &mirror, &file, &copied).await;
         super::queues::warn(&file, common).await;
+        super::spaces::warn(&client).await;
         before_promotion(&file, &selection, common).await;
         let stopped: String = copied.iter().copied().flat_map(stops).collect();
         if !stopped.is_empty() {
@@ -107,6 +109,7 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
         super::schemas::import(&file, false, common).await.map_err(|failure| failure.context("not promoted"))?;
         let warned = super::access::warn(&file, common).await;
         super::access::check_whole(&file, &warned).map_err(|failure| failure.context("not promoted"))?;
+        super::spaces::warn(&client).await;
         before_promotion(&file, &selection, common).await;
         confirm(&format!("Promote {what}? This cannot be undone."), args.yes)?;
         super::access::copy_last(&file, common, &warned).await.map_err(|failure| failure.context("not promoted"))?;

@@ -36,6 +36,7 @@ const FILL: &str = r#"
     a user create bob --role admin
     a acl allow ann read --topic '*'
     a quota set bob --in 10MB
+    a space create ads --prefix ads. --owner Role:team-ads --disk 1GB --require 'retention.ms<=30d'
     a cluster config set security.access=enforce
     a backup create
     b cluster restore "$(a archive status -o name)" --yes
@@ -112,6 +113,7 @@ fn case(kind: Kind) -> Option<(&'static str, &'static str, &'static str)> {
         Kind::Roles => ("describe --cluster", "b role grant auditors bob", "User:bob/Role:auditors"),
         Kind::Acls => ("describe --cluster", "a acl deny bob write --subject s", "User:bob/deny write subject \"s\""),
         Kind::Quotas => ("describe-configs --cluster", "b quota set bob --in 9MB", "User:bob/producer_byte_rate"),
+        Kind::Spaces => ("describe --cluster", "b space alter ads --disk 2GB", "ads/disk_bytes"),
         Kind::ClusterSettings => {
             ("describe-configs --cluster", "b cluster config set num.partitions=2", "num.partitions")
         }
@@ -125,7 +127,7 @@ fn case(kind: Kind) -> Option<(&'static str, &'static str, &'static str)> {
             "holed/0",
         ),
         Kind::Pins => ("describe --topic jobs", "b partition move jobs 0 --to 1", "jobs/0"),
-        Kind::AuditLog | Kind::DeletedTopics => return None,
+        Kind::AuditLog | Kind::Usage | Kind::DeletedTopics => return None,
     })
 }
 

@@ -19,5 +19,6 @@ mod replicas;
 mod retention;
 mod schemas;
 mod security;
+mod spaces;
 mod topics;
 mod undeleting;

@@ -32,7 +32,11 @@ impl<'a> Reader<'a> {
         let admin = client.admin();
         let login = admin.call_controller(&pb::WhoAmIRequest {}).await.map_err(why);
         let acls = admin.call_controller(&pb::ListAclsRequest { with_subjects: true }).await;
-        let acls = acls.map(|answer| answer.acls).map_err(why);
+        let mut acls = acls.map(|answer| answer.acls).map_err(why);
+        // An owner who may not describe the cluster gets only the ACLs of its spaces.
+        if acls.is_ok() && client.spaces().list_without_use().await.is_ok_and(|listed| !listed.is_complete) {
+            acls = Err("the login sees only the ACLs of its spaces; it needs `describe` on the cluster".to_owned());
+        }
         let topics = Topics::read(&admin, view, sight::hides(&login, &acls, ResourceType::Topic)).await;
         Self { client, registry, view, login, acls, topics }
     }
@@ -59,6 +63,7 @@ impl<'a> Reader<'a> {
             (Kind::Roles, _) => access::roles(admin).await,
             (Kind::Acls, _) => Ok(spelling::acls(self.acls.as_ref()?)),
             (Kind::Quotas, _) => access::quotas(admin).await,
+            (Kind::Spaces, _) => access::spaces(&self.client.spaces()).await,
             (Kind::ClusterSettings, _) => self.settings().await,
             (Kind::Erasures, _) => Ok(topics.erasures(admin).await),
             (Kind::LostRanges, _) => match self.login.as_ref()?.feature_level {
@@ -66,7 +71,7 @@ impl<'a> Reader<'a> {
                 _ => Err(format!("losses are not recorded below feature level {}", gates::LOST_RANGES)),
             },
             (Kind::Pins, _) => Ok(topics.pins()),
-            (Kind::AuditLog | Kind::DeletedTopics, _) => Err("it is not read".to_owned()),
+            (Kind::AuditLog | Kind::Usage | Kind::DeletedTopics, _) => Err("it is not read".to_owned()),
         }
     }
 

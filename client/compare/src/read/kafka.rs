@@ -77,10 +77,12 @@ impl<'a> Reader<'a> {
             (Kind::Users, _) => Ok(self.in_part(access::users(&mut self.link().await?).await?)),
             (Kind::Acls, _) => Ok(self.in_part(spelling::acls(self.acls.as_ref()?.as_deref().unwrap_or_default()))),
             (Kind::Quotas, _) => Ok(self.in_part(access::quotas(&mut self.link().await?).await?)),
-            (Kind::Roles | Kind::Pins, _) => self.of_kafka(Facts::absent(Absent::Kind("Kafka has none"))),
+            (Kind::Roles | Kind::Spaces | Kind::Pins, _) => {
+                self.of_kafka(Facts::absent(Absent::Kind("Kafka has none")))
+            }
             (Kind::ClusterSettings, _) => self.of_kafka(Facts::absent(Absent::Kind("Kafka has other settings"))),
             (Kind::Erasures | Kind::LostRanges, _) => self.of_kafka(Facts::default()),
-            (Kind::AuditLog | Kind::DeletedTopics, _) => Err("it is not read".to_owned()),
+            (Kind::AuditLog | Kind::Usage | Kind::DeletedTopics, _) => Err("it is not read".to_owned()),
         }
     }
 

@@ -10,6 +10,7 @@ use flowstone_inventory::census::COPIED;
 use flowstone_protocol::pb;
 
 use super::enforcement;
+use super::spaces::SourceSpaces;
 use crate::file::{AccessKinds, MirrorFile, Names};
 use crate::problems::some_of;
 use crate::source::{self, Broker, Cluster, ErrorKind, Link, Product, Source};
@@ -19,6 +20,8 @@ use crate::source::{self, Broker, Cluster, ErrorKind, Link, Product, Source};
 pub(super) struct Read {
     /// The source's part of a request; `None` if the source cannot be reached.
     pub(super) request: Option<pb::CopyAccessRequest>,
+    /// `None` if the copies of spaces are to stay as they are.
+    pub(super) spaces: Option<SourceSpaces>,
     pub(super) failures: Vec<String>,
     pub(super) problems: Vec<String>,
     pub(super) notes: Vec<String>,
@@ -81,6 +84,18 @@ impl Reader {
                 Err(why) => read.failures.push(format!("cannot read the source's `{SECURITY_ACCESS}`: {why}")),
             }
         }
+        if let (true, Product::Flowstone(census)) = (self.kinds.spaces, &product) {
+            // Without spaces, a copier need not reach the client port.
+            let spaces =
+                if census.has(Kind::Spaces.name()) { self.spaces(&cluster).await } else { Ok(SourceSpaces::default()) };
+            read.spaces =
+                spaces.map_err(|why| read.failures.push(format!("cannot read the source's spaces: {why}"))).ok();
+        }
+        if !(self.kinds.users || self.kinds.acls || self.kinds.quotas) {
+            read.request =
+                Some(pb::CopyAccessRequest { source_cluster_id: cluster.id.to_string(), ..Default::default() });
+            return Ok(());
+        }
         // `everything` asks only for what the source has and can hand out.
         let is_needless = self.everything && (has_no_users(&product) || matches!(product, Product::Kafka));
         if self.kinds.users && !is_needless {
@@ -108,6 +123,11 @@ impl Reader {
 
     async fn is_enforced(&mut self, cluster: &Cluster) -> Result<bool, String> {
         enforcement::is_enforced(&self.client(cluster).await?).await.map_err(|error| error.to_string())
+    }
+
+    async fn spaces(&mut self, cluster: &Cluster) -> Result<SourceSpaces, String> {
+        let client = self.client(cluster).await?;
+        SourceSpaces::read(&client).await.inspect_err(|_| self.source.forget_client())
     }
 
     async fn with_users(&mut self, cluster: &Cluster) -> Result<pb::CopyAccessRequest, String> {

@@ -34,7 +34,7 @@ const OAUTH_KEYS: &[&str] = &["url", "ca", "client_id", "client_secret_file", "s
 const DESTINATION_KEYS: &[&str] =
     &["server", "tls", "ca", "certificate", "key", "user", "password_file", "mechanism", "token_file"];
 const REGISTRY_KEYS: &[&str] = &["url", "ca", "user", "password_file", "token_file"];
-const ACCESS_KINDS: [&str; 3] = ["users", "acls", "quotas"];
+const ACCESS_KINDS: [&str; 4] = ["users", "acls", "quotas", "spaces"];
 const TLS_FILES: [&str; 3] = ["ca", "certificate", "key"];
 
 /// The table `to` of a copier's file.
@@ -55,6 +55,8 @@ pub struct AccessKinds {
     pub acls: bool,
     /// Quotas.
     pub quotas: bool,
+    /// Spaces. Only Flowstone has them.
+    pub spaces: bool,
 }
 
 impl AccessKinds {
@@ -186,7 +188,9 @@ fn token_url(text: &str) -> Result<Uri, String> {
 pub(super) fn access(top: &Table<'_>, from: Option<&SourceSettings>, to: Option<&Destination>) -> AccessKinds {
     let known = |name: &str| {
         let found = ACCESS_KINDS.into_iter().find(|known| known.eq_ignore_ascii_case(name));
-        found.ok_or_else(|| "write \"users\", \"acls\" or \"quotas\"; users come with their roles".to_owned())
+        found.ok_or_else(|| {
+            "write \"users\", \"acls\", \"quotas\" or \"spaces\"; users come with their roles".to_owned()
+        })
     };
     let everything = top.is_true("everything");
     let names = top.list("access", known).or(everything.then(|| ACCESS_KINDS.into())).unwrap_or_default();
@@ -194,6 +198,7 @@ pub(super) fn access(top: &Table<'_>, from: Option<&SourceSettings>, to: Option<
         users: names.contains(&"users"),
         acls: names.contains(&"acls"),
         quotas: names.contains(&"quotas"),
+        spaces: names.contains(&"spaces"),
     };
     if !kinds.is_empty() && !everything && top.has("prefix") {
         top.note("access", "`access` copies names as they are, so they would not fit `prefix`; remove one of the two");
@@ -217,7 +222,7 @@ pub(super) fn access(top: &Table<'_>, from: Option<&SourceSettings>, to: Option<
         };
         if to.is_some_and(is_exposed) {
             let text = "copying users would send the keys of passwords unencrypted; set `ca` or `tls = true` in `to`, or \
-                        leave them out with `access = [\"acls\", \"quotas\"]`";
+                        leave them out with `access = [\"acls\", \"quotas\", \"spaces\"]`";
             top.note(if top.has("access") { "access" } else { "everything" }, text);
         }
     }

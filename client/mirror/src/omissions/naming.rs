@@ -67,6 +67,7 @@ impl Holdings {
             Kind::Schemas | Kind::SchemaSettings => unless(has_schemas),
             Kind::Users | Kind::Roles => unless(file.access.users && !self.is_kafka),
             Kind::Acls => unless(file.access.acls),
+            Kind::Spaces => unless(file.access.spaces),
             Kind::Quotas if file.access.quotas => {
                 let answer = Answer::LeftOut("these names cannot have quotas in Flowstone");
                 let foreign = some_of(self.things.values(kind.name()).filter(|name| *name != UNNAMED));
@@ -78,7 +79,7 @@ impl Holdings {
             }
             Kind::Erasures if file.erasures && !self.cannot_erase => Vec::new(),
             Kind::Erasures | Kind::Pins => self.named(kind, answer, &|topic| file.topics.matches(topic)),
-            Kind::Quotas | Kind::AuditLog | Kind::DeletedTopics => unless(false),
+            Kind::Quotas | Kind::AuditLog | Kind::Usage | Kind::DeletedTopics => unless(false),
         }
     }
 

@@ -157,8 +157,10 @@ impl Survey {
                 // The listings have shown these.
                 Kind::Topics | Kind::TopicSettings | Kind::Records | Kind::LostRanges => continue,
                 Kind::GroupOffsets | Kind::Queues | Kind::QueueProgress => continue,
-                // A Flowstone cluster that keeps deleted topics has a census.
-                Kind::DeletedTopics => Some(false),
+                // A Flowstone cluster that keeps deleted topics, or that has spaces, has a census.
+                Kind::DeletedTopics | Kind::Spaces => Some(false),
+                // So has one that stores the use of its topics.
+                Kind::Usage => Some(false),
                 Kind::Schemas => has_registry.then_some(true),
                 Kind::SchemaSettings | Kind::ClusterSettings => None,
                 Kind::Users => link.password_users().await.ok().map(|users| !users.is_empty()),

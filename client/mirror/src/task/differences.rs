@@ -93,7 +93,7 @@ impl Comparer {
     }
 }
 
-/// Sorts a change that the destination would make to its users, ACLs or quotas.
+/// Sorts a change that the destination would make to its users, ACLs, quotas or spaces.
 fn add_access(change: &str, found: &mut Differences) {
     if let Some(acl) = change.strip_prefix("add ACL: ") {
         found.returning.push(format!("the ACL {acl}"));
@@ -103,7 +103,9 @@ fn add_access(change: &str, found: &mut Differences) {
         found.only_standby.push(user.to_owned());
     } else if let Some((user, _)) = change.split_once(": create") {
         found.returning.push(user.to_owned());
-    } else if !change.starts_with("adopt ACL: ") && !change.ends_with(": adopt") {
+    } else if !change.starts_with("adopt ACL: ")
+        && ![": adopt", ": change into a copy"].iter().any(|end| change.ends_with(end))
+    {
         let (whose, what) = change.split_once(": ").unwrap_or(("a user", change));
         found.returning.push(format!("another state of {whose}, for which the copier would {what}"));
     }

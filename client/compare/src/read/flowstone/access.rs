@@ -1,6 +1,7 @@
-//! Reads users, roles and quotas. A broker sends these lists whole, or refuses them.
+//! Reads users, roles, quotas and spaces. A broker sends these lists whole or refuses them, except for that of spaces.
 
-use flowstone_client::Admin;
+use flowstone_client::spaces::Limit;
+use flowstone_client::{Admin, ErrorCode, Spaces};
 use flowstone_protocol::pb;
 
 use crate::calls::{Known, why};
@@ -37,6 +38,35 @@ pub(super) async fn quotas(admin: &Admin) -> Known<Facts> {
     let mut facts = Facts::default();
     for quota in admin.call_controller(&pb::ListQuotasRequest {}).await.map_err(why)?.quotas {
         facts.text(&[&quota.entity, &quota.key], quota.value());
+    }
+    Ok(facts)
+}
+
+pub(super) async fn spaces(spaces: &Spaces) -> Known<Facts> {
+    let mut facts = Facts::default();
+    let listed = match spaces.list_without_use().await {
+        // COMPAT(0.4.0): It has no spaces.
+        Err(error) if error.code() == ErrorCode::Unsupported => return Ok(facts),
+        listed => listed.map_err(why)?,
+    };
+    if !listed.is_complete {
+        facts.gap(&[], "the login sees only the spaces that it owns; it needs `describe` on the cluster");
+    }
+    for space in listed.spaces.iter().map(|described| &described.space) {
+        let name = space.name.as_str();
+        facts.set(&[name], Value::Present);
+        facts.text(&[name, "prefix"], &space.prefix);
+        if let Some(owner) = &space.owner {
+            facts.text(&[name, "owner"], owner);
+        }
+        for limit in Limit::ALL {
+            if let Some(value) = space.limits.get(*limit) {
+                facts.text(&[name, limit.as_str()], value);
+            }
+        }
+        for rule in &space.rules {
+            facts.set(&[name, rule.as_str()], Value::Present);
+        }
     }
     Ok(facts)
 }
