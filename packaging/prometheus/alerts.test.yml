@@ -328,6 +328,32 @@ tests:
               description: Clients that need more of it are refused. The command names who uses most, and how to raise or free it.
               command: flowstone cluster limits -o wide
 
+  - name: a space warns at 80 % of a limit, and is critical when its disk is full
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_space_used{instance="a", space="ads", limit="disk_bytes"}', values: 79x9 80x9 100x9 }
+      - { series: 'flowstone_space_limit{instance="a", space="ads", limit="disk_bytes"}', values: 100x29 }
+      - { series: 'flowstone_space_full{instance="a", space="ads", limit="disk_bytes"}', values: 0x19 1x9 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: FlowstoneSpaceNearlyFull }
+      - eval_time: 19m
+        alertname: FlowstoneSpaceNearlyFull
+        exp_alerts:
+          - exp_labels: { severity: warning, space: ads, limit: disk_bytes }
+            exp_annotations:
+              summary: Space ads has used 80 % of its limit on disk_bytes
+              description: At the limit, its clients are refused. Its owner can free some, and an administrator can raise the limit.
+              command: flowstone space describe NAME
+      - { eval_time: 19m, alertname: FlowstoneSpaceFull }
+      - eval_time: 29m
+        alertname: FlowstoneSpaceFull
+        exp_alerts:
+          - exp_labels: { severity: critical, space: ads }
+            exp_annotations:
+              summary: Space ads is full
+              description: Its producers get SPACE_FULL until it has room again. Other spaces go on.
+              command: flowstone space describe NAME
+
   - name: a loss raises one alert until it is acknowledged, and a short trial one for ten minutes
     interval: 1m
     input_series:

@@ -424,6 +424,23 @@ groups:
           summary: "{{ $labels.limit }} is used up on {{ $labels.instance }}"
           description: Clients that need more of it are refused. The command names who uses most, and how to raise or free it.
           command: flowstone cluster limits -o wide
+      - alert: FlowstoneSpaceNearlyFull
+        expr: max by (space, limit) (flowstone_space_used / (flowstone_space_limit > 0)) >= 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Space {{ $labels.space }} has used 80 % of its limit on {{ $labels.limit }}"
+          description: At the limit, its clients are refused. Its owner can free some, and an administrator can raise the limit.
+          command: flowstone space describe NAME
+      # Only a full disk stops the clients that already run.
+      - alert: FlowstoneSpaceFull
+        expr: max by (space) (flowstone_space_full{limit="disk_bytes"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Space {{ $labels.space }} is full"
+          description: Its producers get SPACE_FULL until it has room again. Other spaces go on.
+          command: flowstone space describe NAME
       - alert: FlowstoneConnectionsRefused
         expr: rate(flowstone_connections_refused_total[5m]) > 0
         for: 5m

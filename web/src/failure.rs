@@ -140,6 +140,8 @@ fn status_of(code: ErrorCode, kind: ErrorKind) -> StatusCode {
         UnknownQueue => StatusCode::NOT_FOUND,
         QueueAlreadyExists | QueueFull | LockLost | RecordsLost => StatusCode::CONFLICT,
         TopicProtected | TopicDeletionDisabled => StatusCode::CONFLICT,
+        UnknownSpace => StatusCode::NOT_FOUND,
+        SpaceAlreadyExists | PolicyViolation => StatusCode::CONFLICT,
         KeyChanged => StatusCode::PRECONDITION_FAILED,
         OffsetOutOfRange => StatusCode::GONE,
         MessageTooLarge | BatchTooLarge | SchemaTooLarge => StatusCode::PAYLOAD_TOO_LARGE,

@@ -143,6 +143,11 @@ GET    denials                          | | cluster describe | 200
 GET    quotas                           | | cluster describe-configs | 200
 PATCH  quotas/guarded                   | {"requests":5} | cluster alter-configs | 200
 DELETE quotas/guarded                   | | cluster alter-configs | 200
+GET    spaces                           | | cluster describe | *
+POST   spaces?dry_run=true              | {"name":"other","prefix":"other."} | cluster alter | 200
+GET    spaces/guarded                   | | cluster describe | 200/404
+PATCH  spaces/guarded                   | {"limits":{"partitions":5}} | cluster alter | 200
+DELETE spaces/guarded?dry_run=true      | | cluster alter | 200
 "#;
 
 struct Request {
@@ -253,6 +258,7 @@ async fn every_route_needs_exactly_its_permissions() {
     admin.delete("topics/guarded").await.ok();
     admin.post("topics", json!({"name": NAME, "partitions": 1})).await.ok();
     admin.post("users", json!({"user": NAME, "no_password": true})).await.ok();
+    admin.post("spaces", json!({"name": NAME, "prefix": "team."})).await.ok();
     admin.post("topics/guarded/records", json!({"records": [{"key": "k", "value": "v"}]})).await.ok();
     let configs = json!({"flowstone.key.index": "true", "retention.ms": "-1"});
     admin.post("topics", json!({"name": "indexed", "partitions": 1, "configs": configs})).await.ok();

@@ -122,6 +122,7 @@ fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     broker.run(&["backup", "create"]).ok();
     create_mirror_topic(&broker);
     broker.run(&["queue", "create", "q", "--topic", "t", "--hold", "1GiB"]).ok();
+    broker.run(&["space", "create", "all", "--prefix", "", "--disk", "1GB"]).ok();
     // Cause an error, so that the metric for errors has a value.
     broker.run(&["topic", "delete", "nothing", "--yes"]).fails(3, &["nothing"]);
     ask_for_missing_topic(kafka);
@@ -135,6 +136,7 @@ fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
         "flowstone_queue_oldest_open_seconds{",
         "flowstone_kafka_errors_total{",
         "flowstone_autopilot_broker_load{",
+        "flowstone_space_used{",
     ]
     .iter()
     .all(|metric| text.contains(metric))

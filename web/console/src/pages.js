@@ -114,6 +114,13 @@ export const PAGES = [
     load: () => import('./pages/settings/index.js'),
   },
   {
+    name: 'spaces',
+    title: 'Spaces',
+    section: 'Access',
+    help: () => manualHref('operate/teams'),
+    load: () => import('./pages/spaces/index.js'),
+  },
+  {
     name: 'users',
     title: 'Users',
     section: 'Access',

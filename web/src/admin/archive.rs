@@ -72,6 +72,8 @@ struct TopicRestore {
     new_name: Option<Name>,
     #[serde(default)]
     with_groups: bool,
+    #[serde(default)]
+    beyond_limits: bool,
     #[serde(default, deserialize_with = "given")]
     at: Option<i64>,
     #[serde(default)]
@@ -161,9 +163,10 @@ pub(super) async fn release(call: Call) -> Answer {
 
 pub(super) async fn restore_topic(call: Call) -> Answer {
     let dry_run = call.is_dry_run()?;
-    let TopicRestore { cluster, backup, new_name, with_groups, at, read, skip_lost, without_erasures } =
+    let TopicRestore { cluster, backup, new_name, with_groups, beyond_limits, at, read, skip_lost, without_erasures } =
         call.json().await?;
     let restore = RestoreTopic::new(call.name("topic")).with_groups(with_groups).validate_only(dry_run);
+    let restore = restore.beyond_limits(beyond_limits);
     let restore = at
         .into_iter()
         .fold(restore.read(read).skip_lost(skip_lost).without_erasures(without_erasures), RestoreTopic::at);

@@ -9,6 +9,7 @@ mod groups;
 mod losses;
 mod mirrors;
 mod repairs;
+mod spaces;
 mod topics;
 
 use flowstone_test_support::until;
