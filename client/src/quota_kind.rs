@@ -19,12 +19,23 @@ pub enum QuotaKind {
     Connections,
     /// New connections per second.
     ConnectionRate,
+    /// Partitions that are created or deleted per second. Needs feature level 6.
+    MutationRate,
+    /// The broker's time for requests, in percent of one thread. Needs feature level 6.
+    RequestPercentage,
 }
 
 impl QuotaKind {
     /// All kinds of quota.
-    pub const ALL: &'static [Self] =
-        &[Self::BytesIn, Self::BytesOut, Self::Requests, Self::Connections, Self::ConnectionRate];
+    pub const ALL: &'static [Self] = &[
+        Self::BytesIn,
+        Self::BytesOut,
+        Self::Requests,
+        Self::Connections,
+        Self::ConnectionRate,
+        Self::MutationRate,
+        Self::RequestPercentage,
+    ];
 
     /// Returns the brokers' name for the limit, such as `producer_byte_rate`.
     pub const fn as_str(self) -> &'static str {
@@ -34,6 +45,8 @@ impl QuotaKind {
             Self::Requests => "requests",
             Self::Connections => "connections",
             Self::ConnectionRate => "connection_creation_rate",
+            Self::MutationRate => "controller_mutation_rate",
+            Self::RequestPercentage => "request_percentage",
         }
     }
 }

@@ -4,7 +4,8 @@
 use flowstone_broker_history::Recorder;
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::admin::{
-    brokers, config, deleted, describe, health, lost_ranges, move_list, partitions, topics, undelete, upgrade,
+    brokers, config, deleted, describe, health, lost_ranges, move_list, mutations, partitions, topics, undelete,
+    upgrade,
 };
 use flowstone_broker_node::metrics::Api;
 use flowstone_protocol::{Error, pb};
@@ -13,12 +14,12 @@ use crate::calls::{Call, unary_calls};
 
 pub(crate) const CALLS: &[Call] = unary_calls! {
     Api::Admin, node:
-    CreateTopicRequest => topics::create,
+    CreateTopicRequest => mutations::create,
     ListTopicsRequest => topics::list,
     DescribeTopicRequest => topics::describe_named,
     ListPartitionsRequest => describe::list_partitions,
-    AlterTopicRequest => topics::alter,
-    DeleteTopicRequest => topics::delete,
+    AlterTopicRequest => mutations::alter,
+    DeleteTopicRequest => mutations::delete,
     ListDeletedTopicsRequest => deleted::list,
     UndeleteTopicRequest => undelete::undelete,
     PurgeTopicRequest => deleted::purge,

@@ -3,6 +3,8 @@
 //! The token comes with every call, not once per connection: channels reconnect silently, and an HTTP/2 proxy may put
 //! several users on one connection.
 
+use std::time::Duration;
+
 use flowstone_broker_net::sockets::connections::ConnectionCalls;
 use flowstone_broker_net::sockets::receiving::PUBLIC;
 use flowstone_broker_node::access::{Access, Caller, Usage};
@@ -11,6 +13,16 @@ use flowstone_protocol::{Error, ErrorCode};
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, USER_AGENT};
 use http::request::Parts;
+
+/// The calls on which a lock, a membership or a transaction depends.
+const URGENT: [&str; 4] = [
+    "/flowstone.v1.Groups/Session",
+    "/flowstone.v1.Groups/CommitOffsets",
+    "/flowstone.v1.Queues/Work",
+    "/flowstone.v1.Transactions/EndTransaction",
+];
+/// Longest time for which the request quota delays such a call.
+const URGENT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Returns the connection on which a gRPC call arrived, after checking that it uses TLS if required.
 ///
@@ -71,7 +83,7 @@ pub(super) async fn authenticate(access: &Access, connection: &ConnectionCalls, 
     caller.set_client_id(client_id(&call.headers).unwrap_or_default());
     let wait = caller.throttle(Usage::Requests, 1);
     if !wait.is_zero() {
-        tokio::time::sleep(wait).await;
+        tokio::time::sleep(if URGENT.contains(&call.uri.path()) { wait.min(URGENT_WAIT_MAX) } else { wait }).await;
     }
     call.extensions.insert::<Caller>(caller);
     Ok(())

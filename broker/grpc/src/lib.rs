@@ -30,9 +30,12 @@ mod schemas;
 mod security;
 pub mod server;
 mod services;
+mod spaces;
 mod standard;
 mod stream_guard;
 mod stream_requests;
+mod throttle;
 mod transactions;
+mod usage;
 
 pub use calls::Parts;

@@ -31,7 +31,7 @@ use flowstone_broker_node::records::write::{Write, Writer};
 use flowstone_broker_node::routing::parse_tp;
 use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::partitioner::knows_only_murmur2;
-use flowstone_protocol::{Error, Timestamp, pb};
+use flowstone_protocol::{Error, Timestamp, TopicId, pb};
 use flowstone_replication::{Acks, Produced};
 use futures::Stream;
 use futures::task::AtomicWaker;
@@ -66,6 +66,8 @@ struct ProduceSession {
     /// Whether the most recently received produce request still occupies space in the receive buffer. That space is
     /// released once the thread that runs the partition (its shard) has reserved its own space for the request's batch.
     holds_last: bool,
+    /// The request that waits for a quota. No further one is read meanwhile.
+    waiting: Option<pb::ProduceRequest>,
     writer: Writer<Sender>,
     answers: Arc<Answers>,
     guard: StreamGuard,
@@ -124,6 +126,7 @@ impl ProduceSession {
             requests,
             held,
             holds_last: false,
+            waiting: None,
             answers: Arc::default(),
             ending: None,
         }
@@ -147,7 +150,18 @@ impl ProduceSession {
             if std::mem::take(&mut self.holds_last) {
                 self.held.release();
             }
-            if self.ending.is_some() || self.writer.is_full() || self.guard.is_throttled(cx) {
+            if self.ending.is_some() || self.writer.is_full() {
+                return;
+            }
+            let Poll::Ready(admitted) = self.guard.poll_line(cx) else { return };
+            if let Some(request) = self.waiting.take() {
+                match admitted {
+                    Ok(()) => self.take(request),
+                    Err(error) => self.ending = Some(Err(error)),
+                }
+                continue;
+            }
+            if self.guard.is_throttled(cx) {
                 return;
             }
             if turns == MESSAGES_PER_TURN {
@@ -164,14 +178,25 @@ impl ProduceSession {
                         unreadable(&status, "ProduceRequest", "limits.request_bytes", bytes_max).map_or(Ok(()), Err),
                     );
                 }
-                Poll::Ready(Some(Ok(request))) => self.take(request),
+                Poll::Ready(Some(Ok(request))) => self.receive(request),
             }
+        }
+    }
+
+    /// Charges a request and submits its batch, unless it must wait for a quota first.
+    fn receive(&mut self, request: pb::ProduceRequest) {
+        let topic = TopicId::from_slice(&request.topic_id);
+        let load = self.guard.load(&self.node, Usage::BytesIn, topic, request.batch.len());
+        if self.guard.lines_up(&load, &self.held) {
+            self.waiting = Some(request);
+        } else {
+            self.guard.charge_load(&load);
+            self.take(request);
         }
     }
 
     fn take(&mut self, request: pb::ProduceRequest) {
         self.node.metrics.received(Api::Produce, request.batch.len());
-        self.guard.charge(Usage::BytesIn, request.batch.len());
         self.guard.charge(Usage::Requests, 1);
         let acks = match request.acks() {
             pb::Acks::None => Acks::None,

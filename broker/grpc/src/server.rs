@@ -13,7 +13,7 @@ use flowstone_broker_net::sockets::connections::{Connections, GuardedSocket, Inc
 use flowstone_broker_net::sockets::guarded_calls::{CALL_ERRORS_MAX, GuardedCalls, HTTP2};
 use flowstone_broker_net::sockets::listener::Listener;
 use flowstone_broker_net::sockets::receiving::Receiving;
-use flowstone_broker_node::access::{Access, TOKEN_HEADER_BYTES};
+use flowstone_broker_node::access::{Access, Caller, TOKEN_HEADER_BYTES, Usage};
 use flowstone_broker_node::cluster::cluster_session::ClusterSession;
 use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;
 use flowstone_broker_node::readiness::Readiness;
@@ -29,6 +29,7 @@ use crate::callers::{authenticate, check_headers, check_transport};
 use crate::calls::Parts;
 use crate::early::{EarlyAdmin, RECOVER_PATH, starting};
 use crate::services::Services;
+use crate::throttle::timed;
 
 /// Maximum size of an HTTP/2 frame that clients may send. A request with the largest batch that a topic accepts by
 /// default fits into one frame, and so need not be copied.
@@ -78,7 +79,12 @@ impl Gate {
         match (self.services.get(), self.early.get()) {
             (Some(services), _) => {
                 authenticate(&self.access, &connection, &mut call).await?;
-                Ok(services.answer(http::Request::from_parts(call, body)).await)
+                let limited = call.extensions.get::<Caller>().filter(|it| it.limit(Usage::Time).is_some()).cloned();
+                let answer = services.answer(http::Request::from_parts(call, body));
+                Ok(match limited {
+                    Some(caller) => timed(caller, Box::pin(answer)).await,
+                    None => answer.await,
+                })
             }
             (None, Some(early)) if call.uri.path() == RECOVER_PATH => {
                 authenticate(&self.access, &connection, &mut call).await?;

@@ -1,13 +1,16 @@
 //! Controls a client's produce or fetch stream. Ends the stream when the broker stops or the client's login ends, and
 //! pauses the stream when a quota is used up.
 
+use std::future::ready;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use flowstone_broker_node::access::{Caller, Usage};
+use flowstone_broker_net::sockets::receiving::CallReservations;
+use flowstone_broker_node::access::{Caller, Load, ReadTurn, TopicRef, Usage, WriteTurn};
 use flowstone_broker_node::node::Node;
-use flowstone_protocol::Error;
+use flowstone_protocol::{Error, TopicId};
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use tokio::time::{Sleep, sleep};
@@ -22,7 +25,14 @@ pub(super) struct StreamGuard {
     pause: Option<Pin<Box<Sleep>>>,
     /// Total length of the stream's quota pauses that have not been reported to the client yet.
     unreported: Duration,
+    reads: ReadTurn,
+    writes: WriteTurn,
+    /// The turn of the request that waits before it writes, and since when it waits.
+    line: Option<(Turn, Instant)>,
 }
+
+/// Gives the pause after a request that has waited in line.
+type Turn = BoxFuture<'static, Result<Duration, Error>>;
 
 impl StreamGuard {
     pub(super) fn new(node: &Node, caller: &Caller) -> Self {
@@ -34,7 +44,15 @@ impl StreamGuard {
             };
             Some((event, (drained, watch)))
         });
-        Self { caller: caller.clone(), events: events.boxed(), pause: None, unreported: Duration::ZERO }
+        Self {
+            caller: caller.clone(),
+            events: events.boxed(),
+            pause: None,
+            unreported: Duration::ZERO,
+            reads: ReadTurn::default(),
+            writes: WriteTurn::default(),
+            line: None,
+        }
     }
 
     /// Returns whether the access rules have changed since the last call. The task is woken at the next change.
@@ -51,9 +69,62 @@ impl StreamGuard {
         Ok(has_changed)
     }
 
-    /// Charges bytes or requests to the client's quotas. Begins a pause if a quota is used up.
+    /// Returns the load of writing or reading `bytes` of a topic. The topic is `None` if its id is malformed.
+    pub(super) fn load(&self, node: &Node, usage: Usage, topic: Option<TopicId>, bytes: usize) -> Load {
+        self.caller.load(&node.table, usage, bytes, topic.map(|id| (TopicRef::Id(id), bytes)))
+    }
+
+    /// Charges bytes or requests to the client's own quotas. Begins a pause if a quota is used up.
     pub(super) fn charge(&mut self, usage: Usage, amount: usize) {
-        let wait = self.caller.throttle(usage, amount);
+        self.pause_for(self.caller.throttle(usage, amount));
+    }
+
+    /// Charges a load that is served at once. Begins a pause if a quota is used up.
+    pub(super) fn charge_load(&mut self, load: &Load) {
+        self.pause_for(self.caller.charge(load));
+    }
+
+    /// Like [`Self::charge_load`], for records that are sent.
+    pub(super) fn charge_read(&mut self, load: &Load) {
+        let pause = self.caller.charge(load);
+        if !pause.is_zero() {
+            self.reads.pause(pause, Instant::now());
+        }
+        self.pause_for(pause);
+    }
+
+    /// Returns whether the stream must pause before it sends records of `load`. The task is woken when the pause ends.
+    pub(super) fn must_wait_to_read(&mut self, load: &Load, cx: &mut Context<'_>) -> bool {
+        let wait = self.reads.wait(self.caller.owed(load), Instant::now());
+        self.pause_for(wait);
+        self.is_throttled(cx)
+    }
+
+    /// Returns whether the stream's newest request must wait before it writes `load`. If so, the load is charged when
+    /// [`Self::poll_line`] is ready, and the request's buffer space in `held` is free for other clients.
+    pub(super) fn lines_up(&mut self, load: &Load, held: &CallReservations) -> bool {
+        if !self.writes.must_wait(self.caller.owed(load)) {
+            return false;
+        }
+        held.free_oldest();
+        let turn = self.caller.line_up(load.clone()).unwrap_or_else(|error| Box::pin(ready(Err(error))));
+        self.line = Some((turn, Instant::now()));
+        true
+    }
+
+    /// Polls until the request that waits may start.
+    ///
+    /// # Errors
+    /// `OVERLOADED` if too many requests wait. The stream must end, since later requests must not pass this one.
+    pub(super) fn poll_line(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        let Some((turn, since)) = &mut self.line else { return Poll::Ready(Ok(())) };
+        let Poll::Ready(pause) = turn.poll_unpin(cx) else { return Poll::Pending };
+        self.unreported += since.elapsed();
+        self.line = None;
+        Poll::Ready(pause.map(|pause| self.pause_for(pause)))
+    }
+
+    fn pause_for(&mut self, wait: Duration) {
         if wait.is_zero() {
             return;
         }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use super::errors::code;
 use super::fetch_sessions::FetchSessions;
 use super::share::{ShareConnection, Shares};
-use super::throttle::Throttle;
+use super::throttle::{ReadPace, Throttle};
 
 /// The errors with which requests are refused at a limit. Their messages name the limit, and Kafka's codes do not.
 const AT_A_LIMIT: [Cause; 9] = [
@@ -52,6 +52,7 @@ pub(super) struct Call {
     pub(super) share_connection: Arc<ShareConnection>,
     /// How long the client must be throttled because this request exceeded its quotas.
     pub(super) throttle: Throttle,
+    pub(super) reads: Arc<ReadPace>,
 }
 
 impl Call {

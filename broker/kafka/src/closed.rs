@@ -33,7 +33,7 @@ pub(super) enum Closed {
     LoginFailed(String),
     #[error("the login has ended: {0}")]
     Revoked(String),
-    /// A connection quota is exceeded.
+    /// A connection quota is exceeded, or too many writes wait for a quota.
     #[error("{0}")]
     OverQuota(String),
     #[error(transparent)]

@@ -203,7 +203,7 @@ async fn quotas_of_users_addresses_and_defaults_are_set_described_and_removed() 
         (quota(&[ada, address], RATE, Some(1.0)), "exactly one"),
         (quota(&[("user", Some("*"))], RATE, Some(1.0)), "--entity-default"),
         (quota(&[("ip", Some("example"))], RATE, Some(1.0)), "example"),
-        (quota(&[ada], "request_percentage", Some(1.0)), "request_percentage"),
+        (quota(&[ada], "colour", Some(1.0)), "colour"),
         (quota(&[ada], RATE, Some(1.5)), "whole number"),
         (quota(&[ada], RATE, Some(f64::INFINITY)), "whole number"),
     ] {
@@ -216,7 +216,12 @@ async fn quotas_of_users_addresses_and_defaults_are_set_described_and_removed() 
         let request = DescribeClientQuotasRequest { components: types.iter().map(any).collect(), strict: false };
         assert_eq!(client.call(1, &request).await.error_code, code);
     }
-    assert_eq!(alter(client, quota(&[ada], "request_percentage", None), false).await.error_code, Code::NONE);
+    for key in ["request_percentage", "controller_mutation_rate"] {
+        assert_eq!(alter(client, quota(&[ada], key, Some(50.0)), false).await.error_code, Code::NONE);
+        assert_eq!(values(client, Some((ada, 0)), true).await.len(), 2);
+        assert_eq!(alter(client, quota(&[ada], key, None), false).await.error_code, Code::NONE);
+    }
+    assert_eq!(alter(client, quota(&[ada], "colour", None), false).await.error_code, Code::NONE);
     assert_eq!(alter(client, quota(&[ada], RATE, None), false).await.error_code, Code::NONE);
     assert_eq!(values(client, Some((("user", None), 2)), false).await, [3_000.0]);
 

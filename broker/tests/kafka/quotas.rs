@@ -3,15 +3,20 @@
 use std::time::{Duration, Instant};
 
 use flowstone_kafka::ErrorCode as Code;
-use flowstone_kafka::messages::{MetadataRequest, ProduceRequest, SaslAuthenticateRequest};
+use flowstone_kafka::messages::{
+    CreatableTopic, CreatePartitionsRequest, CreatePartitionsTopic, CreateTopicsRequest, DeleteTopicsRequest,
+    HeartbeatRequest, MetadataRequest, ProduceRequest, SaslAuthenticateRequest,
+};
+use flowstone_protocol::pb::admin_client::AdminClient;
+use flowstone_protocol::pb::spaces_client::SpacesClient;
 use flowstone_protocol::pb::{self, AclOperation, ResourceType};
 use flowstone_security::{Secret, plain};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::kafka::client::{Client, encoded, produce_request};
 use crate::kafka::secured::{PASSWORD, Secured, allow};
 use crate::kafka::secured_client::{ROOT, create_topic, fetch_request, start_secured};
-use crate::kafka::world::{batch, until};
+use crate::kafka::world::{batch, soon, until};
 
 /// Starts a broker with the topic `orders`, which all users may use. Sets the quota `key` to `value` for each of the
 /// users `ada` and `bob`.
@@ -53,21 +58,24 @@ async fn producer_over_its_quota_is_answered_told_to_pause_and_paused() {
 }
 
 #[tokio::test]
-async fn consumer_over_its_quota_is_paused_and_gets_nothing_on_a_new_connection() {
+async fn consumer_over_its_quota_gets_no_records_on_any_connection_but_other_answers() {
     let secured = started("consumer_byte_rate", 1_000).await;
     let (mut root, request) = (Client::certified(&secured, ROOT).await, fetch_request("orders", Default::default()));
     root.call(9, &produce(2_000)).await;
     let (mut bob, began) = (Client::certified(&secured, "bob").await, Instant::now());
     bob.call(12, &request).await;
-    assert_eq!(bob.sees("orders").await, Code::NONE);
+    until("further records", async || bob.call(12, &request).await.responses.pop()).await;
     assert!(began.elapsed() >= Duration::from_secs(1));
 
     root.call(9, &produce(100_000)).await;
-    let first = Client::certified(&secured, "ada").await.call(12, &request).await;
+    let mut ada = Client::certified(&secured, "ada").await;
+    let first = ada.call(12, &request).await;
     assert!(first.responses[0].partitions[0].records.as_ref().is_some_and(|records| records.len() > 100_000));
     let second = Client::certified(&secured, "ada").await.call(12, &request).await;
     assert!(first.throttle_time_ms > 0 && second.throttle_time_ms > 0);
     assert_eq!(second.responses, []);
+    assert_eq!(ada.sees("orders").await, Code::NONE);
+    assert_eq!(ada.call(12, &request).await.responses, [], "the other request has not waited for the debt");
 }
 
 #[tokio::test]
@@ -102,4 +110,122 @@ async fn connection_over_the_quota_is_closed_without_an_error_code() {
         client.socket.read_u8().await.ok()
     })
     .await;
+}
+
+/// Creates the space `shop`, to which `orders` belongs.
+async fn create_space(secured: &Secured, limits: pb::SpaceLimits) {
+    let space = pb::Space { name: "shop".into(), prefix: "ord".into(), limits: Some(limits), ..Default::default() };
+    let request = pb::CreateSpaceRequest { space: Some(space), validate_only: false };
+    SpacesClient::new(secured.local.clone()).create_space(request).await.expect("the space is created");
+}
+
+#[tokio::test]
+async fn producer_that_reconnects_waits_for_the_debt_of_its_last_connection() {
+    let secured = started("producer_byte_rate", 100_000).await;
+    let began = Instant::now();
+    for offset in 0..3 {
+        let response = Client::certified(&secured, "ada").await.call(9, &produce(100_000)).await;
+        let answer = &response.responses[0].partition_responses[0];
+        assert_eq!((answer.error_code, answer.base_offset), (Code::NONE, offset));
+    }
+    assert!(began.elapsed() >= Duration::from_secs(1));
+
+    // A write that expects no response is not lost because its connection closes while it waits.
+    let mut ada = Client::certified(&secured, "ada").await;
+    ada.send(9, &ProduceRequest { acks: 0, ..produce(1) }).await;
+    ada.socket.shutdown().await.expect("closed");
+    let mut root = Client::certified(&secured, ROOT).await;
+    let request = fetch_request("orders", Default::default());
+    until("the write", async || {
+        (root.call(12, &request).await.responses[0].partitions[0].high_watermark == 4).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn heartbeat_passes_the_pause_of_its_connection() {
+    let secured = started("producer_byte_rate", 1_000).await;
+    let mut ada = Client::certified(&secured, "ada").await;
+    assert!(ada.call(9, &produce(100_000)).await.throttle_time_ms > 0);
+    let began = Instant::now();
+    let response = ada.call(4, &HeartbeatRequest { group_id: "billing".into(), ..Default::default() }).await;
+    assert!(response.throttle_time_ms == 0 && began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
+}
+
+#[tokio::test]
+async fn users_share_the_rates_of_a_space_and_strangers_take_nothing_of_them() {
+    let secured = start_secured(&[]).await;
+    create_topic(&secured, "orders").await;
+    create_topic(&secured, "mail").await;
+    let acls = [("ada", "orders"), ("bob", "orders"), ("bob", "mail")];
+    secured.add_acls(acls.map(|(user, topic)| allow(user, AclOperation::All, ResourceType::Topic, topic)).into()).await;
+    let limits =
+        pb::SpaceLimits { in_bytes_per_second: Some(1_000), out_bytes_per_second: Some(1_000), ..Default::default() };
+    create_space(&secured, limits).await;
+    let mut bob = Client::certified(&secured, "bob").await;
+    assert_eq!(Client::certified(&secured, "eve").await.call(9, &produce(100_000)).await.throttle_time_ms, 0);
+    assert_eq!(bob.call(9, &produce(1)).await.throttle_time_ms, 0);
+
+    assert!(Client::certified(&secured, "ada").await.call(9, &produce(15_000)).await.throttle_time_ms > 0);
+    assert_eq!(bob.call(9, &produce_request("mail", 0, batch(&["other space"]))).await.throttle_time_ms, 0);
+    assert!(bob.call(9, &produce(1)).await.throttle_time_ms > 0);
+
+    let request = fetch_request("orders", Default::default());
+    let first = Client::certified(&secured, "ada").await.call(12, &request).await;
+    let mut bob = Client::certified(&secured, "bob").await;
+    let second = bob.call(12, &request).await;
+    assert!(first.throttle_time_ms > 0 && second.throttle_time_ms > 0);
+    assert_eq!((first.responses.len(), second.responses.len()), (1, 0));
+    assert_eq!(bob.call(12, &fetch_request("mail", Default::default())).await.responses.len(), 1);
+}
+
+#[tokio::test]
+async fn mutations_over_the_quota_are_refused_or_paused_by_version() {
+    let secured = started("controller_mutation_rate", 1).await;
+    secured.add_acls(vec![allow("ada", AclOperation::All, ResourceType::Topic, "*")]).await;
+    // Each request has a connection of its own, because a pause may follow.
+    let create = async |version, name: &str, num_partitions, replication_factor| {
+        let topic = CreatableTopic { name: name.into(), num_partitions, replication_factor, ..Default::default() };
+        let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+        let response = Client::certified(&secured, "ada").await.call(version, &request).await;
+        (response.topics[0].error_code, response.throttle_time_ms > 0)
+    };
+    assert_eq!(create(7, "failed", 100, 3).await, (Code::INVALID_REPLICATION_FACTOR, false));
+    assert_eq!(create(7, "large", 70, 1).await, (Code::NONE, false));
+    assert_eq!(create(6, "refused", 1, 1).await, (Code::THROTTLING_QUOTA_EXCEEDED, true));
+    assert_eq!(create(6, "large", 1, 1).await, (Code::TOPIC_ALREADY_EXISTS, false));
+    assert_eq!(create(5, "old", 1, 1).await, (Code::NONE, true));
+
+    let topic = CreatePartitionsTopic { name: "old".into(), count: 2, assignments: None };
+    let grow = CreatePartitionsRequest { topics: vec![topic], ..Default::default() };
+    let delete = DeleteTopicsRequest { topic_names: vec!["old".into()], ..Default::default() };
+    for (growing, deleting, code) in [(3, 5, Code::THROTTLING_QUOTA_EXCEEDED), (2, 4, Code::NONE)] {
+        let grown = Client::certified(&secured, "ada").await.call(growing, &grow).await;
+        assert_eq!((grown.results[0].error_code, grown.throttle_time_ms > 0), (code, true));
+        let deleted = Client::certified(&secured, "ada").await.call(deleting, &delete).await;
+        assert_eq!((deleted.responses[0].error_code, deleted.throttle_time_ms > 0), (code, true));
+    }
+
+    let mut admin = AdminClient::new(secured.channel(Some("ada")).await);
+    let request = pb::CreateTopicRequest { name: "by-grpc".into(), ..Default::default() };
+    admin.create_topic(pb::CreateTopicRequest { validate_only: true, ..request.clone() }).await.expect("a dry run");
+    let refusal = admin.create_topic(request).await.expect_err("the same quota");
+    assert!(refusal.message().contains("--mutation-rate"), "{refusal}");
+}
+
+#[tokio::test]
+async fn client_that_takes_too_much_time_is_paused_for_a_second_at_most() {
+    let secured = started("request_percentage", 1).await;
+    let mut ada = Client::certified(&secured, "ada").await;
+    let pause_ms = soon("a pause", async {
+        loop {
+            let response = ada.call(12, &MetadataRequest { topics: None, ..Default::default() }).await;
+            if response.throttle_time_ms > 0 {
+                break response.throttle_time_ms;
+            }
+        }
+    });
+    assert!(pause_ms.await <= 1_000);
+    let mut root = Client::certified(&secured, ROOT).await;
+    assert_eq!(root.call(12, &MetadataRequest::default()).await.throttle_time_ms, 0);
 }

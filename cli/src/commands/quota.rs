@@ -24,6 +24,7 @@ const SET_EXAMPLES: &str = "\
 Examples:
   flowstone quota set billing --in 10MB --out 50MB
   flowstone quota set 'User:*' --requests 1000          each user without such a limit of its own
+  flowstone quota set billing --mutation-rate 10 --request-percentage 50
   flowstone quota set 10.0.0.7 --connections 100
   flowstone quota set 'Ip:*' --connection-rate 20       each address without such a limit of its own
   flowstone quota set ClientId:import --in 5MB          all clients with this id together, also without logins
@@ -72,6 +73,12 @@ pub(crate) struct SetArgs {
     /// New connections per second
     #[arg(long, group = "limit", value_name = "N")]
     connection_rate: Option<u64>,
+    /// Partitions created or deleted per second
+    #[arg(long, group = "limit", value_name = "N")]
+    mutation_rate: Option<u64>,
+    /// The broker's time for requests, in percent of one thread
+    #[arg(long, group = "limit", value_name = "N")]
+    request_percentage: Option<u64>,
 }
 
 #[derive(Args, Debug)]
@@ -94,11 +101,24 @@ pub(crate) struct UnsetArgs {
     /// The limit on new connections
     #[arg(long)]
     connection_rate: bool,
+    /// The limit on partitions created or deleted
+    #[arg(long)]
+    mutation_rate: bool,
+    /// The limit on the broker's time
+    #[arg(long)]
+    request_percentage: bool,
 }
 
 /// All kinds of quotas, in the same order as their command-line flags.
-const KINDS: [QuotaKind; 5] =
-    [QuotaKind::BytesIn, QuotaKind::BytesOut, QuotaKind::Requests, QuotaKind::Connections, QuotaKind::ConnectionRate];
+const KINDS: [QuotaKind; 7] = [
+    QuotaKind::BytesIn,
+    QuotaKind::BytesOut,
+    QuotaKind::Requests,
+    QuotaKind::Connections,
+    QuotaKind::ConnectionRate,
+    QuotaKind::MutationRate,
+    QuotaKind::RequestPercentage,
+];
 
 /// Splits `ClientId:ID` or `ClientId:ID@User:NAME` into the id and the user's principal.
 pub(crate) fn client_id_and_user(entity: &str) -> Option<(&str, Option<&str>)> {
@@ -148,7 +168,7 @@ pub(crate) fn byte_rate(text: &str) -> Result<u64, String> {
     }
 }
 
-/// All limits of one user, client id or address. All but `connections` are per second.
+/// All limits of one user, client id or address. All but `connections` and `request_percentage` are per second.
 #[derive(Debug, Default, Serialize)]
 struct Limits {
     entity: String,
@@ -157,15 +177,20 @@ struct Limits {
     requests: Option<u64>,
     connections: Option<u64>,
     connection_rate: Option<u64>,
+    mutation_rate: Option<u64>,
+    request_percentage: Option<u64>,
 }
 
 impl Row for Limits {
-    const HEADINGS: &'static [&'static str] = &["WHO", "IN/S", "OUT/S", "REQUESTS/S", "CONNECTIONS", "CONNECTIONS/S"];
-    const NARROW: usize = 6;
+    const HEADINGS: &'static [&'static str] =
+        &["WHO", "IN/S", "OUT/S", "REQUESTS/S", "CONNECTIONS", "CONNECTIONS/S", "MUTATIONS/S", "TIME-%"];
+    const NARROW: usize = 8;
 
     fn cells(&self) -> Vec<String> {
         let sizes = [self.bytes_in, self.bytes_out].map(|limit| limit.map(size));
-        let counts = [self.requests, self.connections, self.connection_rate].map(|limit| limit.map(|n| n.to_string()));
+        let counts =
+            [self.requests, self.connections, self.connection_rate, self.mutation_rate, self.request_percentage]
+                .map(|limit| limit.map(|n| n.to_string()));
         let limits = sizes.into_iter().chain(counts).map(|limit| limit.unwrap_or_else(|| "-".to_owned()));
         std::iter::once(self.entity.clone()).chain(limits).collect()
     }
@@ -188,7 +213,15 @@ pub(crate) async fn run(command: QuotaCommand, common: &Common) -> Outcome {
     let (entity, result) = match command {
         QuotaCommand::List => return list(&security, common).await,
         QuotaCommand::Set(args) => {
-            let values = [args.bytes_in, args.bytes_out, args.requests, args.connections, args.connection_rate];
+            let values = [
+                args.bytes_in,
+                args.bytes_out,
+                args.requests,
+                args.connections,
+                args.connection_rate,
+                args.mutation_rate,
+                args.request_percentage,
+            ];
             let limits = KINDS.into_iter().zip(values).filter_map(|(kind, value)| Some((kind, value?)));
             security.set_quotas(&args.entity, limits).await?;
             let user = client_id_and_user(&args.entity).and_then(|(_, user)| user);
@@ -199,7 +232,15 @@ pub(crate) async fn run(command: QuotaCommand, common: &Common) -> Outcome {
             (args.entity, "set")
         }
         QuotaCommand::Unset(args) => {
-            let named = [args.bytes_in, args.bytes_out, args.requests, args.connections, args.connection_rate];
+            let named = [
+                args.bytes_in,
+                args.bytes_out,
+                args.requests,
+                args.connections,
+                args.connection_rate,
+                args.mutation_rate,
+                args.request_percentage,
+            ];
             let kinds = KINDS.into_iter().zip(named).filter(|(_, is_named)| *is_named || !named.contains(&true));
             security.unset_quotas(&args.entity, kinds.map(|(kind, _)| kind)).await?;
             (args.entity, "removed")
@@ -220,6 +261,8 @@ async fn list(security: &Security, common: &Common) -> Outcome {
             QuotaKind::Requests => &mut limits.requests,
             QuotaKind::Connections => &mut limits.connections,
             QuotaKind::ConnectionRate => &mut limits.connection_rate,
+            QuotaKind::MutationRate => &mut limits.mutation_rate,
+            QuotaKind::RequestPercentage => &mut limits.request_percentage,
             _ => continue,
         };
         *limit = Some(quota.value);

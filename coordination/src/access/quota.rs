@@ -25,15 +25,21 @@ pub enum QuotaKey {
     ConnectionCreationRate,
     /// Quota on the number of open connections.
     Connections,
+    /// Partitions that are created or deleted.
+    ControllerMutationRate,
+    /// The broker's time, in percent of one thread.
+    RequestPercentage,
 }
 
 impl QuotaKey {
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 7] = [
         Self::ProducerByteRate,
         Self::ConsumerByteRate,
         Self::Requests,
         Self::ConnectionCreationRate,
         Self::Connections,
+        Self::ControllerMutationRate,
+        Self::RequestPercentage,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -43,7 +49,15 @@ impl QuotaKey {
             Self::Requests => "requests",
             Self::ConnectionCreationRate => "connection_creation_rate",
             Self::Connections => "connections",
+            Self::ControllerMutationRate => "controller_mutation_rate",
+            Self::RequestPercentage => "request_percentage",
         }
+    }
+
+    /// Returns whether this kind limits the work that a client causes. These kinds wait for
+    /// [`flowstone_levels::gates::WORK_QUOTAS`].
+    pub fn limits_work(self) -> bool {
+        matches!(self, Self::ControllerMutationRate | Self::RequestPercentage)
     }
 
     /// Parses the name of a kind of quota, such as the quota on a producer's byte rate.

@@ -114,6 +114,7 @@ def quotas(twin: Twin) -> None:
     limits: list[tuple[Entity, str]] = [([("user", it)], "producer_byte_rate") for it in (user, None)]
     limits += [([("ip", it)], "connection_creation_rate") for it in (address, None)]
     limits += [([("user", user)], "consumer_byte_rate")]
+    limits += [([("user", user)], key) for key in ("request_percentage", "controller_mutation_rate")]
     for app in ("app", None):
         limits += [([("client-id", app)], "producer_byte_rate")]
         limits += [([("user", it), ("client-id", app)], "consumer_byte_rate") for it in (user, None)]
@@ -130,7 +131,7 @@ def quotas(twin: Twin) -> None:
                 find_quotas(twin, [("user", EXACT, user), ("client-id", DEFAULT, None)], described)
         finally:
             for entity, key in limits:
-                set_quotas(twin, entity, [(key, None), ("request_percentage", None)], version)
+                set_quotas(twin, entity, [(it, None) for it in sorted({key, "request_percentage"})], version)
         find_quotas(twin, [])
 
 
@@ -149,8 +150,11 @@ def odd_quotas(twin: Twin) -> None:
     for entity in odd:
         set_quotas(twin, entity, [(rate, 1.0)])
         set_quotas(twin, entity, [])
-    for kind, name, key in (("client-id", "*", rate), ("user", "*", rate), ("user", None, "request_percentage")):
-        set_quotas(twin, [(kind, name)], [(key, 1.0)], validate_only=True, known=[FEWER_QUOTAS])
+    for kind in ("client-id", "user"):
+        set_quotas(twin, [(kind, "*")], [(rate, 1.0)], validate_only=True, known=[FEWER_QUOTAS])
+    for key in ("request_percentage", "controller_mutation_rate"):
+        set_quotas(twin, user, [(key, 0.0)], validate_only=True)
+        set_quotas(twin, user, [(key, 0.5)], validate_only=True, known=[FEWER_QUOTAS])
     for kind, key in (("ip", rate), ("user", "connections")):
         set_quotas(twin, [(kind, None)], [(key, 1.0)], validate_only=True, known=[MORE_QUOTAS])
     for kind, how, name in (

@@ -12,12 +12,14 @@ use crate::call::Call;
 use crate::failure::Failure;
 use crate::route::Answer;
 
-const FIELDS: [(&str, QuotaKind); 5] = [
+const FIELDS: [(&str, QuotaKind); 7] = [
     ("bytes_in", QuotaKind::BytesIn),
     ("bytes_out", QuotaKind::BytesOut),
     ("requests", QuotaKind::Requests),
     ("connections", QuotaKind::Connections),
     ("connection_rate", QuotaKind::ConnectionRate),
+    ("mutation_rate", QuotaKind::MutationRate),
+    ("request_percentage", QuotaKind::RequestPercentage),
 ];
 
 #[derive(Serialize)]

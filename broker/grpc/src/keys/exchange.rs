@@ -15,7 +15,7 @@ use flowstone_broker_net::sockets::receiving::CallReservations;
 use flowstone_broker_node::access::{Caller, Usage};
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::node::Node;
-use flowstone_protocol::{Error, pb};
+use flowstone_protocol::{Error, TopicId, pb};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt};
@@ -43,6 +43,8 @@ pub(super) struct Session {
     requests: StreamRequests<Received>,
     /// Buffer space of the requests that have arrived, and have not begun.
     held: CallReservations,
+    /// The request that waits for a quota. No further one is read meanwhile.
+    waiting: Option<Received>,
     running: FuturesUnordered<Running>,
     running_bytes: usize,
     guard: StreamGuard,
@@ -51,20 +53,21 @@ pub(super) struct Session {
     ending: Option<Result<(), Error>>,
 }
 
-/// A call that has begun. It yields its result and its `bytes`.
+/// A call that has begun. It yields its result, its `bytes` and its `topic`.
 struct Running {
     result: BoxFuture<'static, pb::KeyResult>,
     /// The call's share of [`RUNNING_BYTES_MAX`].
     bytes: usize,
+    topic: Option<TopicId>,
     /// Buffer space of the request. It is kept, because an append may wait for the index before a shard takes it.
     _reserved: Reserved,
 }
 
 impl Future for Running {
-    type Output = (pb::KeyResult, usize);
+    type Output = (pb::KeyResult, usize, Option<TopicId>);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.result.poll_unpin(cx).map(|result| (result, self.bytes))
+        self.result.poll_unpin(cx).map(|result| (result, self.bytes, self.topic))
     }
 }
 
@@ -74,6 +77,7 @@ impl Session {
         Self {
             held: request.extensions().get::<CallReservations>().cloned().unwrap_or_default(),
             requests: StreamRequests::new(request.into_body(), node.config.limits.request_bytes),
+            waiting: None,
             running: FuturesUnordered::new(),
             running_bytes: 0,
             guard: StreamGuard::new(&node, &caller),
@@ -94,7 +98,23 @@ impl Session {
             self.ending = Some(Err(error));
         }
         for _ in 0..REQUESTS_PER_TURN {
-            if self.ending.is_some() || self.running_bytes >= RUNNING_BYTES_MAX || self.guard.is_throttled(cx) {
+            if self.ending.is_some() || self.running_bytes >= RUNNING_BYTES_MAX {
+                return;
+            }
+            let Poll::Ready(admitted) = self.guard.poll_line(cx) else { return };
+            if let Some(received) = self.waiting.take() {
+                match admitted {
+                    Ok(()) if is_append(&received) => self.begin(received, true),
+                    Ok(()) if self.guard.is_throttled(cx) => {
+                        self.waiting = Some(received);
+                        return;
+                    }
+                    Ok(()) => self.receive(received, cx),
+                    Err(error) => self.ending = Some(Err(error)),
+                }
+                continue;
+            }
+            if self.guard.is_throttled(cx) {
                 return;
             }
             match self.requests.poll_next(cx) {
@@ -106,36 +126,55 @@ impl Session {
                         .or_else(|| unreadable(&status, "KeyRequest", "limits.request_bytes", bytes_max));
                     self.ending = Some(error.map_or(Ok(()), Err));
                 }
-                Poll::Ready(Some(Ok(received))) => self.begin(received),
+                Poll::Ready(Some(Ok(received))) => self.receive(received, cx),
             }
         }
         cx.waker().wake_by_ref();
     }
 
-    fn begin(&mut self, Received { request, bytes }: Received) {
+    /// Begins a request, unless it must wait for a quota first.
+    fn receive(&mut self, received: Received, cx: &mut Context<'_>) {
+        let usage = if is_append(&received) { Usage::BytesIn } else { Usage::BytesOut };
+        let load = self.guard.load(&self.node, usage, TopicId::from_slice(&received.request.topic_id), received.bytes);
+        let waits = match usage {
+            Usage::BytesIn => self.guard.lines_up(&load, &self.held),
+            _ => self.guard.must_wait_to_read(&load, cx),
+        };
+        if waits {
+            self.waiting = Some(received);
+        } else {
+            self.begin(received, false);
+        }
+    }
+
+    /// `is_charged` says whether the request has waited in line, which charges its bytes.
+    fn begin(&mut self, Received { request, bytes }: Received, is_charged: bool) {
+        let topic = TopicId::from_slice(&request.topic_id);
         self.node.metrics.received(Api::Keys, bytes);
         self.busy_poll.received(bytes, self.running.is_empty());
         let call = calls::begin(&self.keys, &self.caller, request);
         self.guard.charge(Usage::Requests, 1);
-        if call.written_bytes > 0 {
-            self.guard.charge(Usage::BytesIn, call.written_bytes);
+        if call.written_bytes > 0 && !is_charged {
+            let load = self.guard.load(&self.node, Usage::BytesIn, topic, call.written_bytes);
+            self.guard.charge_load(&load);
         }
         // The call's key keeps the whole request in memory.
         let bytes = bytes + call.memory_bytes;
         self.running_bytes += bytes;
-        self.running.push(Running { result: call.result, bytes, _reserved: self.held.take() });
+        self.running.push(Running { result: call.result, bytes, topic, _reserved: self.held.take() });
     }
 
     /// Returns the results that are ready; `None` if there is none.
     fn respond(&mut self, cx: &mut Context<'_>) -> Option<pb::KeyResponse> {
         let (mut results, mut response_bytes) = (Vec::new(), 0);
         while response_bytes < RESPONSE_BYTES_AIM
-            && let Poll::Ready(Some((result, bytes))) = self.running.poll_next_unpin(cx)
+            && let Poll::Ready(Some((result, bytes, topic))) = self.running.poll_next_unpin(cx)
         {
             self.running_bytes -= bytes;
             let result_bytes = result.encoded_len();
             if !result.records.is_empty() {
-                self.guard.charge(Usage::BytesOut, result_bytes);
+                let load = self.guard.load(&self.node, Usage::BytesOut, topic, result_bytes);
+                self.guard.charge_read(&load);
             }
             response_bytes += result_bytes;
             results.push(result);
@@ -147,6 +186,10 @@ impl Session {
         self.busy_poll.answered();
         Some(pb::KeyResponse { results, throttled_ms: self.guard.take_throttled_ms() })
     }
+}
+
+fn is_append(received: &Received) -> bool {
+    matches!(received.request.call, Some(pb::key_request::Call::Append(_)))
 }
 
 impl Stream for Session {

@@ -10,7 +10,7 @@ use std::task::Waker;
 use bytes::{BufMut, Bytes, BytesMut};
 use flowstone_broker_queues::work::{Erased, Notice, Sink};
 use flowstone_protocol::frames::{FRAME_BYTES_MIN, PREFIX_BYTES, fill_frame};
-use flowstone_protocol::{Error, ErrorCode, TopicPartition, pb};
+use flowstone_protocol::{Error, ErrorCode, TopicId, TopicPartition, pb};
 use flowstone_queues::{Delivery, LockedRange, Refusal};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
@@ -49,6 +49,8 @@ pub(super) struct Deliveries {
     encoded: BytesMut,
     /// Sum of [`Delivery::bytes`].
     pub(super) record_bytes: usize,
+    /// Size of each topic's batches.
+    pub(super) by_topic: BTreeMap<TopicId, usize>,
 }
 
 impl Outbox {
@@ -141,5 +143,6 @@ impl Deliveries {
         encode_varint(batch_bytes as u64, frame);
         batches.iter().for_each(|batch| frame.put_slice(batch));
         self.record_bytes += delivery.bytes();
+        *self.by_topic.entry(delivery.tp.topic).or_default() += batch_bytes;
     }
 }

@@ -11,12 +11,12 @@ use std::time::Instant;
 use bytes::Bytes;
 use flowstone_broker_net::sockets::busy_poll::BusyPoll;
 use flowstone_broker_net::sockets::receiving::CallReservations;
-use flowstone_broker_node::access::{Caller, Usage};
+use flowstone_broker_node::access::{Caller, TopicRef, Usage};
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_queues::Queues;
 use flowstone_broker_queues::accepts::Accepting;
 use flowstone_broker_queues::work::{self, Join, Notice, Request, WorkerLink};
-use flowstone_protocol::{Error, pb};
+use flowstone_protocol::{Error, TopicId, pb};
 use flowstone_queues::{OPEN_MAX, Reach, Refusal, WorkerKind};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -128,7 +128,9 @@ impl Session {
             deliveries = Deliveries::default();
         }
         if deliveries.bytes() > 0 {
-            self.guard.charge(Usage::BytesOut, deliveries.bytes());
+            let topics = deliveries.by_topic.iter().map(|(id, bytes)| (TopicRef::Id(*id), *bytes));
+            let load = self.caller.load(&self.queues.node().table, Usage::BytesOut, deliveries.bytes(), topics);
+            self.guard.charge_read(&load);
             self.sent_bytes += deliveries.record_bytes;
         }
         self.tell_queue(cx);
@@ -278,6 +280,14 @@ impl Session {
         Some(pb::JobsSettled { request_id, error, refused: result.into_iter().flatten().map(refused).collect() })
     }
 
+    /// Returns whether deliveries must wait for a debt, such as that of the worker's previous stream.
+    fn must_wait_for_debt(&mut self, cx: &mut Context<'_>) -> bool {
+        let topics = self.grant.iter().flat_map(|grant| &grant.0.topics);
+        let topics = topics.filter_map(|topic| Some((TopicRef::Id(TopicId::from_slice(&topic.topic_id)?), 0)));
+        let load = self.caller.load(&self.queues.node().table, Usage::BytesOut, 0, topics);
+        self.guard.must_wait_to_read(&load, cx)
+    }
+
     /// Sends this turn's requests to the queue. A quota stops only the deliveries, so that running jobs can be settled.
     fn tell_queue(&mut self, cx: &mut Context<'_>) {
         while let Some(step) = self.accepts.next_step(cx) {
@@ -286,9 +296,11 @@ impl Session {
                 Step::ToOutbox(notice) => self.outbox.sink()(notice),
             }
         }
-        let pauses = self.guard.is_throttled(cx) || self.ending.is_some();
+        let begins_to_deliver = self.is_paused || self.is_grant_new;
+        let pauses =
+            self.guard.is_throttled(cx) || self.ending.is_some() || (begins_to_deliver && self.must_wait_for_debt(cx));
         if std::mem::replace(&mut self.is_paused, pauses) != pauses {
-            self.to_queue.push(Request::BytesMax(if pauses { 0 } else { UNSENT_BYTES_MAX }));
+            self.to_queue.insert(0, Request::BytesMax(if pauses { 0 } else { UNSENT_BYTES_MAX }));
         }
         if self.sent_bytes >= UNSENT_BYTES_MAX / 4 || (self.sent_bytes > 0 && !self.to_queue.is_empty()) {
             self.to_queue.push(Request::Sent(std::mem::take(&mut self.sent_bytes)));

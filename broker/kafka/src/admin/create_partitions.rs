@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use flowstone_broker_node::access::Operation;
 use flowstone_broker_node::admin::creation::{Created, add_partitions, wait_for_leaders};
+use flowstone_broker_node::admin::mutations::Mutation;
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
@@ -12,8 +13,8 @@ use flowstone_protocol::ErrorCode as Failure;
 use flowstone_protocol::peer::{AddTopicPartitionsRequest, AssignedBrokers};
 
 use super::items::{Items, timeout};
-use super::lookup;
 use super::refusal::{Refusal, error_fields, wording};
+use super::{lookup, mutation_quota};
 use crate::call::Call;
 
 pub(super) async fn create_partitions(call: &Call, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
@@ -24,11 +25,12 @@ pub(super) async fn create_partitions(call: &Call, request: CreatePartitionsRequ
         let created = results.iter().filter_map(|(_, result)| result.as_ref().ok().copied()).collect();
         wait_for_leaders(&call.node, created, timeout.saturating_sub(began.elapsed())).await;
     }
+    let throttle_time_ms = mutation_quota::throttle_time_ms(call, &results);
     let results = results.into_iter().map(|(name, result)| {
         let (error_code, error_message) = error_fields(call, &result);
         CreatePartitionsTopicResult { name, error_code, error_message }
     });
-    CreatePartitionsResponse { results: results.collect(), ..CreatePartitionsResponse::default() }
+    CreatePartitionsResponse { throttle_time_ms, results: results.collect() }
 }
 
 async fn add(call: &Call, topic: CreatePartitionsTopic, validate_only: bool) -> Result<Created, Refusal> {
@@ -47,7 +49,8 @@ async fn add(call: &Call, topic: CreatePartitionsTopic, validate_only: bool) -> 
             .collect(),
         validate_only: validate_only || is_empty,
     };
-    match add_partitions(&call.node, &call.caller, request).await {
+    let charge = mutation_quota::charge(call, Mutation::Grow { name: &name, total: count }, request.validate_only)?;
+    match charge.settle(add_partitions(&call.node, &call.caller, request).await) {
         Ok(_) if is_empty => Err(Refusal::invalid_assignment("the list is empty; give one for each new partition")),
         Ok(topic) => Ok(Created::of(&topic)?),
         Err(error) if error.code == Failure::InvalidPartitions => {

@@ -5,6 +5,7 @@ use std::time::Instant;
 use flowstone_broker_node::access::{Operation, Resource};
 use flowstone_broker_node::admin::creation::{Created, Layout, NewTopic, create_topic, wait_for_leaders};
 use flowstone_broker_node::admin::describe::well_named;
+use flowstone_broker_node::admin::mutations::Mutation;
 use flowstone_coordination::metadata::commands::default_replicas;
 use flowstone_coordination::metadata::table::METADATA_TOPIC_ID;
 use flowstone_kafka::ErrorCode;
@@ -16,6 +17,7 @@ use flowstone_protocol::{Error, ErrorCode as Failure};
 use uuid::Uuid;
 
 use super::items::{ITEMS_MAX, Items, timeout};
+use super::mutation_quota;
 use super::refusal::{Refusal, error_fields, permitted, wording};
 use super::settings::new_topic;
 use crate::call::Call;
@@ -33,12 +35,13 @@ pub(super) async fn create_topics(call: &Call, request: CreateTopicsRequest) -> 
         let created = results.iter().filter_map(|(_, result)| Some(result.as_ref().ok()?.0)).collect();
         wait_for_leaders(&call.node, created, timeout.saturating_sub(began.elapsed())).await;
     }
+    let throttle_time_ms = mutation_quota::throttle_time_ms(call, &results);
     let topics = results.into_iter().map(|(name, result)| {
         let (error_code, error_message) = error_fields(call, &result);
         let refused = CreatableTopicResult { configs: Some(Vec::new()), ..CreatableTopicResult::default() };
         CreatableTopicResult { name, error_code, error_message, ..result.map_or(refused, |(_, shown)| shown) }
     });
-    CreateTopicsResponse { topics: topics.collect(), ..CreateTopicsResponse::default() }
+    CreateTopicsResponse { throttle_time_ms, topics: topics.collect() }
 }
 
 async fn create(
@@ -56,8 +59,13 @@ async fn create(
         layout(topic.num_partitions, topic.replication_factor.into(), topic.assignments).map_err(unless_taken)?;
     let counts =
         if let Layout::Counted { partitions, replicas } = layout { Some((partitions, replicas)) } else { None };
+    let partitions = match &layout {
+        Layout::Counted { partitions, .. } => *partitions,
+        Layout::Assigned(assigned) => assigned.len() as i32,
+    };
+    let charge = mutation_quota::charge(call, Mutation::Create { name: &name, partitions }, validate_only)?;
     let topic = NewTopic { name: name.to_string(), layout, configs: configs.clone(), validate_only };
-    let topic = create_topic(&call.node, &call.caller, topic).await;
+    let topic = charge.settle(create_topic(&call.node, &call.caller, topic).await);
     let topic = topic.map_err(|error| match error.code {
         Failure::InternalTopic => unless_taken(error.into()),
         _ => refusal(call, error, counts),

@@ -4,15 +4,16 @@ use std::collections::HashSet;
 
 use bytestring::ByteString;
 use flowstone_broker_node::access::Operation;
+use flowstone_broker_node::admin::mutations::Mutation;
 use flowstone_broker_node::admin::topics;
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse};
-use flowstone_protocol::{Error, pb};
+use flowstone_protocol::{Error, TopicId, pb};
 use uuid::Uuid;
 
 use super::items::{Items, timeout};
-use super::lookup;
 use super::refusal::{Refusal, error_fields};
+use super::{lookup, mutation_quota};
 use crate::call::Call;
 use crate::topic_names::{TopicName, topic_id};
 
@@ -23,13 +24,14 @@ pub(super) async fn delete_topics(call: &Call, request: DeleteTopicsRequest) -> 
     let named = request.topic_names.into_iter().map(|name| (Some(name), Uuid::nil()));
     let asked = named.chain(request.topics.into_iter().map(|topic| (topic.name, topic.topic_id)));
     let items = Items::new(merge_aliases(call, asked.collect()).into_iter().map(|topic| (topic, ())));
-    let results = items.run(timeout(request.timeout_ms), |topic, ()| delete(call, topic)).await;
+    let results = items.run(timeout(request.timeout_ms), |topic, ()| delete_within_quota(call, topic)).await;
+    let throttle_time_ms = mutation_quota::throttle_time_ms(call, &results);
     let responses = results.into_iter().map(|(asked, result)| {
         let (error_code, error_message) = error_fields(call, &result);
         let (name, topic_id) = result.unwrap_or(asked);
         DeletableTopicResult { name, topic_id, error_code, error_message }
     });
-    DeleteTopicsResponse { responses: responses.collect(), ..DeleteTopicsResponse::default() }
+    DeleteTopicsResponse { throttle_time_ms, responses: responses.collect() }
 }
 
 /// Merges the entries that name one topic by its name and by its id. As in Kafka, such a topic is refused once.
@@ -46,6 +48,15 @@ fn merge_aliases(call: &Call, mut asked: Vec<NameAndId>) -> Vec<NameAndId> {
     }
     asked.retain(|(name, id)| name.is_some() || !merged.contains(id));
     asked
+}
+
+async fn delete_within_quota(call: &Call, topic: NameAndId) -> Result<NameAndId, Refusal> {
+    let mutation = match &topic {
+        (Some(name), _) => Mutation::Delete(name),
+        (None, id) => Mutation::DeleteById(TopicId::from_bytes(id.into_bytes())),
+    };
+    let charge = mutation_quota::charge(call, mutation, false)?;
+    charge.settle(delete(call, topic).await)
 }
 
 async fn delete(call: &Call, (name, id): NameAndId) -> Result<NameAndId, Refusal> {

@@ -10,6 +10,7 @@ mod elect_leaders;
 mod items;
 mod log_dirs;
 mod lookup;
+mod mutation_quota;
 mod reassignments;
 mod refusal;
 mod security;

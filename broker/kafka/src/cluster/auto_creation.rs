@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytestring::ByteString;
 use flowstone_broker_node::access::{Operation, Resource};
 use flowstone_broker_node::admin::creation::{Created, Layout, NewTopic, create_topic, wait_for_leaders};
+use flowstone_broker_node::admin::mutations::{Excess, Mutation};
 use flowstone_kafka::ErrorCode;
 use flowstone_protocol::{ErrorCode as Refusal, TopicName as ValidName};
 use futures::{StreamExt, stream};
@@ -55,7 +56,12 @@ pub(super) async fn create_missing(
 async fn create(call: &Call, topic: &TopicName) {
     let layout = Layout::Counted { partitions: 0, replicas: 0 };
     let new = NewTopic { name: topic.name.to_string(), layout, configs: BTreeMap::new(), validate_only: false };
-    match create_topic(&call.node, &call.caller, new).await.and_then(|topic| Created::of(&topic)) {
+    let mutation = Mutation::Create { name: &topic.name, partitions: 0 };
+    let described = match mutation.charge(&call.node, &call.caller, Excess::Refused) {
+        Ok(charge) => charge.settle(create_topic(&call.node, &call.caller, new).await),
+        Err(error) => Err(error),
+    };
+    match described.and_then(|topic| Created::of(&topic)) {
         Ok(created) => {
             tracing::info!(topic = %topic.name, client = ?call.client_id, "created a topic for a Kafka client");
             wait_for_leaders(&call.node, vec![created], CREATE_MAX).await;

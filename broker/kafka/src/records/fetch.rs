@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_broker_node::access::{Operation, Resource, Usage};
+use flowstone_broker_node::access::{Operation, Resource};
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::records::leader_epoch::Refusal;
 use flowstone_broker_node::records::poll::{Content, PollFrom, PollSettings, Polled, poll};
@@ -29,7 +29,7 @@ use super::reading::{READ_COMMITTED, code, exceeds, known_epoch, partition_of};
 use crate::call::Call;
 use crate::cluster::current_leader;
 use crate::fetch_sessions::{Fetcher, partition_count};
-use crate::throttle::Throttle;
+use crate::throttle::{FETCH_HOLD_MAX, fetch_bytes_max, throttle_ms, topic_ref};
 use crate::topic_names::TopicName;
 
 /// First `Fetch` version whose clients can read from followers (KIP-392).
@@ -59,8 +59,9 @@ async fn full(call: &Call, request: &FetchRequest) -> FetchResponse {
     if exceeds(call, partition_count(request), node.config.limits.fetch_partitions, "limits.fetch_partitions") {
         return response(request, std::iter::repeat_with(|| refused(ErrorCode::INVALID_REQUEST)));
     }
-    if let Some(response) = throttled(call) {
-        return response;
+    let wait = call.reads.wait(node, caller, request.topics.iter().map(|it| topic_ref(&it.topic, it.topic_id)));
+    if !wait.is_zero() {
+        return throttled(wait).await;
     }
     let (settings, rules, positions) = (settings(call, request), node.access.rules(), positions(call, request));
     let partitions: Vec<_> = positions.iter().map(|from| from.as_ref().ok().map(|from| from.tp)).collect();
@@ -78,18 +79,22 @@ fn fetcher(call: &Call) -> Fetcher<'_> {
     Fetcher { principal: call.caller.principal(), uses_topic_ids: call.version >= TOPIC_IDS_SINCE }
 }
 
-/// Returns the response for a client that is over its quota. As in Kafka, it has no partitions at all. Otherwise the
-/// client could get more records by opening a new connection in place of pausing.
-fn throttled(call: &Call) -> Option<FetchResponse> {
-    let owed = Throttle::charge(&call.caller, Usage::BytesOut, 0);
-    owed.is_set().then(|| FetchResponse { throttle_time_ms: owed.ms().max(1), ..FetchResponse::default() })
+/// Returns the response for a client that gets no records for the time `wait`. As in Kafka, it has no partitions.
+async fn throttled(wait: Duration) -> FetchResponse {
+    let held = wait.min(FETCH_HOLD_MAX);
+    tokio::time::sleep(held).await;
+    // Java's client takes a response without partitions for a fault, unless it has a throttle time.
+    FetchResponse { throttle_time_ms: throttle_ms(wait - held).max(1), ..FetchResponse::default() }
 }
 
 /// Charges the records of `response` to the client's quota, and adds the resulting pause to the response.
 fn charged(call: &Call, response: FetchResponse) -> FetchResponse {
-    let answers = response.responses.iter().flat_map(|topic| &topic.partitions);
-    let bytes = answers.filter_map(|answer| answer.records.as_ref()).map(Bytes::len).sum();
-    FetchResponse { throttle_time_ms: Throttle::charge(&call.caller, Usage::BytesOut, bytes).ms(), ..response }
+    let sent = response.responses.iter().filter_map(|topic| {
+        let bytes: usize = topic.partitions.iter().filter_map(|answer| answer.records.as_ref()).map(Bytes::len).sum();
+        (bytes > 0).then(|| (TopicName { name: topic.topic.clone(), id: topic.topic_id }, bytes))
+    });
+    let pause = call.reads.charge(&call.node, &call.caller, sent.collect());
+    FetchResponse { throttle_time_ms: throttle_ms(pause), ..response }
 }
 
 /// Converts the results of a poll to answers, and returns them with the addresses of the leaders that they name.
@@ -138,7 +143,7 @@ fn check_again(call: &Call, tp: TopicPartition) -> Result<(), Error> {
 fn settings(call: &Call, request: &FetchRequest) -> PollSettings {
     PollSettings {
         bytes_min: usize::try_from(request.min_bytes).unwrap_or_default(),
-        bytes_max: usize::try_from(request.max_bytes).unwrap_or_default(),
+        bytes_max: fetch_bytes_max(&call.caller, request.max_bytes),
         wait_max: Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default()),
         committed: request.isolation_level == READ_COMMITTED,
         any_replica: call.version >= FOLLOWERS_SINCE,

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_broker_node::access::{Operation, Usage};
+use flowstone_broker_node::access::{Operation, TopicRef};
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::{ShareFetchRequest, ShareFetchResponse};
@@ -26,7 +26,7 @@ use super::refusals::{Refused, check_group, session_key};
 use crate::call::Call;
 use crate::share::sessions::{CLOSES, OPENS, Refusal, Resumed, Session, SessionKey};
 use crate::share::worker::{Wanted, Worker};
-use crate::throttle::Throttle;
+use crate::throttle::{FETCH_HOLD_MAX, fetch_bytes_max, throttle_ms};
 
 /// Maximum size of a response's records, unless a single record is larger.
 const BYTES_MAX: usize = 16 << 20;
@@ -59,32 +59,37 @@ async fn handled(call: &Call, request: &ShareFetchRequest) -> Result<ShareFetchR
     session.worker.take_if(|worker| worker.has_ended());
 
     // A client over its quota may acknowledge, but gets no records.
-    let is_throttled = Throttle::charge(&call.caller, Usage::BytesOut, 0).is_set();
-    let may_get_records = request.max_bytes > 0 && epoch != CLOSES && !is_throttled;
-    let records = u32::try_from(request.max_records).ok().filter(|records| *records > 0 && may_get_records);
+    let owed = call.reads.wait(&call.node, &call.caller, session.partitions.keys().map(|tp| TopicRef::Id(tp.topic)));
+    let wants_records = request.max_bytes > 0 && request.max_records > 0 && epoch != CLOSES;
+    let records = u32::try_from(request.max_records).ok().filter(|_| wants_records && owed.is_zero());
     let (queue, mut faults) = match records {
         Some(_) => examined(call, &key, session).await,
         None => (known_queue(&call.node, &key.group), Faults::new()),
     };
     let acknowledgements =
         Acknowledgements::parse(call, queue.as_deref(), &request.topics, request.is_renew_ack).closing(epoch == CLOSES);
-    let mut wanted = None;
+    let (mut wanted, mut held) = (None, None);
     if let Some(records) = records {
         let partitions = joined(call, &key, session, &mut faults).await?;
         wanted = Some(Wanted {
             partitions,
             records,
             bytes_min: usize::try_from(request.min_bytes).unwrap_or_default(),
-            bytes_max: usize::try_from(request.max_bytes).unwrap_or_default().min(BYTES_MAX),
+            bytes_max: fetch_bytes_max(&call.caller, request.max_bytes).min(BYTES_MAX),
             lock: queue.as_ref().map_or(Duration::ZERO, |queue| queue.settings.lock),
             until: Instant::now() + wait(request, session, &faults),
             stop: stop(call, interrupted),
         });
+    } else if wants_records {
+        held = Some((Instant::now() + owed.min(FETCH_HOLD_MAX), stop(call, interrupted)));
     }
     if let Some(Wanted { until, stop, .. }) = wanted.take_if(|_| session.worker.is_none()) {
         tokio::time::timeout_at(until, stop).await.ok();
     }
     let (acknowledged, collected) = acknowledgements.exchange(session.worker.as_mut(), wanted).await;
+    if let Some((until, stop)) = held {
+        tokio::time::timeout_at(until, stop).await.ok();
+    }
 
     let mut outcome = Outcome { acknowledged, deliveries: collected.deliveries, faults };
     outcome.faults.extend(collected.troubles.into_iter().map(|(tp, error)| (tp, Refused::of(call, error))));
@@ -98,9 +103,11 @@ async fn handled(call: &Call, request: &ShareFetchRequest) -> Result<ShareFetchR
         listed.extend((epoch == OPENS).then_some(*tp));
     }
     resumed.finish(epoch);
+    let response = outcome.into_response(call, listed);
     Ok(ShareFetchResponse {
         acquisition_lock_timeout_ms: lock_ms(queue.as_deref()),
-        ..outcome.into_response(call, listed)
+        throttle_time_ms: response.throttle_time_ms.max(throttle_ms(owed)),
+        ..response
     })
 }
 

@@ -112,6 +112,14 @@ impl CallReservations {
         self.messages.lock().pop_front().unwrap_or_default()
     }
 
+    /// Frees the buffer space of the oldest message, for a handler that counts its memory elsewhere. The handler still
+    /// releases or takes the message afterwards.
+    pub fn free_oldest(&self) {
+        if let Some(oldest) = self.messages.lock().front_mut() {
+            *oldest = Reserved::default();
+        }
+    }
+
     fn push(&self, reserved: Reserved) {
         self.messages.lock().push_back(reserved);
     }

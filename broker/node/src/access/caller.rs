@@ -1,5 +1,7 @@
 //! Represents the client that sent a request, and checks that client's permissions.
 
+mod throttle;
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -17,7 +19,7 @@ use tokio::sync::watch;
 use super::denial::{denied, login_needed};
 use super::identity::{Identity, Proof};
 use super::policy::Policy;
-use super::quotas::{Charged, ConnectionQuota, Usage};
+use super::quotas::ConnectionQuota;
 use super::user_counters::UserCounters;
 
 /// Maximum length in bytes of the text with which an audit event describes a requested change.
@@ -117,6 +119,11 @@ impl Caller {
         }
     }
 
+    /// Returns the id that the client has chosen; empty if it has sent none, and for a broker.
+    pub fn client_id(&self) -> &str {
+        self.as_client().map_or("", |client| &client.id)
+    }
+
     fn as_client(&self) -> Option<&Client> {
         match &self.0 {
             Sender::Client(client) => Some(client),
@@ -206,6 +213,19 @@ impl Caller {
         let rules = client.policy.rules();
         client.check_internal(&rules, operation, resource).is_ok()
             && (client.mode(&rules) != Mode::Enforce || client.denial(&rules, operation, resource).is_none())
+    }
+
+    /// Returns whether the caller may describe the cluster, or owns the space `name`. Writes nothing to the audit log.
+    pub fn may_see_space(&self, name: &str) -> bool {
+        self.may(Operation::Describe, Resource::Cluster)
+            || self.as_client().is_some_and(|client| client.policy.rules().owns(&client.identity.principals, name))
+    }
+
+    /// Returns whether the caller owns a space, and no ACL allows it `operation` on the cluster.
+    pub(crate) fn acts_as_owner(&self, operation: Operation) -> bool {
+        let Some(client) = self.as_client() else { return false };
+        let rules = client.policy.rules();
+        client.denial(&rules, operation, Resource::Cluster).is_some() && rules.owns_a_space(&client.identity.principals)
     }
 
     /// Returns the caller's privilege level, which decides whether it may change administrators and the setting
@@ -329,21 +349,6 @@ impl Caller {
                 return error;
             }
         }
-    }
-
-    /// Charges `amount` bytes or requests to the caller's quotas. Returns how long the caller has to wait afterwards.
-    pub fn throttle(&self, usage: Usage, amount: usize) -> Duration {
-        let Some(client) = self.as_client() else { return Duration::ZERO };
-        let (policy, user, now) = (&client.policy, client.identity.principal(), Instant::now());
-        let charged = Charged { user, client_id: &client.id, address: client.origin.ip() };
-        let wait = match client.is_local() {
-            true => Duration::ZERO,
-            false => policy.quotas.throttle(&policy.rules(), charged, usage, amount, now),
-        };
-        if usage != Usage::Requests || !wait.is_zero() {
-            client.counters.get_or_init(|| policy.users.counters(user)).count(usage, amount, wait, now);
-        }
-        wait
     }
 
     /// Counts a connection against the quotas of the caller's user, until the returned guard is dropped.

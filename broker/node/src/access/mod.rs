@@ -27,6 +27,7 @@ mod reach;
 mod sessions;
 mod token_keys;
 mod user_counters;
+mod work_clock;
 
 pub use flowstone_broker_net::sockets::origin::{Channel, Origin};
 pub use flowstone_coordination::access::{Mode, Operation, Resource};
@@ -36,7 +37,8 @@ pub use self::caller::Caller;
 pub(crate) use self::caller::CallerWatch;
 pub use self::login::{Login, Step};
 pub use self::oidc::{Oidc, Provider, TOKEN_HEADER_BYTES};
-pub use self::quotas::Usage;
+pub use self::quotas::{Load, ReadTurn, THROTTLE_MAX, TopicRef, Usage, WriteTurn};
 pub use self::reach::permission_reach;
 pub use self::sessions::is_due_for_renewal;
 pub(crate) use self::token_keys::KeySource;
+pub use self::work_clock::WorkClock;

@@ -1,7 +1,13 @@
-//! Applies the quotas of users, client ids and IP addresses on this broker: measures usage, and computes throttle times.
+//! Applies the quotas of users, client ids and IP addresses, and the rates of spaces, on this broker: measures usage,
+//! and computes throttle times.
 //!
-//! Each rate quota has a token bucket that holds one second's worth of tokens. A request is never refused for its size.
-//! It is served, the bucket's balance goes negative (into debt), and the client waits until the balance is zero again.
+//! Each rate has a token bucket. A request is never refused for its size. It is served, the bucket's balance goes
+//! negative (into debt), and the client waits until the balance is zero again. [`turns`] says when it waits first.
+
+mod bucket;
+mod load;
+mod turns;
+mod waiting_room;
 
 use std::borrow::Borrow;
 use std::collections::HashMap;
@@ -14,14 +20,13 @@ use flowstone_coordination::access::{AccessRules, QuotaKey, SharedBy};
 use flowstone_protocol::{Error, ErrorCode};
 use parking_lot::Mutex;
 
+use self::bucket::Bucket;
+pub use self::bucket::THROTTLE_MAX;
+pub use self::load::{Load, TopicRef, Usage};
+pub use self::turns::{ReadTurn, WriteTurn};
+use self::waiting_room::WaitingRoom;
 use crate::names::repeated;
 
-/// Maximum length of a single delay that a quota imposes on a client. Excess usage that would need a longer delay is
-/// ignored.
-const THROTTLE_MAX: Duration = Duration::from_secs(30);
-/// Burst that a quota allows, as a duration. The quota's token bucket holds at most the quota's rate times this
-/// duration.
-const BURST: Duration = Duration::from_secs(1);
 /// Maximum number of users, of client ids, and of IP addresses, whose quota usage is remembered without a connection.
 /// Beyond this limit, usage is tracked only while the user or address is connected.
 const ACCOUNTS_MAX: usize = 100_000;
@@ -29,24 +34,6 @@ const ACCOUNTS_MAX: usize = 100_000;
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 /// Minimum interval between two log messages about paused client ids.
 const LOG_EVERY: Duration = Duration::from_secs(60);
-
-/// Kind of usage that counts against a client's quota: bytes in, bytes out, or requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Usage {
-    BytesIn,
-    BytesOut,
-    Requests,
-}
-
-impl Usage {
-    fn key(self) -> QuotaKey {
-        match self {
-            Self::BytesIn => QuotaKey::ProducerByteRate,
-            Self::BytesOut => QuotaKey::ConsumerByteRate,
-            Self::Requests => QuotaKey::Requests,
-        }
-    }
-}
 
 /// The names by which quotas know a client.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +44,30 @@ pub(crate) struct Charged<'a> {
     pub(crate) address: Option<IpAddr>,
 }
 
-/// Quota usage of each user, client id and IP address on this broker.
+impl Charged<'_> {
+    /// Returns the lower of the limits of the client and of its address.
+    pub(super) fn limit(self, rules: &AccessRules, usage: Usage) -> Option<u64> {
+        let own = rules.client_limit(self.user, self.client_id, usage.key()).map(|(limit, _)| limit);
+        own.into_iter().chain(self.address.and_then(|address| rules.address_limit(address, usage.key()))).min()
+    }
+}
+
+/// The answer to a request that wants to wait in line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Slot {
+    /// The request is charged. Its client must pause for `pause` from its start on.
+    Taken { starts_in: Duration, pause: Duration },
+    /// A line is full for this time. Nothing is charged.
+    NoneFor(Duration),
+}
+
+impl Default for Slot {
+    fn default() -> Self {
+        Self::Taken { starts_in: Duration::ZERO, pause: Duration::ZERO }
+    }
+}
+
+/// Quota usage of each user, client id, IP address and space on this broker.
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
     users: Mutex<Accounts<String>>,
@@ -65,33 +75,59 @@ pub(crate) struct Quotas {
     /// By a hash of the client id, alone or with its user. Clients choose their ids, so an account must not grow with
     /// the id, nor take the place of a user's.
     client_ids: Mutex<Accounts<u64>>,
+    spaces: Mutex<Accounts<String>>,
     hasher: RandomState,
     /// When a paused client id was last logged.
     logged_at: Mutex<Option<Instant>>,
+    pub(super) room: Arc<WaitingRoom>,
 }
 
 impl Quotas {
-    /// Charges `amount` to the quotas of a client's user or id, and of its IP address. Returns how long the client
-    /// must be throttled: the longer of the delays that the two quotas impose.
-    pub(crate) fn throttle(
+    /// Charges a load that is served at once. Returns how long the client must pause.
+    pub(super) fn charge(&self, rules: &AccessRules, who: Charged<'_>, load: &Load, now: Instant) -> Duration {
+        self.longest(rules, who, load, now, |bucket, amount| bucket.charge(amount, now))
+    }
+
+    pub(super) fn refund(&self, rules: &AccessRules, who: Charged<'_>, load: &Load, now: Instant) {
+        self.longest(rules, who, load, now, |bucket, amount| {
+            bucket.refund(amount, now);
+            Duration::ZERO
+        });
+    }
+
+    /// Returns the time until no bucket of `load` is in debt.
+    pub(super) fn owed(&self, rules: &AccessRules, who: Charged<'_>, load: &Load, now: Instant) -> Duration {
+        self.longest(rules, who, load, now, |bucket, _| bucket.owed(now))
+    }
+
+    /// Puts a load into the lines of all its buckets, unless one of them is full.
+    pub(super) fn line_up(&self, rules: &AccessRules, who: Charged<'_>, load: &Load, now: Instant) -> Slot {
+        let closed = self.longest(rules, who, load, now, |bucket, _| bucket.line_opens_in(now));
+        if !closed.is_zero() {
+            return Slot::NoneFor(closed);
+        }
+        let starts_in = self.longest(rules, who, load, now, |bucket, amount| bucket.line_up(amount, now));
+        Slot::Taken { starts_in, pause: self.owed(rules, who, load, now).saturating_sub(starts_in) }
+    }
+
+    /// Calls `act` with each bucket that `load` counts against, and the amount for it: those of the client's user or
+    /// id, of its IP address, and of the spaces. Returns the longest time that `act` has returned.
+    fn longest(
         &self,
         rules: &AccessRules,
         Charged { user, client_id, address }: Charged<'_>,
-        usage: Usage,
-        amount: usize,
+        load: &Load,
         now: Instant,
+        act: impl Fn(&mut Bucket, usize) -> Duration,
     ) -> Duration {
-        if !rules.has_quotas() {
-            return Duration::ZERO;
-        }
-        let key = usage.key();
+        let (key, whole) = (load.usage.key(), |bucket: &mut Bucket| act(bucket, load.amount));
         let of_user = rules.client_limit(user, client_id, key).map(|(rate, shared_by)| {
             let owner = match shared_by {
-                SharedBy::User => return self.users.lock().charge(user, key, rate, amount, now),
+                SharedBy::User => return self.users.lock().with_bucket(user, key, rate, now, whole),
                 SharedBy::ClientId => self.hasher.hash_one(("", client_id)),
                 SharedBy::UserAndClientId => self.hasher.hash_one((user, client_id)),
             };
-            let wait = self.client_ids.lock().charge(&owner, key, rate, amount, now);
+            let wait = self.client_ids.lock().with_bucket(&owner, key, rate, now, whole);
             // The metrics name only users, because clients can invent any number of ids.
             if !wait.is_zero() && self.may_log(now) {
                 let client = repeated(client_id);
@@ -101,9 +137,12 @@ impl Quotas {
         });
         let of_address = address.map(|address| address.to_canonical()).and_then(|address| {
             let rate = rules.address_limit(address, key)?;
-            Some(self.addresses.lock().charge(&address, key, rate, amount, now))
+            Some(self.addresses.lock().with_bucket(&address, key, rate, now, whole))
         });
-        of_user.max(of_address).unwrap_or_default()
+        let of_spaces = load.spaces.iter().map(|space| {
+            self.spaces.lock().with_bucket(space.name.as_str(), key, space.rate, now, |bucket| act(bucket, space.bytes))
+        });
+        of_user.max(of_address).max(of_spaces.max()).unwrap_or_default()
     }
 
     fn may_log(&self, now: Instant) -> bool {
@@ -197,43 +236,34 @@ impl Exceeded {
     }
 }
 
-/// A token bucket, stored as the time at which it will be full again.
-#[derive(Clone, Copy, Debug)]
-struct Bucket {
-    /// Refill rate of the token bucket, in tokens per second. If the quota's rate changes, the bucket is reset to full.
-    rate: u64,
-    full_at: Instant,
-}
-
-impl Bucket {
-    /// Takes `amount` tokens from the token bucket `before`, and returns the resulting bucket. If `before` is `None`,
-    /// starts from a full bucket.
-    fn charged(before: Option<Self>, rate: u64, amount: usize, now: Instant) -> Self {
-        let from = before.filter(|bucket| bucket.rate == rate).map_or(now, |bucket| bucket.full_at.max(now));
-        let nanos = amount as u128 * 1_000_000_000 / u128::from(rate.max(1));
-        let refill = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)).min(BURST + THROTTLE_MAX);
-        Self { rate, full_at: (from + refill).min(now + BURST + THROTTLE_MAX) }
-    }
-
-    /// Returns how long a client must wait until this token bucket's balance is no longer negative.
-    fn wait(self, now: Instant) -> Duration {
-        self.full_at.saturating_duration_since(now + BURST)
-    }
-}
-
-/// The quota usage of one user or IP address: its token buckets and its number of open connections.
+/// The quota usage of one user, client id, IP address or space: its token buckets and its number of open connections.
 #[derive(Debug, Default)]
 struct Account {
-    /// One token bucket for each kind of quota, indexed by [`QuotaKey`]; `None` stands for a full bucket.
-    buckets: [Option<Bucket>; QuotaKey::ALL.len()],
+    /// At most one for each kind of quota. A missing one is full.
+    buckets: Vec<(QuotaKey, Bucket)>,
     connections: u64,
 }
 
 impl Account {
-    /// Returns whether this user or IP address has no open connection and all its token buckets are full. Its quota
-    /// usage can then be forgotten.
+    /// Returns the bucket of the quota `key`. If the quota's `limit` has changed, the bucket is full again.
+    fn bucket(&mut self, key: QuotaKey, limit: u64, now: Instant) -> &mut Bucket {
+        let full = Bucket::full(key, limit, now);
+        let at = self.buckets.iter().position(|(known, _)| *known == key).unwrap_or_else(|| {
+            self.buckets.reserve_exact(1);
+            self.buckets.push((key, full));
+            self.buckets.len() - 1
+        });
+        let bucket = &mut self.buckets[at].1;
+        if !bucket.has_rate_of(&full) {
+            *bucket = full;
+        }
+        bucket
+    }
+
+    /// Returns whether this account has no open connection and all its token buckets are full. It can then be
+    /// forgotten.
     fn is_idle(&self, now: Instant) -> bool {
-        self.connections == 0 && self.buckets.iter().flatten().all(|bucket| bucket.full_at <= now)
+        self.connections == 0 && self.buckets.iter().all(|(_, bucket)| bucket.is_full(now))
     }
 }
 
@@ -251,9 +281,15 @@ impl<K> Default for Accounts<K> {
 }
 
 impl<K: Hash + Eq> Accounts<K> {
-    /// Charges `amount` to the quota `key` of `owner`, which is a user or an IP address. Returns how long `owner` must
-    /// be throttled.
-    fn charge<Q>(&mut self, owner: &Q, key: QuotaKey, rate: u64, amount: usize, now: Instant) -> Duration
+    /// Calls `act` with the bucket of `owner` for the quota `key`, whose value is `limit`.
+    fn with_bucket<Q>(
+        &mut self,
+        owner: &Q,
+        key: QuotaKey,
+        limit: u64,
+        now: Instant,
+        act: impl FnOnce(&mut Bucket) -> Duration,
+    ) -> Duration
     where
         K: Borrow<Q>,
         Q: Hash + Eq + ToOwned<Owned = K> + ?Sized,
@@ -266,8 +302,7 @@ impl<K: Hash + Eq> Accounts<K> {
             None if has_space => self.accounts.entry(owner.to_owned()).or_default(),
             None => &mut unremembered,
         };
-        let bucket = &mut account.buckets[key as usize];
-        bucket.insert(Bucket::charged(*bucket, rate, amount, now)).wait(now)
+        act(account.bucket(key, limit, now))
     }
 
     /// Counts a new connection of `owner`, a user or an IP address. `limit` returns the owner's limit for a kind of
@@ -285,12 +320,12 @@ impl<K: Hash + Eq> Accounts<K> {
             return Err(Exceeded::Connections(limit));
         }
         if let Some(rate) = limit(QuotaKey::ConnectionCreationRate) {
-            let bucket = &mut account.buckets[QuotaKey::ConnectionCreationRate as usize];
-            let charged = Bucket::charged(*bucket, rate, 1, now);
-            if !charged.wait(now).is_zero() {
+            let bucket = account.bucket(QuotaKey::ConnectionCreationRate, rate, now);
+            let mut charged = *bucket;
+            if !charged.charge(1, now).is_zero() {
                 return Err(Exceeded::CreationRate(rate));
             }
-            *bucket = Some(charged);
+            *bucket = charged;
         }
         account.connections += 1;
         Ok(())
@@ -302,7 +337,7 @@ impl<K: Hash + Eq> Accounts<K> {
         let is_crowded = self.accounts.len() > ACCOUNTS_MAX;
         let Some(account) = self.accounts.get_mut(owner) else { return };
         account.connections -= 1;
-        if account.connections == 0 && (is_crowded || account.buckets.iter().all(Option::is_none)) {
+        if account.connections == 0 && (is_crowded || account.buckets.is_empty()) {
             self.accounts.remove(owner);
         }
     }
@@ -347,6 +382,19 @@ mod tests {
         Arc::clone(table.access())
     }
 
+    impl Quotas {
+        fn throttle(
+            &self,
+            rules: &AccessRules,
+            who: Charged<'_>,
+            usage: Usage,
+            amount: usize,
+            now: Instant,
+        ) -> Duration {
+            self.charge(rules, who, &Load::new(usage, amount), now)
+        }
+    }
+
     fn without_id(user: &str, address: Option<IpAddr>) -> Charged<'_> {
         Charged { user, client_id: "", address }
     }
@@ -368,6 +416,47 @@ mod tests {
         assert_eq!(quotas.throttle(&rules, without_id(ANN, None), Usage::BytesIn, 1_500, now + ms(5_000)), ms(500));
         assert_eq!(quotas.throttle(&rules, without_id(ANN, None), Usage::BytesOut, 1 << 30, now), ms(0));
         assert_eq!(quotas.throttle(&rules, without_id("User:bob", None), Usage::BytesIn, 1 << 30, now), ms(0));
+    }
+
+    #[test]
+    fn producers_that_reconnect_get_the_rate_and_barely_delay_one_that_pauses() {
+        let (quotas, rules) = (Quotas::default(), rules(&[(ANN, "producer_byte_rate", 1_000)]));
+        let (who, load, start) = (without_id(ANN, None), Load::new(Usage::BytesIn, 250), Instant::now());
+        // When each producer sends next. The first keeps its connection, and the others open one for each write.
+        let mut sends_at = [start; 100];
+        let (mut writes, mut longest_pause) = (0, Duration::ZERO);
+        while let Some((producer, now)) = sends_at.into_iter().enumerate().min_by_key(|(_, at)| *at)
+            && now < start + ms(100_000)
+        {
+            let waits = producer > 0 && WriteTurn::default().must_wait(quotas.owed(&rules, who, &load, now));
+            let (is_written, busy) = match waits.then(|| quotas.line_up(&rules, who, &load, now)) {
+                Some(Slot::Taken { starts_in, .. }) => (true, starts_in),
+                Some(Slot::NoneFor(wait)) => (false, wait),
+                None if producer > 0 => (true, quotas.charge(&rules, who, &load, now).min(ms(1))),
+                None => (true, quotas.charge(&rules, who, &load, now)),
+            };
+            writes += usize::from(is_written);
+            longest_pause = longest_pause.max(if producer == 0 { busy } else { Duration::ZERO });
+            sends_at[producer] = now + busy.max(ms(1));
+        }
+        assert!((400..=415).contains(&writes), "{writes}");
+        assert!(longest_pause <= ms(2_000), "{longest_pause:?}");
+    }
+
+    #[test]
+    fn all_users_share_the_rate_of_a_space_beside_their_own_quotas() {
+        let (quotas, rules, now) = (Quotas::default(), rules(&[(ANN, "producer_byte_rate", 500)]), Instant::now());
+        let wait = |user, usage, space| {
+            let mut load = Load::new(usage, 1_000);
+            load.add_space(space, 1_000, 400);
+            load.add_space(space, 1_000, 600);
+            quotas.charge(&rules, without_id(user, None), &load, now)
+        };
+        assert_eq!(wait(ANN, Usage::BytesIn, "ads"), ms(1_000), "her own quota is the lower");
+        assert_eq!(wait("User:bob", Usage::BytesIn, "ads"), ms(1_000));
+        assert_eq!(wait("User:cem", Usage::BytesIn, "ads"), ms(2_000));
+        assert_eq!(wait("User:cem", Usage::BytesIn, "pay"), ms(0));
+        assert_eq!(wait("User:cem", Usage::BytesOut, "ads"), ms(0));
     }
 
     #[test]

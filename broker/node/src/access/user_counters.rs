@@ -37,7 +37,7 @@ impl UserCounters {
         match usage {
             Usage::BytesIn => drop(self.bytes_in.fetch_add(amount as u64, Ordering::Relaxed)),
             Usage::BytesOut => drop(self.bytes_out.fetch_add(amount as u64, Ordering::Relaxed)),
-            Usage::Requests => {}
+            Usage::Requests | Usage::Mutations | Usage::Time => {}
         }
         if !wait.is_zero() {
             // The pauses of concurrent requests overlap, and count once.

@@ -332,7 +332,6 @@ async fn throttled_request_keeps_its_session_and_its_changes() {
     assert_eq!(ada.fetch(request([])).await.len(), 1);
     root.call(9, &produce_request("orders", 0, batch(&["a"]))).await;
 
-    // Each new connection avoids the pause of the one before.
     ada.client = Client::certified(&secured, "ada").await;
     assert_eq!(ada.fetch(waiting([at(0, 1)])).await, []);
     set_quota(None).await;

@@ -88,7 +88,9 @@ async fn consumer_over_its_quota_may_acknowledge_but_gets_no_records() {
     write(&mut root, 0, 0..200).await;
     let first = ada.fetch(&[], |it| it.max_wait_ms = 20_000).await;
     assert_eq!((acquired(&first), first.throttle_time_ms > 0), (jobs(0..=99, 1), true));
-    let request = ada.next_fetch(100, &[(0, 99, &[ACCEPT])]);
+    let request = ada.next_acknowledge(&[(0, 49, &[ACCEPT])]);
+    assert_eq!(ada.client.call(2, &request).await.responses[0].partitions[0].error_code, Code::NONE);
+    let request = ada.next_fetch(100, &[(50, 99, &[ACCEPT])]);
     let second = Client::certified(&secured, "ada").await.call(2, &request).await;
     assert_eq!((acquired(&second), second.throttle_time_ms > 0), (vec![], true));
     assert_eq!(second.responses[0].partitions[0].acknowledge_error_code, Code::NONE);

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_protocol::pb::auth_client::AuthClient;
 use flowstone_protocol::pb::log_client::LogClient;
+use flowstone_protocol::pb::spaces_client::SpacesClient;
 use flowstone_protocol::{ErrorCode, pb};
 use futures::{StreamExt, stream};
 use tonic::transport::Channel;
@@ -107,5 +108,68 @@ async fn connection_quotas_refuse_until_a_connection_closes_or_the_quota_is_remo
     set_quota(&secured, "Ip:*", "connections", None).await;
     connect().await.expect("no quota");
     drop(second);
+    secured.stop().await;
+}
+
+/// Writes a batch of two seconds' worth of bytes on a stream of its own. Returns the reported throttle time.
+async fn produce_one(channel: &Channel, topic: &Topic) -> u32 {
+    let batch = batch(&[&"x".repeat(2 * RATE as usize)]);
+    let request = pb::ProduceRequest { topic_id: topic.id.clone(), batch, ..Default::default() };
+    let responses = LogClient::new(channel.clone()).produce(stream::iter([request])).await.expect("a stream");
+    let response = soon("an answer", responses.into_inner().message()).await.expect("an answer").expect("an answer");
+    assert_eq!(response.results[0].error, None);
+    response.throttled_ms
+}
+
+/// Reads the first records of `topic` on a stream of its own. Returns the reported throttle time.
+async fn fetch_one(channel: &Channel, topic: &Topic, client_id: &'static str) -> u32 {
+    let request = pb::FetchRequest { set: vec![position(0, topic, 0, 1)], remove: vec![], credit_bytes: 1 };
+    let mut request = tonic::Request::new(stream::iter([request]).chain(stream::pending()));
+    request.metadata_mut().insert("client-id", tonic::metadata::MetadataValue::from_static(client_id));
+    let responses = LogClient::new(channel.clone()).fetch(request).await.expect("a stream");
+    let response = soon("records", responses.into_inner().message()).await.expect("records").expect("an open stream");
+    assert_eq!(response.error, None);
+    response.throttled_ms
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_streams_of_any_user_wait_for_the_rates_of_a_space_but_a_copier_does_not() {
+    let secured = Secured::start(&[]).await;
+    let topic = Topic { name: "orders".into(), id: secured.create_topic("orders").await };
+    secured.add_acls(vec![allow("*", pb::AclOperation::All, pb::ResourceType::Topic, "orders")]).await;
+    secured.create_user("copier", &["admin"]).await;
+    let limits =
+        pb::SpaceLimits { in_bytes_per_second: Some(RATE), out_bytes_per_second: Some(RATE), ..Default::default() };
+    let space = pb::Space { name: "shop".into(), prefix: "ord".into(), limits: Some(limits), ..Default::default() };
+    let request = pb::CreateSpaceRequest { space: Some(space), validate_only: false };
+    SpacesClient::new(secured.local.clone()).create_space(request).await.expect("created");
+    let (ann, bob) = (secured.channel(Some("ann")).await, secured.channel(Some("bob")).await);
+
+    let began = Instant::now();
+    assert!(produce_one(&ann, &topic).await >= 1_000);
+    produce_one(&bob, &topic).await;
+    assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
+
+    let began = Instant::now();
+    assert!(fetch_one(&ann, &topic, "app").await >= 1_000);
+    // The copier's client id alone exempts nobody.
+    assert!(fetch_one(&bob, &topic, "flowstone-mirror").await > 0);
+    assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
+    assert_eq!(fetch_one(&secured.channel(Some("copier")).await, &topic, "flowstone-mirror").await, 0);
+    drop((ann, bob));
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_and_calls_are_served_under_a_quota_on_time() {
+    let secured = Secured::start(&[]).await;
+    let topic = Topic { name: "orders".into(), id: secured.create_topic("orders").await };
+    secured.add_acls(vec![allow("*", pb::AclOperation::All, pb::ResourceType::Topic, "orders")]).await;
+    set_quota(&secured, "User:billing", "request_percentage", Some(1)).await;
+    let channel = secured.channel(Some("billing")).await;
+    AuthClient::new(channel.clone()).who_am_i(pb::WhoAmIRequest {}).await.expect("served");
+    produce_one(&channel, &topic).await;
+    fetch_one(&channel, &topic, "app").await;
+    drop(channel);
     secured.stop().await;
 }

@@ -129,6 +129,9 @@ fn users_get_only_what_acls_and_roles_allow() {
     home.run("flowstone quota set billing --in 10MB --requests 500; flowstone quota unset billing --requests").ok();
     let limits = &home.run("flowstone quota list -o json").json()[0];
     assert_eq!((&limits["bytes_in"], &limits["requests"]), (&json!(10_000_000), &Value::Null));
+    home.run("flowstone quota set billing --mutation-rate 10 --request-percentage 200").ok();
+    let limits = &home.run("flowstone quota list -o json").json()[0];
+    assert_eq!((&limits["mutation_rate"], &limits["request_percentage"]), (&json!(10), &json!(200)));
 
     home.run("flowstone user disable billing").ok();
     as_billing("flowstone whoami").fails(5, &[]);

@@ -47,6 +47,11 @@ fn wanted(plan: &mut CopyPlan<'_>, source: &[pb::Quota], feature_level: i32) -> 
             }
             (Ok(Entity::Client { .. }), ..) if !gates::CLIENT_QUOTAS.is_open_at(feature_level) => plan
                 .note("quotas of client ids not copied, since the destination needs feature level 5 for them", entity),
+            (Ok(entity), Ok(key), _) if key.limits_work() && !gates::WORK_QUOTAS.is_open_at(feature_level) => plan
+                .note(
+                    "quotas not copied, since the destination needs feature level 6 for their kind",
+                    format_args!("{} of {entity}", key.as_str()),
+                ),
             (Ok(entity), Ok(key), Some(1..)) if entity.can_have(key) => {
                 wanted.entry(entity).or_default().set(key, *value)
             }

@@ -197,6 +197,23 @@ fn no_step_allows_what_is_denied_before_and_after() {
 }
 
 #[test]
+fn quotas_on_work_are_set_and_copied_from_their_level_on() {
+    let level = flowstone_levels::gates::WORK_QUOTAS.level().cast_signed();
+    let source = [("User:a", "request_percentage", 2), ("ClientId:app", "controller_mutation_rate", 3)];
+    let mut cluster = Cluster::at_level(level - 1);
+    for (entity, key, value) in source {
+        assert_eq!(cluster.quotas(&[(entity, key, Some(value))]).unwrap_err().code, ErrorCode::Unsupported);
+        assert_eq!(cluster.quotas(&[(entity, key, None)]), Ok(0));
+    }
+    assert!(!copy(&mut cluster, quotas(&source)).notes.is_empty() && !cluster.rules().has_quotas());
+
+    let mut cluster = Cluster::at_level(level);
+    copy(&mut cluster, quotas(&source));
+    cluster.quotas(&[("User:b", "controller_mutation_rate", Some(1))]).unwrap();
+    assert_eq!(cluster.restored().access().quotas().len(), 3);
+}
+
+#[test]
 fn quotas_follow_except_own_ones_and_the_copiers() {
     let mut cluster = Cluster::new();
     cluster.quotas(&[("User:own", "requests", Some(1))]).unwrap();

@@ -14,6 +14,7 @@ use flowstone_kafka::messages::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, AlterClientQuotasResult, DescribeClientQuotasRequest,
     DescribeClientQuotasResponse, DescribedQuotas, QuotaEntity, QuotaFilter, QuotaOperation, QuotaValue,
 };
+use flowstone_levels::gates;
 use flowstone_protocol::pb;
 use flowstone_protocol::quota_entity::{CLIENT_ID, IP, USER, from_parts, to_parts};
 
@@ -124,6 +125,7 @@ async fn alter_one(
     validate_only: bool,
 ) -> Result<(), Refusal> {
     let entity = stored_name(&entity)?;
+    let has_work_quotas = call.node.table.with(|table| gates::WORK_QUOTAS.is_open_at(table.feature_level()));
     let mut keys = HashSet::new();
     let mut quotas = Vec::new();
     for change in &changes {
@@ -134,6 +136,8 @@ async fn alter_one(
         let key = match QuotaKey::parse(name) {
             // As in Kafka, any key can be removed. Tools remove all of Kafka's keys to clear an entity.
             Err(_) if change.remove => continue,
+            // The controller may not know the key yet.
+            Ok(key) if change.remove && key.limits_work() && !has_work_quotas => continue,
             key => key?.as_str(),
         };
         let value = if change.remove { None } else { Some(limit(key, change.value)?) };

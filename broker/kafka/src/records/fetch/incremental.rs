@@ -9,6 +9,7 @@ use flowstone_kafka::messages::{FetchRequest, FetchResponse, FetchablePartitionR
 use super::{answers, charged, fetcher, full, position, settings, throttled};
 use crate::call::Call;
 use crate::fetch_sessions::SessionPartitions;
+use crate::throttle::topic_ref;
 use crate::topic_names::TopicName;
 
 /// Returns the response, or the error code that makes the client start over with all its partitions.
@@ -19,10 +20,12 @@ pub(super) async fn incremental(call: &Call, request: &FetchRequest) -> Result<F
         sessions.close(fetcher(call), session_id);
         return Ok(full(call, request).await);
     }
-    let response = match throttled(call) {
-        Some(response) => Some(response),
-        None => news(call, request, &mut session.partitions).await,
+    let wait = {
+        let topics = session.partitions.entries.values().map(|entry| topic_ref(&entry.topic.name, entry.topic.id));
+        call.reads.wait(&call.node, &call.caller, topics)
     };
+    let response =
+        if wait.is_zero() { news(call, request, &mut session.partitions).await } else { Some(throttled(wait).await) };
     let Some(response) = response else {
         sessions.close(fetcher(call), session_id);
         return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);

@@ -2,18 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_broker_node::access::Usage;
+use bytestring::ByteString;
 use flowstone_broker_node::metrics::Api;
 use flowstone_kafka::messages::{
     AcquiredRecords, ShareFetchPartitionResponse, ShareFetchResponse, ShareFetchTopicResponse,
 };
 use flowstone_protocol::TopicPartition;
 use flowstone_queues::{Delivery, Job};
+use uuid::Uuid;
 
 use crate::call::Call;
 use crate::share_groups::acknowledgements::Results;
 use crate::share_groups::partitions::{Faults, by_topic, leader_hint};
-use crate::throttle::Throttle;
+use crate::throttle::throttle_ms;
+use crate::topic_names::TopicName;
 
 /// What a fetch has to report. No partition has both records and a fault.
 pub(super) struct Outcome {
@@ -27,7 +29,7 @@ impl Outcome {
     /// and those with records, acknowledgements or an error.
     pub(super) fn into_response(mut self, call: &Call, mut listed: BTreeSet<TopicPartition>) -> ShareFetchResponse {
         listed.extend(self.acknowledged.keys().chain(self.deliveries.keys()).chain(self.faults.keys()));
-        let (mut node_endpoints, mut bytes) = (Vec::new(), 0);
+        let (mut node_endpoints, mut sent) = (Vec::new(), Vec::new());
         let rows = listed.into_iter().map(|tp| {
             let fault = self.faults.remove(&tp).unwrap_or_default();
             let acknowledged = self.acknowledged.remove(&tp).unwrap_or_default();
@@ -43,14 +45,15 @@ impl Outcome {
             if let Some(delivery) = self.deliveries.remove(&tp) {
                 // A copy, so that a client which reads slowly keeps no memory of the queue.
                 (row.records, row.acquired_records) = (delivery.batches().concat().into(), acquired(&delivery));
-                bytes += row.records.len();
+                let topic = TopicName { name: ByteString::new(), id: Uuid::from_bytes(tp.topic.to_bytes()) };
+                sent.push((topic, row.records.len()));
             }
             (tp, row)
         });
         let responses = by_topic(rows).map(|(topic_id, partitions)| ShareFetchTopicResponse { topic_id, partitions });
         let responses = responses.collect();
-        call.node.metrics.sent_bytes(Api::Queues, bytes);
-        let throttle_time_ms = Throttle::charge(&call.caller, Usage::BytesOut, bytes).ms();
+        call.node.metrics.sent_bytes(Api::Queues, sent.iter().map(|(_, bytes)| *bytes).sum());
+        let throttle_time_ms = throttle_ms(call.reads.charge(&call.node, &call.caller, sent));
         ShareFetchResponse { throttle_time_ms, responses, node_endpoints, ..ShareFetchResponse::default() }
     }
 }

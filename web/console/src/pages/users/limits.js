@@ -11,6 +11,8 @@ export const LIMITS = [
   { name: 'bytes_in', flag: 'in', title: 'Written per second', isBytes: true },
   { name: 'bytes_out', flag: 'out', title: 'Read per second', isBytes: true },
   { name: 'requests', flag: 'requests', title: 'Requests per second' },
+  { name: 'mutation_rate', flag: 'mutation-rate', title: 'Partitions changed per second' },
+  { name: 'request_percentage', flag: 'request-percentage', title: 'Percent of a thread' },
   { name: 'connections', flag: 'connections', title: 'Connections' },
   { name: 'connection_rate', flag: 'connection-rate', title: 'New connections per second' },
 ];

@@ -69,7 +69,8 @@ export function setQuota(entity, before) {
     fields: () => [
       !entity && field('Who', 'entity', { required: true, hint: 'A user, an IP address, ClientId:ID or ClientId:ID@User:NAME. User:*, Ip:* and ClientId:* set the default for each.' }),
       h('div.row', fields.slice(0, 3)),
-      !entity?.startsWith('ClientId:') && h('div.row', fields.slice(3)),
+      h('div.row', fields.slice(3, 5)),
+      !entity?.startsWith('ClientId:') && h('div.row', fields.slice(5)),
     ],
     command: (values) => (entity || values.entity) && quotaCommands(who(values), quotaChange(values, before)),
     run: async (values) => api.patch('/quotas/{entity}', { path: { entity: who(values) }, body: quotaChange(values, before) }),
