@@ -11,6 +11,7 @@ import { shown } from '../../kit/text.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Page } from '../../kit/page.js' */
+/** @import { Polled } from '../../kit/poll.js' */
 /** @import { Tab } from './tabs.js' */
 
 const DAYS = 7;
@@ -20,13 +21,15 @@ const POLL_MS = 60_000;
 /** @type {Tab} */
 export function clientsTab(page, topic) {
   const need = { operation: 'alter', topic };
-  const listed = page.poll(
-    (signal) => api.get('/topics/{topic}/clients', { path: { topic }, query: { days: DAYS }, signal }),
-    { every: POLL_MS, key: () => '' },
-  );
+  /** @type {Polled<Schemas['TopicClients']> | undefined} Begun only with the permission, because denials are audited. */
+  let listed;
   return (described) => {
     if (described.internal) return card(null, empty('The clients of the cluster’s own topics are not listed'));
     if (refusal(described.allowed, need)) return card(null, denied(need));
+    listed ??= page.poll(
+      (signal) => api.get('/topics/{topic}/clients', { path: { topic }, query: { days: DAYS }, signal }),
+      { every: POLL_MS, key: () => '' },
+    );
     return loaded(listed, (data) => [
       doubts(data.coverage),
       card(`Clients of the last ${DAYS} days`, clientTable(page, data)),
