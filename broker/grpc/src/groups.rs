@@ -22,7 +22,7 @@ use flowstone_broker_node::node::Node;
 use flowstone_broker_node::routing::parse_tp;
 use flowstone_broker_node::transactions::calls::OpenTransaction;
 use flowstone_coordination::groups::commands::NewOffset;
-use flowstone_coordination::groups::state::CommittedOffset;
+use flowstone_coordination::groups::state::{CommittedOffset, Member};
 use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicPartition, pb};
 use futures::future::BoxFuture;
@@ -205,6 +205,7 @@ async fn describe_group(
     offsets.retain(|(_, offset)| matches!(offset, Ok(Some(_))));
     offsets.sort_unstable_by_key(|(tp, _)| *tp);
     let members = readable_members(node, &group);
+    let is_mixed = members.values().any(|member| member.is_classic());
     let members = members.iter().map(|(id, member)| pb::GroupMember {
         member_id: id.to_string(),
         instance_id: member.instance.clone(),
@@ -216,6 +217,7 @@ async fn describe_group(
         owned: to_partitions(by_topic(node, member.owned.iter().chain(&member.revoking).copied())),
         target: to_partitions(by_topic(node, member.target.iter().copied())),
         standby_tasks: standby_tasks(node, &request.group, &group, id),
+        protocol: if is_mixed { protocol_of(member).to_owned() } else { String::new() },
     });
     Ok(pb::DescribeGroupResponse {
         state: to_state(activity).into(),
@@ -229,6 +231,14 @@ async fn describe_group(
         offsets: offsets.into_iter().map(|offset| to_offset(node, offset)).collect(),
         group: request.group,
     })
+}
+
+fn protocol_of(member: &Member) -> &'static str {
+    match (member.is_classic(), member.polls()) {
+        (true, _) => "classic",
+        (false, true) => "consumer",
+        (false, false) => "flowstone",
+    }
 }
 
 /// Reports the empty name as invalid, unless a Kafka client has created a group with it.

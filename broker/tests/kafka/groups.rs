@@ -1,5 +1,6 @@
 //! Tests of the Kafka APIs that find coordinators, commit and fetch offsets, and describe and delete groups.
 
+mod mixed;
 mod negative_offsets;
 mod odd_values;
 
@@ -372,6 +373,7 @@ async fn grpc_and_metrics_show_a_classic_group() {
         group: GROUP.into(),
         member_id: "a".into(),
         topics: vec!["orders".into()],
+        assignor: "tasks".into(),
         ..Default::default()
     };
     let join = pb::SessionRequest { request: Some(pb::session_request::Request::Join(join)) };

@@ -311,7 +311,7 @@ async fn bad_polling_members_are_refused() {
 }
 
 #[tokio::test]
-async fn kinds_of_members_do_not_mix() {
+async fn member_with_a_malformed_subscription_shares_no_group() {
     let mut world = start(&[("group.initial_delay", "0")]).await;
     world.create("orders", 1).await;
     let mut client = Client::of(&world).await;

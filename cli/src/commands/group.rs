@@ -305,13 +305,34 @@ impl Shown for Described {
             pairs.push(("epoch", self.group_epoch.to_string()));
             pairs.push(("coordinator", format!("broker {}", self.coordinator)));
         }
-        let text = output::pairs_and_tables(pairs, (&self.members, &self.offsets), wide);
+        let mut text = output::pairs_and_tables(pairs, (&self.members, &self.offsets), wide);
+        let protocols: Vec<_> = self.members.iter().filter(|it| !it.protocol.is_empty()).map(MemberProtocol).collect();
+        if !protocols.is_empty() {
+            text = format!("{text}\n{}", output::table_of(&protocols, wide));
+        }
         let standbys: Vec<_> = self.members.iter().filter(|it| !it.standby_tasks.is_empty()).map(Standby).collect();
         if standbys.is_empty() { text } else { format!("{text}\n{}", output::table_of(&standbys, wide)) }
     }
 
     fn name(&self) -> String {
         self.group.clone()
+    }
+}
+
+/// A member of a group that has both classic members and others.
+#[derive(Serialize)]
+struct MemberProtocol<'a>(&'a GroupMember);
+
+impl Row for MemberProtocol<'_> {
+    const HEADINGS: &'static [&'static str] = &["MEMBER", "PROTOCOL"];
+    const NARROW: usize = 2;
+
+    fn cells(&self) -> Vec<String> {
+        vec![self.name(), self.0.protocol.clone()]
+    }
+
+    fn name(&self) -> String {
+        self.0.name()
     }
 }
 

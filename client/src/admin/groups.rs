@@ -86,6 +86,10 @@ pub struct GroupMember {
     /// Tasks of other members whose state this member copies; only with the assignor `tasks`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub standby_tasks: Vec<i32>,
+    /// Group protocol of the member: Kafka's `classic` or `consumer`, or `flowstone` for this client's. Empty unless
+    /// classic members share the group with others.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub protocol: String,
 }
 
 /// A partition that is assigned to a group member or written in a transaction.
@@ -248,6 +252,7 @@ fn member(member: pb::GroupMember) -> GroupMember {
         owned: partitions(member.owned),
         target: partitions(member.target),
         standby_tasks: member.standby_tasks,
+        protocol: member.protocol,
     }
 }
 

@@ -16,9 +16,11 @@
 //! owner holds a partition until it reports otherwise, leaves, or is removed. A report is used only if it has the
 //! member's current epoch: an earlier report does not list the partitions that the member has received since.
 
+pub mod conversion;
 mod copy;
 mod draft;
 mod generations;
+pub mod mixed;
 pub mod offsets;
 
 use std::collections::BTreeMap;
@@ -29,7 +31,9 @@ use flowstone_protocol::{
     TransactionNumber,
 };
 
+use self::conversion::{Conversion, Reversion};
 use self::draft::Draft;
+use self::mixed::{ClassicJoin, JoinEnd};
 use self::offsets::CommitRules;
 use super::assignment::Assignor;
 use super::identity::Identity;
@@ -61,6 +65,16 @@ pub enum GroupCommand {
     /// Stores the result of a completed rebalance in a group that uses Kafka's classic protocol (`JoinGroup` and
     /// `SyncGroup`).
     StoreGeneration(FinishedGeneration),
+    /// Lets the coordinator assign the partitions of a classic group, and adds a member that needs this. This command
+    /// and the next three require feature level 6 or higher.
+    Convert(Box<Conversion>),
+    /// Makes a group classic again, because it has only classic members left.
+    Revert(Reversion),
+    /// Handles `JoinGroup` in a group whose partitions the coordinator assigns. The reply is `More` if the group is no
+    /// longer of that kind.
+    JoinClassic(Box<ClassicJoin>),
+    /// Brings a classic member up to date with the targets that were computed while its `JoinGroup` waited.
+    EndClassicJoin(JoinEnd),
     /// Commits offsets.
     Commit(Commit),
     /// Commits offsets of a Kafka client.
@@ -251,6 +265,10 @@ pub fn decide(table: &GroupTable, command: GroupCommand, now: Timestamp) -> Resu
         GroupCommand::Remove { group, member } => leave(table, &group, &member, false, now),
         GroupCommand::Install(targets) => Ok(install(table, targets, now)),
         GroupCommand::StoreGeneration(finished) => generations::store(table, finished, now),
+        GroupCommand::Convert(wanted) => conversion::convert(table, *wanted, now),
+        GroupCommand::Revert(wanted) => conversion::revert(table, wanted, now),
+        GroupCommand::JoinClassic(wanted) => mixed::join(table, *wanted, now),
+        GroupCommand::EndClassicJoin(end) => Ok(mixed::end_join(table, &end, now)),
         GroupCommand::Commit(commit) => offsets::commit(table, commit, CommitRules::default(), now),
         GroupCommand::KafkaCommit { commit, is_admitted, negative } => {
             offsets::commit(table, commit, CommitRules { is_admitted, negative, counts_characters: true }, now)
@@ -301,6 +319,12 @@ pub fn stale(asked: i32, current: i32) -> Error {
     Error::new(ErrorCode::StaleMemberEpoch, what)
 }
 
+/// Fails if a client may not create the group `name`: this partition is full, or the group's space is.
+fn check_new_group(table: &GroupTable, name: &str) -> Result<(), Error> {
+    table.rules().overrides.spaces().check_new_group(name, table.groups().map(|(name, _)| name))?;
+    check_group_limit(table)
+}
+
 /// Fails if this partition of `__consumer_offsets` already has the maximum number of groups.
 fn check_group_limit(table: &GroupTable) -> Result<(), Error> {
     let groups_max = table.rules().groups_allowed();
@@ -324,14 +348,14 @@ pub fn is_classic(group: &str) -> Error {
     Error::new(ErrorCode::InvalidGroup, what)
 }
 
-/// Keeps the assignor `tasks` and polling members out of one group, because such members report no readiness.
+/// Keeps the assignor `tasks` and Kafka's clients out of one group, because such members report no readiness.
 fn check_tasks(group: &Group, wanted: &Join, polls: bool) -> Result<(), Error> {
     let (name, mut members) = (&wanted.group, group.members.values());
     if polls && members.any(|member| member.assignor == tasks::NAME) {
         let what = format!("group `{name}` uses the assignor `tasks`, which Kafka clients cannot; join another group");
         return Err(Error::new(ErrorCode::Unsupported, what));
     }
-    if wanted.assignor == tasks::NAME && members.any(|member| member.polls()) {
+    if wanted.assignor == tasks::NAME && members.any(|member| member.polls() || member.is_classic()) {
         let what = format!(
             "group `{name}` has Kafka clients as members, which cannot use the assignor `tasks`; stop them first, or \
              join another group"
@@ -357,7 +381,7 @@ fn join(table: &GroupTable, wanted: Join, polls: bool, now: Timestamp) -> Result
         return Err(if place.is_some() { fenced_instance() } else { unknown_member(&wanted.group) });
     }
     let Some(group) = base else {
-        check_group_limit(table)?;
+        check_new_group(table, &wanted.group)?;
         return begin(Draft::of(table, &wanted.group, now), wanted, polls);
     };
     if let Some(place) = place {
@@ -368,15 +392,24 @@ fn join(table: &GroupTable, wanted: Join, polls: bool, now: Timestamp) -> Result
         }
         return take_over(Draft::of(table, &wanted.group, now), &Arc::clone(place), wanted, polls);
     }
-    let members_max = table.rules().members_allowed();
-    if group.members.len() >= members_max {
-        let what = format!(
-            "group `{}` has {members_max} members, its limit; run fewer consumers, or raise group.members",
-            wanted.group
-        );
-        return Err(Error::new(ErrorCode::GroupFull, what));
-    }
+    check_room(table, &wanted.group, group.members.len())?;
     begin(Draft::of(table, &wanted.group, now), wanted, polls)
+}
+
+/// Fails if the group `name`, which has `members` members, has no room for another one.
+fn check_room(table: &GroupTable, name: &str, members: usize) -> Result<(), Error> {
+    let members_max = table.rules().members_allowed();
+    if members < members_max {
+        return Ok(());
+    }
+    let what =
+        format!("group `{name}` has {members_max} members, its limit; run fewer consumers, or raise group.members");
+    Err(Error::new(ErrorCode::GroupFull, what))
+}
+
+fn id_of_classic_member() -> Error {
+    let what = "a member with Kafka's classic protocol has this member id; join with another one";
+    Error::new(ErrorCode::InvalidRequest, what)
 }
 
 /// Adds the member that sent the join request `wanted` to a consumer group, and bumps the group epoch. The member
@@ -457,6 +490,9 @@ fn newcomer(wanted: Join, epoch: i32, polls: bool) -> (Arc<str>, Member) {
 /// `polls` is true if the member gets its assignment by polling with heartbeats.
 fn go_on(table: &GroupTable, wanted: &Join, known: &Member, polls: bool, now: Timestamp) -> Result<Decided, Error> {
     let Some(group) = table.group(&wanted.group) else { return Err(unknown_member(&wanted.group)) };
+    if known.is_classic() {
+        return Err(id_of_classic_member());
+    }
     if known.instance != wanted.instance {
         let what = "a member cannot change its instance id; join with another member id";
         return Err(Error::new(ErrorCode::InvalidRequest, what));
@@ -556,7 +592,7 @@ fn leave(
 ) -> Result<Decided, Error> {
     let (_, known) = find(table, group, member)?;
     let mut draft = Draft::of(table, group, now);
-    if keep_place && !known.instance.is_empty() {
+    if keep_place && !known.instance.is_empty() && !known.is_classic() {
         // The member has stopped, so it no longer processes the partitions that it had to give up.
         draft.put(member, Some(Member { away: true, revoking: Vec::new(), ..known.clone() }));
     } else {

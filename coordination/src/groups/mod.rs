@@ -14,7 +14,8 @@
 //! [`state`] holds the groups, and [`commands`] decides how they change. [`assignment`], [`tasks`] and [`plan`] compute
 //! the target assignments. These modules are pure.
 //!
-//! Members of [`classic`] groups assign the partitions themselves. The state machine only stores the result.
+//! Members of [`classic`] groups assign the partitions themselves. The state machine only stores the result. While
+//! they share a group with other members, the coordinator assigns for all ([`commands::mixed`]).
 //!
 //! The broker that leads a partition of `__consumer_offsets` also keeps three things in memory: which members are
 //! alive ([`liveness`]), which state they have ([`tasks`]), and for how long no member of a group has read a topic
@@ -25,6 +26,8 @@ pub mod classic;
 pub mod commands;
 pub mod identity;
 pub mod liveness;
+#[cfg(test)]
+mod mixed_tests;
 pub mod pattern;
 pub mod plan;
 pub mod records;

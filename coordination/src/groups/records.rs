@@ -6,9 +6,9 @@ use bytes::Bytes;
 use flowstone_protocol::internal::group_record_key::Key;
 use flowstone_protocol::internal::group_record_value::Value;
 use flowstone_protocol::internal::{
-    AssignmentEpochs, EndedTransaction, EndedTransactionKey, Generation as GenerationValue, GroupKey, GroupRecord,
-    GroupRecordKey, GroupRecordValue, GroupValue, MemberIdentity, MemberKey, MemberValue, OffsetKey, OffsetValue,
-    OwnedPartitions, PendingOffsetKey, PendingOffsetValue,
+    AssignmentEpochs, ClassicProtocol, EndedTransaction, EndedTransactionKey, Generation as GenerationValue, GroupKey,
+    GroupRecord, GroupRecordKey, GroupRecordValue, GroupValue, MemberIdentity, MemberKey, MemberValue, OffsetKey,
+    OffsetValue, OwnedPartitions, PendingOffsetKey, PendingOffsetValue,
 };
 use flowstone_protocol::{
     Error, ErrorCode, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition,
@@ -17,7 +17,7 @@ use flowstone_protocol::{
 use prost::Message;
 
 use super::identity::Identity;
-use super::state::{CommittedOffset, Generation, Group, Member, PendingOffset, TransactionEnd};
+use super::state::{CommittedOffset, Generation, Group, Member, PendingOffset, Protocol, TransactionEnd};
 use crate::coordinator::LoggedRecord;
 
 /// One record of `__consumer_offsets`, which sets the value of its key. A record without a value removes the key.
@@ -105,6 +105,7 @@ pub(super) fn show_member(group: &str, id: &str, member: Option<&Member>) -> Gro
             away: member.away,
             metadata: member.metadata.clone(),
             assignment: member.assignment.clone(),
+            classic_protocols: member.classic_protocols.iter().map(show_protocol).collect(),
         })
     });
     record(Key::Member(key), value)
@@ -136,8 +137,17 @@ pub(super) fn parse_member(value: MemberValue, at: Offset) -> Result<Member, Err
         // Copied, because a slice would keep the whole batch in memory.
         metadata: Bytes::copy_from_slice(&value.metadata),
         assignment: Bytes::copy_from_slice(&value.assignment),
+        classic_protocols: value.classic_protocols.into_iter().map(parse_protocol).collect(),
         changed_at: at,
     })
+}
+
+fn show_protocol(protocol: &Protocol) -> ClassicProtocol {
+    ClassicProtocol { name: protocol.name.clone(), metadata: protocol.metadata.clone() }
+}
+
+fn parse_protocol(value: ClassicProtocol) -> Protocol {
+    Protocol { name: value.name, metadata: Bytes::copy_from_slice(&value.metadata) }
 }
 
 /// Builds the `__consumer_offsets` record that stores a committed offset. If `offset` is `None`, builds a tombstone.

@@ -62,6 +62,15 @@ impl Default for GroupRules {
     }
 }
 
+/// A group protocol that a member offers in `JoinGroup`, for example an assignor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Protocol {
+    pub name: String,
+    /// Bytes that the member sends to the group leader if the group selects this protocol, such as a consumer's
+    /// subscription. Only the members know their format.
+    pub metadata: Bytes,
+}
+
 /// A member of a group.
 ///
 /// The partitions that the member owns (field `owned`) and those that it must give up (`revoking`) are disjoint. No
@@ -104,6 +113,9 @@ pub struct Member {
     pub metadata: Bytes,
     /// The member's assignment under Kafka's classic protocol, as the bytes that the group leader sent in `SyncGroup`.
     pub assignment: Bytes,
+    /// Protocols that the member has offered in `JoinGroup`, if it is a classic member of a group whose partitions the
+    /// coordinator assigns. Empty for all other members. The group needs them to become classic again.
+    pub classic_protocols: Vec<Protocol>,
     /// Offset in `__consumer_offsets` of the latest record that stores this member.
     pub changed_at: Offset,
 }
@@ -131,6 +143,7 @@ impl Default for Member {
             away: false,
             metadata: Bytes::new(),
             assignment: Bytes::new(),
+            classic_protocols: Vec::new(),
             changed_at: Offset::new(-1),
         }
     }
@@ -147,6 +160,17 @@ impl Member {
     /// assignments to the member over an open stream.
     pub fn polls(&self) -> bool {
         self.given_at.is_some()
+    }
+
+    /// Returns whether the member uses the classic protocol although the coordinator assigns its partitions. Its epoch
+    /// is then the generation that it knows, and changes only when it joins.
+    pub fn is_classic(&self) -> bool {
+        !self.classic_protocols.is_empty()
+    }
+
+    /// Returns the classic protocol `name`, if the member has offered it.
+    pub fn offered(&self, name: &str) -> Option<&Protocol> {
+        self.classic_protocols.iter().find(|protocol| protocol.name == name)
     }
 
     /// Returns whether this member may use the member epoch `epoch` in offset requests. Every member may use its
@@ -179,7 +203,8 @@ impl Member {
     pub fn word_bytes(&self) -> usize {
         let words = [&self.instance, &self.client_id, &self.host, &self.rack, &self.pattern, &self.assignor];
         let principals = self.identity.iter().flat_map(|identity| &identity.principals);
-        words.into_iter().chain(&self.topics).chain(principals).map(|word| word.len() + 4).sum()
+        let protocols = self.classic_protocols.iter().map(|it| it.name.len() + it.metadata.len() + 8);
+        words.into_iter().chain(&self.topics).chain(principals).map(|word| word.len() + 4).chain(protocols).sum()
     }
 
     /// Returns the partitions that the member owns, followed by those that it was asked to give up but still holds.
@@ -273,8 +298,8 @@ pub struct Group {
     /// Group epoch for which the members' target assignments were last computed.
     pub assigned_epoch: i32,
     pub assignor: String,
-    /// Last finished generation if the group uses Kafka's classic protocol; `None` if it uses server-side assignment. A
-    /// group can change its protocol only while it has no members.
+    /// Last finished generation if the group uses Kafka's classic protocol; `None` if it uses server-side assignment,
+    /// even if some of its members are classic.
     pub classic: Option<Generation>,
     /// When the last member left; `None` while the group has members.
     pub empty_since: Option<Timestamp>,
@@ -352,6 +377,17 @@ impl Group {
     /// partitions themselves.
     pub fn has_classic_members(&self) -> bool {
         self.classic.is_some() && !self.members.is_empty()
+    }
+
+    /// Returns whether the group has members, and the coordinator assigns their partitions.
+    pub fn has_assigned_members(&self) -> bool {
+        self.classic.is_none() && !self.members.is_empty()
+    }
+
+    /// Returns whether the coordinator assigns the partitions although all members are classic. Such a group is due to
+    /// become classic again.
+    pub fn is_due_to_revert(&self) -> bool {
+        self.has_assigned_members() && self.members.values().all(|member| member.is_classic())
     }
 
     /// Returns whether the group uses the assignor [`tasks`].

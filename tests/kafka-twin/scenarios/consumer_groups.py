@@ -30,7 +30,6 @@ OLD_EPOCH = Known(MEMBERS, "*error_code", flowstone="NONE")
 JOINS_AGAIN = Known(MEMBERS, f"{API}.error_code", "UNRELEASED_INSTANCE_ID", "NONE")
 KEEPS_RACK = Known(MEMBERS, "ConsumerGroupDescribe.groups.members.rack_id")
 NOT_OWNED = Known("commits", "OffsetCommit.topics.partitions.error_code", "NONE", "STALE_MEMBER_EPOCH")
-MIXED = Known("group protocols", "*error_code")
 SHOWN_AS_CLASSIC = Known("group protocols", "DescribeGroups.groups.error_code", "GROUP_ID_NOT_FOUND", "NONE")
 DROPPED_NAME = Known("names in groups", "ConsumerGroupDescribe.groups.members.subscribed_topic_names")
 LONG_NAME = Known("names in groups", f"{API}.error_code", "NONE", "INVALID_REQUEST")
@@ -243,11 +242,11 @@ def changes_of_protocol(twin: Twin) -> None:
     Member(twin, subscribing(group, "a", [topic.name])).wait_for(1)
     look(twin, group)
     fetch(twin, ANY_VERSION, group, topic)
-    twin.send("JoinGroup", 3, **joining(group), known=[MIXED])
+    twin.send("JoinGroup", 3, **joining(group), loose=["generation_id"])
 
     group = twin.name("classic")
     twin.send("JoinGroup", 3, **joining(group))
-    twin.send(API, **subscribing(group, "a", [topic.name]), known=[MIXED])
+    Member(twin, subscribing(group, "a", [topic.name])).wait_for(1)
 
 
 NAMES = ("a", "b", "B", "ab", "aa", "a.b", "a-b", "a7", "0", "-", "aaa")

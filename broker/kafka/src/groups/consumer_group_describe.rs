@@ -18,6 +18,8 @@ use crate::call::Call;
 use crate::cluster::allowed_operations;
 use crate::each_group::each_group;
 
+/// Value of `member_type` for a member that uses the classic protocol.
+const CLASSIC_MEMBER: i8 = 0;
 /// Value of `member_type` for a member that uses the consumer protocol of KIP-848.
 const CONSUMER_MEMBER: i8 = 1;
 /// Member epoch that is reported for a static member that has left temporarily.
@@ -71,7 +73,7 @@ fn to_member(call: &Call, id: &str, member: &Member) -> DescribedConsumerGroupMe
         subscribed_topic_regex: Some(member.pattern.as_str().into()),
         assignment: to_assignment(call, member.held()),
         target_assignment: to_assignment(call, member.target.iter().copied()),
-        member_type: CONSUMER_MEMBER,
+        member_type: if member.is_classic() { CLASSIC_MEMBER } else { CONSUMER_MEMBER },
     }
 }
 

@@ -12,6 +12,7 @@ pub mod describe;
 pub mod earliest;
 mod furthest;
 pub mod members;
+mod mixed;
 pub mod offsets;
 pub mod polling;
 pub mod progress;

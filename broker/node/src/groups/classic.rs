@@ -1,7 +1,7 @@
 //! Holds the state machines of the groups that use Kafka's classic protocol, with their pending `JoinGroup` and
 //! `SyncGroup` requests.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -20,6 +20,15 @@ pub(super) type JoinSender = oneshot::Sender<Result<Joined, Refusal>>;
 pub(super) type SyncSender = oneshot::Sender<Result<Synced, Refusal>>;
 
 pub(super) type Machine = ClassicGroup<JoinSender, SyncSender>;
+pub(super) type Machines = HashMap<Arc<str>, Machine>;
+
+/// Ends the state machine of the group `name`, if it has one, and tells its waiting members to join again.
+pub(super) fn dissolve(machines: &mut Machines, name: &str) {
+    let Some(effects) = machines.remove(name).map(Machine::dissolve) else { return };
+    // An error means that the client is gone.
+    effects.joins.into_iter().for_each(|(request, answer)| drop(request.send(answer)));
+    effects.syncs.into_iter().for_each(|(request, answer)| drop(request.send(answer)));
+}
 
 /// The classic groups in one partition of `__consumer_offsets`. Valid for a single Raft term in which this broker leads
 /// the partition.
@@ -27,7 +36,12 @@ pub(super) type Machine = ClassicGroup<JoinSender, SyncSender>;
 pub(crate) struct ClassicGroups {
     /// State machine of each classic consumer group, keyed by group name. `None` once this broker stops leading the
     /// groups' partition of `__consumer_offsets`. Never locked across an `await`.
-    pub(super) machines: Mutex<Option<HashMap<Arc<str>, Machine>>>,
+    pub(super) machines: Mutex<Option<Machines>>,
+    /// Groups whose conversion was submitted and is not decided yet. Their members and generations must not change.
+    /// Locked only while `machines` is.
+    pub(super) converting: Mutex<HashSet<Arc<str>>>,
+    /// Notified when a group leaves `converting`.
+    pub(super) has_converted: Notify,
     /// Notified when the first group with Kafka's classic protocol appears, so that a background task starts checking
     /// the timeouts of such groups.
     pub(super) has_groups: Notify,
@@ -37,7 +51,24 @@ pub(crate) struct ClassicGroups {
 impl ClassicGroups {
     pub(super) fn new(config: &GroupConfig) -> Self {
         let rules = ClassicRules { initial_delay: config.initial_delay, members_max: config.members };
-        Self { machines: Mutex::new(Some(HashMap::new())), has_groups: Notify::new(), rules }
+        Self {
+            machines: Mutex::new(Some(HashMap::new())),
+            converting: Mutex::default(),
+            has_converted: Notify::new(),
+            has_groups: Notify::new(),
+            rules,
+        }
+    }
+
+    /// Lets the requests continue that have waited for the conversion of the group `name`. If it has failed, the group
+    /// goes on as a classic one.
+    pub(super) fn end_conversion(&self, name: &str, has_succeeded: bool) {
+        let mut machines = self.machines.lock();
+        if let Some(machines) = machines.as_mut().filter(|_| has_succeeded) {
+            dissolve(machines, name);
+        }
+        self.converting.lock().remove(name);
+        self.has_converted.notify_waiters();
     }
 
     /// Rebuilds the state machine of each group that has members using Kafka's classic protocol. `view` is the group
@@ -61,6 +92,7 @@ impl ClassicGroups {
     pub(super) fn close(&self) {
         // Dropping the machines drops the senders, which the waiting requests notice.
         *self.machines.lock() = None;
+        self.has_converted.notify_waiters();
     }
 
     /// Drops the state machine of a deleted group, so that a new group of that name begins with generation 1.

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use flowstone_coordination::groups::state::{Generation, Group, Member};
 use flowstone_kafka::messages::{CONSUMER_PROTOCOL_TYPE, ConsumerProtocolAssignment, ConsumerProtocolSubscription};
 use flowstone_protocol::{PartitionId, TopicId, TopicPartition};
@@ -36,7 +37,7 @@ pub(super) fn read_topics(node: &Node, group: &Group) -> Option<HashSet<TopicId>
     for member in group.members.values() {
         match &group.classic {
             Some(generation) if generation.protocol_type != CONSUMER_PROTOCOL_TYPE => return None,
-            Some(_) => subscription(member)?.topics.iter().for_each(|name| add(name)),
+            Some(_) => subscription(&member.metadata)?.topics.iter().for_each(|name| add(name)),
             None => member.topics.iter().for_each(|name| add(name)),
         }
     }
@@ -45,16 +46,16 @@ pub(super) fn read_topics(node: &Node, group: &Group) -> Option<HashSet<TopicId>
     Some(read)
 }
 
-fn subscription(member: &Member) -> Option<ConsumerProtocolSubscription> {
-    ConsumerProtocolSubscription::decode(member.metadata.clone()).ok().or_else(|| {
+pub(super) fn subscription(metadata: &Bytes) -> Option<ConsumerProtocolSubscription> {
+    ConsumerProtocolSubscription::decode(metadata.clone()).ok().or_else(|| {
         // Some clients send the version of their assignor, followed by the fields of version 0.
-        let fields = member.metadata.get(size_of::<i16>()..)?;
+        let fields = metadata.get(size_of::<i16>()..)?;
         ConsumerProtocolSubscription::decode([&0i16.to_be_bytes(), fields].concat().into()).ok()
     })
 }
 
 fn readable(node: &Node, generation: &Generation, member: &Member) -> Member {
-    let subscription = subscription(member).unwrap_or_default();
+    let subscription = subscription(&member.metadata).unwrap_or_default();
     let mut topics: Vec<String> = subscription.topics.iter().map(|topic| topic.to_string()).collect();
     topics.sort_unstable();
     // A member without partitions may have an empty assignment.

@@ -18,7 +18,6 @@ use flowstone_coordination::groups::commands::{GroupCommand, unknown_member};
 use flowstone_coordination::groups::liveness::Verdict;
 use flowstone_coordination::groups::pattern::Patterns;
 use flowstone_coordination::groups::plan::concerns;
-use flowstone_coordination::groups::state::Group;
 use flowstone_coordination::groups::unread::UnreadTopics;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::table::MetadataTable;
@@ -237,8 +236,7 @@ impl Driver {
         let now = Instant::now();
         let mut members = self.led.members.lock();
         self.led.view.with(|table| {
-            let is_assigned_here = |group: &Group| !group.members.is_empty() && group.classic.is_none();
-            for (name, group) in table.groups().filter(|(_, group)| is_assigned_here(group)) {
+            for (name, group) in table.groups().filter(|(_, group)| group.has_assigned_members()) {
                 self.dirty.insert(Arc::clone(name), now);
                 for (id, member) in &group.members {
                     let mut live = LiveMember::new(now);
@@ -270,7 +268,7 @@ impl Driver {
                     classic.insert(Arc::clone(name));
                     continue;
                 }
-                if group.assigned_epoch != group.epoch && !group.members.is_empty() {
+                if (group.assigned_epoch != group.epoch && !group.members.is_empty()) || group.is_due_to_revert() {
                     let due = paused.get(name).copied().unwrap_or(now);
                     dirty.entry(Arc::clone(name)).or_insert(due);
                 }
@@ -286,7 +284,11 @@ impl Driver {
             flowstone_coordination::coordinator::StateMachine::applied(table)
         });
         drop(members);
-        classic.iter().for_each(|name| self.update_unread(name, now));
+        for name in &classic {
+            // A group that has become classic again needs its state machine, or its members would never time out.
+            drop(self.led.aligned(name, |_, _| ()));
+            self.update_unread(name, now);
+        }
     }
 
     fn submit(&self, command: GroupCommand) -> impl Future<Output = Result<PartitionReply, Error>> + use<'_> {
@@ -302,7 +304,9 @@ impl Driver {
             let members = self.led.members.lock();
             self.led.view.with(|table| {
                 for ((name, id), live) in &*members {
-                    let member = table.group(name).and_then(|group| group.members.get(id));
+                    // The state machine of a classic group has its own timeouts.
+                    let group = table.group(name).filter(|group| group.classic.is_none());
+                    let member = group.and_then(|group| group.members.get(id));
                     let Some(member) = member else {
                         gone.push((Arc::clone(name), Arc::clone(id)));
                         continue;

@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use flowstone_coordination::coordinator::Published;
+use flowstone_coordination::groups::liveness::MemberLiveness;
 use flowstone_coordination::groups::state::GroupTable;
 use flowstone_protocol::{Error, Term, TopicPartition};
 use parking_lot::RwLock;
@@ -12,9 +13,13 @@ use tokio::sync::Semaphore;
 
 use super::classic::ClassicGroups;
 use super::polled::Polled;
-use super::sessions::{LiveMembers, MemberSession};
+use super::sessions::{LiveMember, LiveMembers, MemberSession};
 use super::shown_lag::ShownLag;
 use crate::partitions::open::OpenPartition;
+
+/// Maximum time that a join waits for the member's first assignment. Without this wait, the member would get its
+/// partitions only a whole heartbeat interval later.
+const FIRST_MAX: Duration = Duration::from_millis(500);
 
 /// Consumer groups in one partition of `__consumer_offsets` that this broker leads.
 #[derive(Debug)]
@@ -43,6 +48,29 @@ impl LedGroups {
         if let Some(live) = self.members.lock().get_mut(&(Arc::clone(group), Arc::clone(member))) {
             live.liveness.note_message(Instant::now());
         }
+    }
+
+    /// Lets `change` update the timeouts of a member that the committed state has, even if the driver has not seen it yet.
+    pub(super) fn track(&self, group: &Arc<str>, member: &Arc<str>, change: impl FnOnce(&mut MemberLiveness)) {
+        let (mut members, who) = (self.members.lock(), (Arc::clone(group), Arc::clone(member)));
+        change(&mut members.entry(who).or_insert_with(|| LiveMember::new(Instant::now())).liveness);
+    }
+
+    /// Waits briefly until the targets of the group's members are up to date.
+    pub(super) async fn assigned_soon(&self, group: &str) {
+        let mut changes = self.view.changes();
+        let assigned = async {
+            loop {
+                changes.borrow_and_update();
+                let is_due = self
+                    .view
+                    .with(|table| table.group(group).is_some_and(|it| it.has_assigned_members() && !it.is_assigned()));
+                if !is_due || changes.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        drop(tokio::time::timeout(FIRST_MAX, assigned).await);
     }
 
     /// Lets the closure `change` modify a group member's in-memory state for Kafka's `ConsumerGroupHeartbeat` API. This

@@ -19,6 +19,8 @@ pub mod calls;
 pub(crate) mod classic;
 mod classic_events;
 pub mod classic_members;
+mod consumer_protocol;
+mod conversion;
 pub mod driver;
 pub(crate) mod lag;
 pub mod led;

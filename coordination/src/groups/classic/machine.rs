@@ -81,6 +81,9 @@ pub struct ClassicGroup<J, S> {
     state: RoundState,
     generation: i32,
     next_generation: i32,
+    /// The generation that each member knows, from the group's return to the classic protocol until its next
+    /// generation. Each member had an epoch of its own, and would drop its partitions uncommitted if that were refused.
+    epochs: BTreeMap<Arc<str>, i32>,
     protocol_type: String,
     /// Name of the assignment protocol, such as `range`, chosen for the current generation; empty if the group has no
     /// members.
@@ -105,6 +108,7 @@ impl<J, S> ClassicGroup<J, S> {
             state: RoundState::Stable,
             generation: 0,
             next_generation: 1,
+            epochs: BTreeMap::new(),
             protocol_type: String::new(),
             protocol: String::new(),
             leader: None,
@@ -116,7 +120,8 @@ impl<J, S> ClassicGroup<J, S> {
         }
     }
 
-    /// Returns a group as it was last stored. Every member gets a full session timeout.
+    /// Returns a group as it was last stored. Every member gets a full session timeout. A group that has just returned
+    /// to the classic protocol begins a round, because no leader has assigned its partitions yet.
     pub fn restored(name: &Arc<str>, stored: &Group, rules: ClassicRules, now: Instant) -> Self {
         let mut group = Self::new(name, rules);
         let Some(generation) = &stored.classic else { return group };
@@ -136,8 +141,23 @@ impl<J, S> ClassicGroup<J, S> {
             member.rebalance_timeout = stored.rebalance_timeout();
             member.assignment = stored.assignment.clone();
             group.members.insert(id, member);
+            if stored.epoch > 0 {
+                group.epochs.insert(Arc::clone(id), stored.epoch);
+            }
+        }
+        if !group.epochs.is_empty() {
+            group.begin_round(None, now);
         }
         group
+    }
+
+    /// Ends the state machine, because the coordinator assigns the group's partitions from now on. Tells the members
+    /// that wait for an answer to join again.
+    pub fn dissolve(mut self) -> Effects<J, S> {
+        for id in self.members.ids(|_| true) {
+            self.remove(&id, &Refusal::Rebalancing);
+        }
+        self.take_effects()
     }
 
     pub fn phase(&self) -> Phase {
@@ -228,7 +248,7 @@ impl<J, S> ClassicGroup<J, S> {
     /// generation.
     pub fn heartbeat(&mut self, member: &str, instance: &str, generation: i32, now: Instant) -> Result<(), Refusal> {
         self.check_member(member, instance)?;
-        if generation != self.generation {
+        if generation != self.generation_of(member) {
             return Err(Refusal::OtherGeneration);
         }
         if let Some(member) = self.members.get_mut(member) {
@@ -251,7 +271,7 @@ impl<J, S> ClassicGroup<J, S> {
     /// generation.
     pub fn admit_commit(&mut self, sender: Sender<'_>, in_transaction: bool, now: Instant) -> Result<(), Refusal> {
         self.check_member(sender.member, sender.instance)?;
-        if sender.generation != self.generation {
+        if sender.generation != self.generation_of(sender.member) {
             return Err(Refusal::OtherGeneration);
         }
         if in_transaction {
@@ -367,6 +387,10 @@ impl<J, S> ClassicGroup<J, S> {
         self.members.iter_mut().for_each(|(_, member)| member.heard = now);
     }
 
+    fn generation_of(&self, member: &str) -> i32 {
+        self.epochs.get(member).copied().unwrap_or(self.generation)
+    }
+
     fn take_effects(&mut self) -> Effects<J, S> {
         std::mem::take(&mut self.effects)
     }
@@ -386,7 +410,7 @@ impl<J, S> ClassicGroup<J, S> {
     fn check_sync(&self, request: &SyncRequest) -> Result<(), Refusal> {
         self.check_member(&request.member, &request.instance)?;
         let differs = |asked: &Option<String>, current: &String| asked.as_ref().is_some_and(|asked| asked != current);
-        if request.generation != self.generation {
+        if request.generation != self.generation_of(&request.member) {
             return Err(Refusal::OtherGeneration);
         }
         if differs(&request.protocol_type, &self.protocol_type) || differs(&request.protocol, &self.protocol) {
@@ -610,6 +634,7 @@ impl<J, S> ClassicGroup<J, S> {
             self.state = RoundState::Joining { until: now + timeout.max(Duration::from_secs(1)), first: None };
             return;
         }
+        self.epochs.clear();
         self.generation = self.next_generation;
         self.next_generation = self.generation.checked_add(1).unwrap_or(1);
         self.protocol = self.members.elected_protocol();
@@ -691,6 +716,16 @@ impl<J, S> ClassicGroup<J, S> {
             (Arc::clone(id), stored)
         });
         members.collect()
+    }
+
+    /// Like [`Self::members`], but each member has all its protocols, and its generation as its epoch.
+    pub fn members_to_convert(&self) -> Vec<(Arc<str>, StoredMember)> {
+        let mut members = self.members();
+        for ((id, converted), (_, member)) in members.iter_mut().zip(self.members.iter()) {
+            converted.epoch = self.generation_of(id);
+            converted.classic_protocols = member.protocols().to_vec();
+        }
+        members
     }
 
     /// Returns the current generation, even if its rebalance is still in progress.

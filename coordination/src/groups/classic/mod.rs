@@ -12,9 +12,12 @@
 //! Each round ends in a new generation. [`ClassicGroup`] is the state machine of one group: it gets requests and the
 //! time, and returns [`Effects`]. It is pure, and lives in the memory of the group's coordinator. Only finished
 //! generations are written to the log, and a new coordinator starts from the last one.
+//!
+//! While a group also has members of another protocol, it has no rounds. [`mixed`] then answers its classic members.
 
 mod machine;
 mod members;
+pub mod mixed;
 #[cfg(test)]
 mod random_tests;
 #[cfg(test)]
@@ -28,15 +31,7 @@ use flowstone_protocol::Error;
 
 pub use self::machine::{ClassicGroup, ClassicRules, Phase};
 use super::commands::FinishedGeneration;
-
-/// A group protocol that a member offers in `JoinGroup`, for example an assignor.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Protocol {
-    pub name: String,
-    /// Bytes that the member sends to the group leader if the group selects this protocol, such as a consumer's
-    /// subscription. Only the members know their format.
-    pub metadata: Bytes,
-}
+pub use super::state::Protocol;
 
 /// A request to join a classic group.
 #[derive(Clone, Debug)]

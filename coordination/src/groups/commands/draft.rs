@@ -1,8 +1,8 @@
 //! `Draft`: working copy of a consumer group. A coordinator command edits the draft, which then yields the log records
 //! for those edits. Only changed members are copied, so changing one member is cheap even in a group of a thousand.
 //!
-//! Drafts are never used for groups with Kafka's classic protocol: the commands that use a draft are refused while such
-//! a group has members.
+//! The result of a draft is always a group whose partitions the coordinator assigns. Only a conversion drafts a classic
+//! group that has members.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -122,7 +122,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    fn holder(&self, tp: TopicPartition) -> Option<&Arc<str>> {
+    pub(super) fn holder(&self, tp: TopicPartition) -> Option<&Arc<str>> {
         match self.holders.get(&tp) {
             Some(changed) => changed.as_ref(),
             None => self.base?.holder(tp),
@@ -172,7 +172,8 @@ impl<'a> Draft<'a> {
         self.members.insert(Arc::clone(id), after);
     }
 
-    /// Assigns each unowned partition to the group member whose target assignment contains it.
+    /// Assigns each unowned partition to the group member whose target assignment contains it. A classic member gets
+    /// nothing here: a new epoch would fence it, so it takes its partitions when it joins.
     pub(super) fn give(&mut self) {
         let mut gifts: BTreeMap<Arc<str>, Vec<TopicPartition>> = BTreeMap::new();
         let mut loose = std::mem::take(&mut self.loose);
@@ -181,7 +182,10 @@ impl<'a> Draft<'a> {
         for tp in loose {
             let is_free =
                 self.holder(tp).is_none() || (is_injected(Bug::GiveTwice) && self.holder(tp) != self.target(tp));
-            if is_free && let Some(target) = self.target(tp).cloned() {
+            if is_free
+                && let Some(target) = self.target(tp).cloned()
+                && !self.member(&target).is_some_and(Member::is_classic)
+            {
                 self.holders.insert(tp, Some(Arc::clone(&target)));
                 gifts.entry(target).or_default().push(tp);
             }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use flowstone_protocol::{Error, ErrorCode, Timestamp};
 
-use super::{Decided, FinishedGeneration, GroupReply, check_group_limit};
+use super::{Decided, FinishedGeneration, GroupReply, check_new_group};
 use crate::coordinator::COMMAND_BYTES_MAX;
 use crate::groups::records::{GroupLogRecord, show_group, show_member};
 use crate::groups::state::{Group, GroupTable, Member};
@@ -26,8 +26,8 @@ pub(super) fn store(table: &GroupTable, finished: FinishedGeneration, now: Times
         return Err(Error::new(ErrorCode::InvalidGroup, what));
     }
     match base {
-        None if !members.is_empty() => check_group_limit(table)?,
-        None if check_group_limit(table).is_ok() => {}
+        None if !members.is_empty() => check_new_group(table, &name)?,
+        None if check_new_group(table, &name).is_ok() => {}
         Some(base) if base.classic.is_some() || base.members.is_empty() => {}
         // Every member has left before its generation was stored, and the empty group cannot be stored either.
         _ => return Ok((Vec::new(), GroupReply::Done)),

@@ -10,8 +10,8 @@ use super::super::records::{GroupLogRecord, show_ended, show_group, show_member,
 use super::super::state::{CommittedOffset, Group, GroupTable, Member, PendingOffset, TransactionEnd};
 use super::super::unread::ExpiredTopics;
 use super::{
-    Commit, Decided, GroupReply, METADATA_BYTES_MAX, NegativeOffsets, NewOffset, RestoredGroup, check_group_limit,
-    find, stale, unknown_group,
+    Commit, Decided, GroupReply, METADATA_BYTES_MAX, NegativeOffsets, NewOffset, RestoredGroup, check_new_group, find,
+    stale, unknown_group,
 };
 use crate::coordinator::PIECE_BYTES;
 use crate::transactions::state::Owner;
@@ -65,16 +65,30 @@ pub(super) struct CommitRules {
 
 /// Returns whether a group member may commit an offset for partition `tp` in a request with the member epoch `epoch`.
 fn may_commit(group: &Group, member: &Member, epoch: i32, tp: TopicPartition) -> bool {
+    if member.is_classic() || group.classic.is_some() {
+        // As in a classic group, the generation alone fences the member. It grows whenever the member releases a
+        // partition.
+        return true;
+    }
     // Kafka's consumers may also commit partitions that the group does not read.
     let is_free = member.polls() && group.holder(tp).is_none();
     (member.holds(tp) || is_free) && epoch >= member.first_epoch(tp)
+}
+
+/// Finds the member that commits. Its group may have become classic again since the commit was submitted. The member's
+/// epoch then stays valid until the next generation is stored.
+fn committer<'a>(table: &'a GroupTable, name: &str, id: &str) -> Result<(&'a Group, &'a Member), Error> {
+    find(table, name, id).or_else(|error| {
+        let found = table.group(name).and_then(|group| Some((group, &**group.members.get(id)?)));
+        found.filter(|(_, member)| member.epoch > 0).ok_or(error)
+    })
 }
 
 pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now: Timestamp) -> Result<Decided, Error> {
     let group = table.group(&commit.group);
     let member = match &commit.member {
         Some((id, epoch)) => {
-            let (group, member) = find(table, &commit.group, id)?;
+            let (group, member) = committer(table, &commit.group, id)?;
             if !member.may_use(*epoch) && !is_injected(Bug::TakeStaleCommits) {
                 return Err(stale(*epoch, member.epoch));
             }
@@ -96,7 +110,7 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
     let mut remaining = table.rules().offsets_allowed().saturating_sub(group.map_or(0, Group::offset_count));
     let (mut records, mut errors) = (Vec::new(), Vec::new());
     if group.is_none() {
-        check_group_limit(table)?;
+        check_new_group(table, &commit.group)?;
         records.push(show_group(&commit.group, Some(&Group::new(&table.rules().assignor, now))));
     }
     let empty = records.len();
@@ -284,7 +298,7 @@ pub(super) fn reset(
     match group {
         Some(group) => check_empty(name, group, "its offsets are set")?,
         None => {
-            check_group_limit(table)?;
+            check_new_group(table, name)?;
             records.push(show_group(name, Some(&Group::new(&table.rules().assignor, now))));
         }
     }

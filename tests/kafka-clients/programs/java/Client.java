@@ -1,12 +1,16 @@
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.time.Instant;
+import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.stream.Collectors;
 import org.apache.kafka.clients.consumer.Consumer;
+import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
@@ -31,6 +35,7 @@ public final class Client {
         switch (arguments[0]) {
             case "produce" -> produce(topic);
             case "consume" -> consume(topic);
+            case "own" -> own(topic);
             case "read" -> read(new TopicPartition(topic, 0));
             case "copy" -> copy(new TopicPartition(topic, 0));
             default -> throw new IllegalArgumentException(arguments[0]);
@@ -62,6 +67,33 @@ public final class Client {
                 Calls.poll(consumer).forEach(Client::show);
             }
         }
+    }
+
+    private static void own(String topic) {
+        try (var consumer = newConsumer(Map.of())) {
+            consumer.subscribe(List.of(topic), new ConsumerRebalanceListener() {
+                public void onPartitionsAssigned(Collection<TopicPartition> partitions) {
+                    showChange("took", partitions);
+                }
+
+                public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
+                    showChange("gave", partitions);
+                }
+
+                public void onPartitionsLost(Collection<TopicPartition> partitions) {
+                    showChange("lost", partitions);
+                }
+            });
+            while (!stopped) {
+                Calls.poll(consumer);
+            }
+        }
+    }
+
+    private static void showChange(String change, Collection<TopicPartition> partitions) {
+        var words = new ArrayList<Object>(List.of(change, ChronoUnit.MICROS.between(Instant.EPOCH, Instant.now())));
+        partitions.forEach(partition -> words.add(partition.partition()));
+        report(words.toArray());
     }
 
     private static void read(TopicPartition partition) {

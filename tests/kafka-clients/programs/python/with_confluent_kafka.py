@@ -1,5 +1,7 @@
 """The common command line with confluent-kafka, which wraps librdkafka."""
 
+import time
+
 from cli import HEADERS, RECORDS_PER_TRANSACTION, commands, input_records, main, options, report, stopped
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
@@ -61,6 +63,18 @@ def consume():
     consumer.close()
 
 
+def own():
+    def reporter(change):
+        return lambda _, partitions: report(change, time.time_ns() // 1000, *(it.partition for it in partitions))
+
+    consumer = new_consumer({})
+    consumer.subscribe([options.topic], reporter("took"), reporter("gave"), reporter("lost"))
+    while not stopped.is_set():
+        if (record := consumer.poll(0.1)) is not None and record.error() and record.error().fatal():
+            raise KafkaException(record.error())
+    consumer.close()
+
+
 def read():
     consumer = new_consumer({"enable.partition.eof": True, "enable.auto.commit": False})
     consumer.assign([TopicPartition(options.topic, 0, OFFSET_BEGINNING)])
@@ -95,4 +109,4 @@ def copy():
     consumer.close()
 
 
-main(produce, stream, consume, read, copy)
+main(produce, stream, consume, own, read, copy)

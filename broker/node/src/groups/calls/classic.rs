@@ -1,4 +1,5 @@
-//! Handles Kafka's classic group protocol: `JoinGroup`, `SyncGroup`, `Heartbeat` and `LeaveGroup`.
+//! Handles Kafka's classic group protocol: `JoinGroup`, `SyncGroup`, `Heartbeat` and `LeaveGroup`. A group whose
+//! partitions the coordinator assigns has no rounds, and its requests go on to [`mixed`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,8 +12,9 @@ use flowstone_protocol::{Error, ErrorCode};
 use tokio::sync::oneshot;
 
 use super::members::{NAME_BYTES_MAX, REBALANCE_TIMEOUT_MAX};
-use super::{check_no_queue, coordinated, decided, led_groups};
+use super::{check_no_queue, coordinated, decided, led_groups, mixed};
 use crate::access::{Caller, Operation};
+use crate::groups::classic::Machine;
 use crate::groups::led::LedGroups;
 use crate::groups::sessions::not_coordinator;
 use crate::node::Node;
@@ -57,6 +59,11 @@ pub async fn join(node: &Arc<Node>, caller: &Caller, group: &str, request: JoinR
     let (group, led) = led(node, caller, group)?;
     check_sizes(&request)?;
     check_no_queue(node, &led.partition, &group).await?;
+    // The group is stored only after its first round, which a refusal then would repeat without end.
+    led.view.with(|table| match table.group(&group) {
+        Some(_) => Ok(()),
+        None => table.rules().overrides.spaces().check_new_group(&group, table.groups().map(|(name, _)| name)),
+    })?;
     let rules = &node.config.group;
     if !(rules.session_timeout_min..=rules.session_timeout_max).contains(&request.session_timeout) {
         return Err(Refusal::InvalidSessionTimeout);
@@ -71,8 +78,10 @@ pub async fn join(node: &Arc<Node>, caller: &Caller, group: &str, request: JoinR
         ..request
     };
     let (sender, answer) = oneshot::channel();
-    led.classic_join(node, &group, |machine| ((), machine.join(request, sender, Instant::now())))?;
-    answered(node, answer).await
+    match led.classic_join(node, &group, request.clone(), sender).await? {
+        true => answered(node, answer).await,
+        false => mixed::join(node, caller, &led, &group, request).await,
+    }
 }
 
 /// Handles `SyncGroup`: waits until the group's leader has sent the assignments, and returns this member's.
@@ -82,8 +91,11 @@ pub async fn join(node: &Arc<Node>, caller: &Caller, group: &str, request: JoinR
 pub async fn sync(node: &Arc<Node>, caller: &Caller, group: &str, request: SyncRequest) -> Result<Synced, Refusal> {
     let (group, led) = led(node, caller, group)?;
     let (sender, answer) = oneshot::channel();
-    led.classic_event(node, &group, |machine| ((), machine.sync(request, sender, Instant::now())))?;
-    answered(node, answer).await
+    let asked = request.clone();
+    match led.classic_event(node, &group, |machine| ((), machine.sync(asked, sender, Instant::now()))).await? {
+        Some(()) => answered(node, answer).await,
+        None => mixed::sync(node, &led, &group, request).await,
+    }
 }
 
 /// Handles a member's `Heartbeat`, which restarts its session timeout.
@@ -93,9 +105,11 @@ pub async fn sync(node: &Arc<Node>, caller: &Caller, group: &str, request: SyncR
 pub fn heartbeat(node: &Arc<Node>, caller: &Caller, group: &str, sender: Sender<'_>) -> Result<(), Refusal> {
     let (group, led) = led(node, caller, group)?;
     let Sender { member, instance, generation } = sender;
-    led.classic_event(node, &group, |machine| {
-        (machine.heartbeat(member, instance, generation, Instant::now()), Default::default())
-    })?
+    let answer = led.aligned(&group, |machines, is_assigned_here| match machines.get_mut(&group) {
+        Some(machine) => Some(machine.heartbeat(member, instance, generation, Instant::now())),
+        None => (!is_assigned_here).then_some(Err(Refusal::UnknownMember)),
+    })?;
+    answer.unwrap_or_else(|| mixed::heartbeat(&led, &group, sender))
 }
 
 /// Handles `LeaveGroup`: removes members from a group, and returns one result per member. `leaving` holds a (member id,
@@ -110,12 +124,23 @@ pub async fn leave(
     leaving: &[(&str, &str)],
 ) -> Result<Vec<Result<(), Refusal>>, Error> {
     let (group, led) = led(node, caller, group)?;
-    let stored = led.view.with(|table| table.shared_group(&group));
-    let is_stored = stored.as_ref().is_some_and(|stored| stored.classic.is_some());
-    if let Some(stored) = stored.filter(|stored| stored.classic.is_none() && !stored.members.is_empty()) {
-        return remove(node, &led, &group, &stored, leaving).await;
-    }
-    let left = led.classic_event(node, &group, |machine| machine.leave(leaving.iter().copied(), Instant::now()));
+    let is_stored = led.view.with(|table| table.group(&group).is_some_and(|stored| stored.classic.is_some()));
+    let leave = |machine: &mut Machine| machine.leave(leaving.iter().copied(), Instant::now());
+    let left = loop {
+        if let Some(left) = led.classic_event(node, &group, leave).await.transpose() {
+            break left;
+        }
+        let Some(stored) = led.view.with(|table| table.shared_group(&group)).filter(|it| it.has_assigned_members())
+        else {
+            continue;
+        };
+        let results = remove(node, &led, &group, &stored, leaving).await?;
+        if led.view.with(|table| table.group(&group).is_some_and(Group::has_classic_members)) {
+            // The group may have become classic before the members were removed.
+            drop(led.classic_event(node, &group, leave).await);
+        }
+        return Ok(results);
+    };
     if !is_stored && left.as_ref().is_ok_and(|results| results.iter().any(Result::is_ok)) {
         // The departure may be the group's first record. This command changes nothing, and is answered after that
         // record, so the client's next request finds the group.
@@ -128,8 +153,8 @@ pub async fn leave(
     }
 }
 
-/// Handles `LeaveGroup` for a group whose partitions the coordinator assigns. Administrators send it to remove members,
-/// such as a static member that will not return.
+/// Handles `LeaveGroup` for a group whose partitions the coordinator assigns. Its classic members send it, and so do
+/// administrators, for example to remove a static member that will not return.
 async fn remove(
     node: &Node,
     led: &LedGroups,

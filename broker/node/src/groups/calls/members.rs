@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use flowstone_coordination::groups::assignment::Assignor;
 use flowstone_coordination::groups::commands::{
-    Commit, GroupCommand, GroupReply, Join, NewOffset, Report, Subscription, fenced_instance, is_classic,
-    unknown_member,
+    Commit, GroupCommand, GroupReply, Join, NewOffset, Report, Subscription, fenced_instance, unknown_member,
 };
 use flowstone_coordination::groups::identity::Identity;
 use flowstone_coordination::groups::pattern::{Alphabet, compile, compile_re2};
@@ -97,13 +96,11 @@ pub(super) async fn join_with(node: &Arc<Node>, caller: &Caller, join: Join, pol
     check_subscription(caller, &join.subscription)?;
     check_no_queue(node, &partition, &join.group).await?;
     let led = led_groups(node, partition.tp)?;
-    if led.has_classic_members(&join.group) {
-        return Err(is_classic(&join.group));
-    }
     let (group, id) = (Arc::clone(&join.group), Arc::clone(&join.member));
-    let command = if polls { GroupCommand::JoinPolling(join) } else { GroupCommand::Join(join) };
-    let reply = decided(node, &led.partition, command).await?;
-    let GroupReply::Joined { epoch, session_timeout_ms, displaced } = reply else { return Err(odd_answer()) };
+    let reply = led.admit(node, join, polls).await?;
+    let PartitionReply::Groups(GroupReply::Joined { epoch, session_timeout_ms, displaced }) = reply else {
+        return Err(odd_answer());
+    };
     if let Some(displaced) = displaced {
         led.remove_member(&group, &displaced, fenced_instance());
     }

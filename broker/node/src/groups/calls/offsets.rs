@@ -154,13 +154,11 @@ pub async fn commit_as(
     }
     let (group, count, in_transaction) =
         (Arc::clone(&commit.group), commit.offsets.len(), commit.transaction.is_some());
-    let has_members = |group: &Group| group.classic.is_none() && !group.members.is_empty();
-    let needs_member =
-        sender.generation >= 0 || read(&partition, |table| table.group(&group).is_some_and(has_members))?;
     // The command is submitted while the classic group is locked. So it is in the log before the next generation, and
     // the next owners of the partitions see the offsets.
-    let submitted = led_groups(node, partition.tp)?.classic.with(&group, |machine| {
-        let is_admitted = match machine {
+    let submitted = led_groups(node, partition.tp)?.aligned(&group, |machines, is_assigned_here| {
+        let needs_member = sender.generation >= 0 || is_assigned_here;
+        let is_admitted = match machines.get_mut(&group) {
             _ if in_transaction && sender.is_anonymous() => true,
             Some(machine) if machine.has_members() => {
                 machine.admit_commit(sender, in_transaction, Instant::now())?;
@@ -172,9 +170,16 @@ pub async fn commit_as(
         let command = PartitionCommand::Groups(GroupCommand::KafkaCommit { commit, is_admitted, negative });
         Ok::<_, Refusal>(submit(node, InternalTopic::Groups, &partition, command))
     })??;
+    let is_classic = || {
+        read(&partition, |table| {
+            let known = table.group(&group).and_then(|known| Some((known, known.members.get(sender.member)?)));
+            known.is_some_and(|(known, member)| known.classic.is_some() || member.is_classic())
+        })
+    };
     match submitted.await {
         Ok(PartitionReply::Groups(reply)) => Ok(finished(node, reply, count, refused)?),
         Ok(_) => Err(odd_answer().into()),
+        Err(error) if error.code == ErrorCode::StaleMemberEpoch && is_classic()? => Err(Refusal::OtherGeneration),
         Err(error) if error.code == ErrorCode::GroupNotEmpty => Err(Refusal::UnknownMember),
         Err(error) if error.code == ErrorCode::UnknownMember && read(&partition, |it| it.group(&group).is_none())? => {
             Err(unknown_group(&group).into())

@@ -14,10 +14,6 @@ use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::coordinator;
 use crate::node::Node;
 
-/// Maximum time that a join waits for the member's first assignment. Without this wait, the member would get its
-/// partitions only a whole heartbeat interval later.
-const FIRST_MAX: Duration = Duration::from_millis(500);
-
 /// Response to a member's join or heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberResponse {
@@ -51,19 +47,8 @@ pub struct Heartbeat {
 pub async fn join(node: &Arc<Node>, caller: &Caller, join: Join) -> Result<MemberResponse, Error> {
     let Joined { member, heartbeat_interval, .. } = join_with(node, caller, join, true).await?;
     member.led.polled(&member.group, &member.id, |polled| polled.report(0, std::iter::empty()));
-    let mut changes = member.led.view.changes();
-    let assigned = async {
-        loop {
-            changes.borrow_and_update();
-            let is_assigned =
-                member.led.view.with(|table| table.group(&member.group).is_none_or(|it| it.is_assigned()));
-            if is_assigned || changes.changed().await.is_err() {
-                return;
-            }
-        }
-    };
     // If there are no partitions yet, the member gets them with a later heartbeat.
-    drop(tokio::time::timeout(FIRST_MAX, assigned).await);
+    member.led.assigned_soon(&member.group).await;
     told(&member, heartbeat_interval, true)
 }
 

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flowstone_coordination::groups::commands::GroupCommand;
+use flowstone_coordination::groups::commands::conversion::Reversion;
 use flowstone_coordination::groups::plan::{Plan, wanted_topic};
 
 use super::{AGAIN, Driver};
+use crate::groups::consumer_protocol::assignment;
 
 /// Determines the pause between two computations of a group's assignment: the pause is this value times the number of
 /// members. Members that join during the pause share one rebalance.
@@ -27,6 +29,9 @@ impl Driver {
             self.dirty.iter().filter(|(_, due)| **due <= now).map(|(name, _)| Arc::clone(name)).collect();
         for name in due {
             self.dirty.remove(&name);
+            if self.revert(&name).await {
+                continue;
+            }
             let started = Instant::now();
             let Some((Plan { install, copies }, members)) = self.plan(&name).await else { continue };
             let Some(install) = install else {
@@ -48,6 +53,24 @@ impl Driver {
                 }
             }
         }
+    }
+
+    /// Makes the group classic again if it has only classic members left, and returns whether it has. If the group
+    /// changes meanwhile, nothing is stored, and that change schedules the next attempt.
+    async fn revert(&mut self, name: &Arc<str>) -> bool {
+        let group = self.led.view.with(|table| table.shared_group(name)).filter(|group| group.is_due_to_revert());
+        let Some(group) = group else { return false };
+        let reversion = Reversion::of(name, &group, |member, held| assignment(&self.node, member, held));
+        drop(group);
+        let reverted = self.submit(GroupCommand::Revert(reversion)).await;
+        match reverted {
+            Ok(_) => tracing::info!(group = &**name, "a group has only classic members left"),
+            Err(error) => {
+                tracing::debug!(%error, group = &**name, "cannot make a group classic again; retrying");
+                self.dirty.insert(Arc::clone(name), Instant::now() + AGAIN);
+            }
+        }
+        true
     }
 
     /// Computes which partitions each member of a consumer group should own. Returns the plan and the number of
