@@ -47,6 +47,7 @@ POST   groups/guarded/commit            | {"cursor":"CURSOR"} | group read & top
 GET    topics?match=guarded             | | topic describe | *
 POST   topics                           | {"name":"guarded"} | topic create | 409
 GET    topics/guarded                   | | topic describe | 200
+GET    topics/guarded/clients           | | topic alter | 200
 PATCH  topics/guarded?dry_run=true      | {"partitions":2} | topic alter | 200
 PATCH  topics/guarded                   | {"set":{"retention.ms":"1d"}} | topic alter-configs | 200
 DELETE topics/guarded?dry_run=true      | | topic delete | 200

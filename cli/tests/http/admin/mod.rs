@@ -11,6 +11,7 @@ mod mirrors;
 mod repairs;
 mod spaces;
 mod topics;
+mod usage;
 
 use flowstone_test_support::until;
 use serde_json::{Value, json};

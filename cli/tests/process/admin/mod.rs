@@ -22,3 +22,4 @@ mod security;
 mod spaces;
 mod topics;
 mod undeleting;
+mod usage;
