@@ -23,6 +23,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "flowstone/v1/autopilot.proto",
         "flowstone/v1/schemas.proto",
         "flowstone/v1/queues.proto",
+        "flowstone/v1/usage.proto",
         "flowstone/v1/spaces.proto",
     ];
     let internal = [

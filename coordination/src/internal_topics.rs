@@ -10,6 +10,9 @@ use crate::config::topic::TopicOverrides;
 pub const METADATA_TOPIC: &str = "__cluster_metadata";
 /// Name of the internal topic that stores the audit log. It has one partition, and no coordinator.
 pub const AUDIT_TOPIC: &str = "__audit";
+/// Name of the internal topic that stores who has used which topic. It has one partition, and no coordinator. A user's
+/// topic may have this name instead.
+pub const USAGE_TOPIC: &str = "__usage";
 
 /// Segment size of internal topics, in bytes. Compaction never touches the active segment, so a small size limits how
 /// much of the log stays uncompacted.
@@ -76,6 +79,13 @@ pub fn audit_overrides() -> TopicOverrides {
         ("segment.ms", "86400000"),
     ];
     settings.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+}
+
+/// Returns the settings of `__usage`: those of `__audit`, but records are kept for 90 days.
+pub fn usage_overrides() -> TopicOverrides {
+    let mut settings = audit_overrides();
+    settings.insert("retention.ms".to_owned(), "7776000000".to_owned());
+    settings
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ pub mod internal_topics;
 pub mod limits;
 pub mod metadata;
 pub mod partition_machine;
-mod prefixes;
+pub mod prefixes;
 pub mod producers;
 pub mod schemas;
 pub mod spaces;

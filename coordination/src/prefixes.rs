@@ -6,7 +6,7 @@ use std::ops::Bound::{Included, Unbounded};
 /// A value for each of some prefixes. None of them may begin with another, except with the empty prefix. That one has
 /// the names that have no other.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Prefixes<T>(BTreeMap<String, T>);
+pub struct Prefixes<T>(BTreeMap<String, T>);
 
 impl<T> Default for Prefixes<T> {
     fn default() -> Self {
@@ -15,20 +15,20 @@ impl<T> Default for Prefixes<T> {
 }
 
 impl<T> Prefixes<T> {
-    pub(crate) fn insert(&mut self, prefix: &str, value: T) {
+    pub fn insert(&mut self, prefix: &str, value: T) {
         self.0.insert(prefix.to_owned(), value);
     }
 
-    pub(crate) fn remove(&mut self, prefix: &str) {
+    pub fn remove(&mut self, prefix: &str) {
         self.0.remove(prefix);
     }
 
-    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
+    pub fn values(&self) -> impl Iterator<Item = &T> {
         self.0.values()
     }
 
     /// Returns the prefix of `name`, with its value. Does not allocate.
-    pub(crate) fn of(&self, name: &str) -> Option<(&str, &T)> {
+    pub fn of(&self, name: &str) -> Option<(&str, &T)> {
         // All that sorts between a prefix and one of its names begins with that prefix, so no other prefix does.
         let nearest = self.0.range::<str, _>((Unbounded, Included(name))).next_back();
         let found = nearest.filter(|(prefix, _)| name.starts_with(prefix.as_str()));
@@ -36,7 +36,7 @@ impl<T> Prefixes<T> {
     }
 
     /// Returns the prefix to which all names that begin with `start` belong, if they have the same one.
-    pub(crate) fn of_all(&self, start: &str) -> Option<(&str, &T)> {
+    pub fn of_all(&self, start: &str) -> Option<(&str, &T)> {
         let next = self.0.range::<str, _>((Included(start), Unbounded)).find(|(prefix, _)| prefix.as_str() != start);
         if next.is_some_and(|(prefix, _)| prefix.starts_with(start)) { None } else { self.of(start) }
     }

@@ -15,6 +15,7 @@ use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_queues::Queues;
 use flowstone_broker_schemas::Schemas;
+use flowstone_broker_usage::TopicUsage;
 use flowstone_protocol::{Error, ErrorCode};
 use futures::future::BoxFuture;
 use http::{Extensions, Request, Response};
@@ -34,6 +35,7 @@ pub struct Parts {
     pub copies: Arc<Copies>,
     pub queues: Arc<Queues>,
     pub schemas: Arc<Schemas>,
+    pub usage: Arc<TopicUsage>,
 }
 
 /// One call of a service.

@@ -15,7 +15,7 @@ use crate::bodies::Sizes;
 use crate::calls::{Call, Parts};
 use crate::{
     admin, archive, auth, autopilot, coordinators, copies, groups, keys, log, mirrors, queues, schemas, security,
-    standard, transactions,
+    spaces, standard, transactions, usage,
 };
 
 /// Maximum size of a response of the service `Log`, apart from those of `Produce` and `Fetch`. The metadata of very many
@@ -38,6 +38,7 @@ impl Services {
 
     /// Answers `call`, which the server has authenticated.
     pub(crate) async fn answer(&self, call: Request<Body>) -> Response<Body> {
+        usage::note_connection(&self.parts.node, &call);
         if let Some((known, sizes)) = self.calls.get(call.uri().path()) {
             return known.answer(&self.parts, call, *sizes).await;
         }
@@ -77,7 +78,9 @@ fn calls(request_bytes_max: usize) -> HashMap<&'static str, (&'static Call, Size
         (queues::STREAMS, usual),
         (schemas::CALLS, Sizes { request_bytes_max: request_bytes_max.max(schemas::REQUEST_BYTES_MAX), ..usual }),
         (security::CALLS, usual),
+        (spaces::CALLS, usual),
         (transactions::CALLS, usual),
+        (usage::CALLS, usual),
     ];
     let mut calls = HashMap::new();
     for (table, sizes) in tables {

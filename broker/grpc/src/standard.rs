@@ -9,7 +9,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 /// Names of the services whose health `grpc.health.v1` reports. The empty name stands for the whole server.
-const SERVICES: [&str; 15] = [
+const SERVICES: [&str; 17] = [
     "",
     "flowstone.v1.Log",
     "flowstone.v1.Admin",
@@ -25,6 +25,8 @@ const SERVICES: [&str; 15] = [
     "flowstone.v1.Autopilot",
     "flowstone.v1.Queues",
     "flowstone.v1.Schemas",
+    "flowstone.v1.Usage",
+    "flowstone.v1.Spaces",
 ];
 
 /// Returns the two services, and spawns the task that keeps the health current.

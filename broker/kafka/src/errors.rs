@@ -115,7 +115,7 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
             Coordinator => Code::COORDINATOR_NOT_AVAILABLE,
             Partitions | Cluster => Code::REQUEST_TIMED_OUT,
         },
-        E::DiskFull | E::StorageFailed | E::Quarantined => match family {
+        E::DiskFull | E::SpaceFull | E::StorageFailed | E::Quarantined => match family {
             // Clients of these versions do not know the code for storage errors.
             Produce if version < 4 => Code::NOT_LEADER_OR_FOLLOWER,
             Read if api == ApiKey::Fetch && version < 6 => Code::NOT_LEADER_OR_FOLLOWER,
@@ -151,6 +151,7 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
         E::UnknownTransaction => Code::INVALID_PRODUCER_ID_MAPPING,
         E::InvalidTransactionTimeout => Code::INVALID_TRANSACTION_TIMEOUT,
         E::InvalidTransactionalId | E::InvalidRequest | E::UnknownBackup => Code::INVALID_REQUEST,
+        E::UnknownSpace | E::SpaceAlreadyExists => Code::INVALID_REQUEST,
         // Kafka's protocol has no calls of the schema registry.
         E::UnknownSubject
         | E::UnknownSchemaVersion
@@ -183,7 +184,7 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
         E::InvalidPattern => Code::INVALID_REGULAR_EXPRESSION,
         E::InternalTopic | E::InvalidTopicName => Code::INVALID_TOPIC_EXCEPTION,
         E::TopicAlreadyExists => Code::TOPIC_ALREADY_EXISTS,
-        E::TopicReadOnly | E::QueueFull => Code::POLICY_VIOLATION,
+        E::TopicReadOnly | E::QueueFull | E::PolicyViolation => Code::POLICY_VIOLATION,
         // Clients know this code from version 3 on.
         E::TopicProtected | E::TopicDeletionDisabled if api == ApiKey::DeleteTopics && version >= 3 => {
             Code::TOPIC_DELETION_DISABLED
@@ -283,10 +284,9 @@ mod tests {
             (&[CreateTopics, DeleteTopics, CreatePartitions], vec![Code::NOT_CONTROLLER, Code::REQUEST_TIMED_OUT]),
         ];
         let of_leaders = [E::NotLeader, E::NoLeader, E::LeaderNotReady, E::NotCoordinator, E::ShuttingDown];
-        let others = [E::TimedOut, E::Overloaded, E::DiskFull, E::StorageFailed, E::Quarantined];
+        let others = [E::TimedOut, E::Overloaded, E::DiskFull, E::SpaceFull, E::StorageFailed, E::Quarantined];
         for (apis, codes) in retried {
-            for (api, error) in apis.iter().flat_map(|api| [of_leaders, others].concat().into_iter().map(|e| (*api, e)))
-            {
+            for (api, error) in apis.iter().flat_map(|api| of_leaders.into_iter().chain(others).map(|e| (*api, e))) {
                 // `membership::refusals` translates this error before it gets here.
                 if error == E::LeaderNotReady && matches!(api, SyncGroup | Heartbeat) {
                     continue;

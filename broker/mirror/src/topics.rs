@@ -37,6 +37,7 @@ pub fn create<'a>(
         }
         refuse_given(&request.name, request.configs.iter().map(|entry| &entry.key))?;
         mirrors.node.table.with(|table| check_may_join(table, caller, &request))?;
+        check_may_pass_limits(mirrors, caller, &request.name)?;
         let reversed = Vec::from_iter((is_reversal && !request.validate_only).then(|| request.name.clone()));
         // The freeze must be in each log before the topic becomes a mirror.
         if !reversed.is_empty() {
@@ -50,6 +51,23 @@ pub fn create<'a>(
             wait_for_leaders(&mirrors.node, vec![created], LEADERS_MAX).await;
         }
         Ok(response)
+    })
+}
+
+/// No limit or rule of a space refuses a mirror topic. So it takes more than owning the space to make one there.
+fn check_may_pass_limits(mirrors: &Mirrors, caller: &Caller, name: &str) -> Result<(), Error> {
+    let space = mirrors.node.table.with(|table| {
+        let is_new = table.topic_named(name).is_none_or(|topic| topic.live_mirror().is_none());
+        table.space_of_topic(name).filter(|_| is_new).cloned()
+    });
+    let Some(space) = space.filter(|space| space.limits != pb::SpaceLimits::default() || !space.rules.is_empty())
+    else {
+        return Ok(());
+    };
+    caller.check(Operation::Create, Resource::Cluster).map_err(|mut denial| {
+        denial.message =
+            format!("a mirror topic is exempt from the limits of space `{}`, and {}", space.name, denial.message);
+        denial
     })
 }
 

@@ -32,9 +32,11 @@ impl SharedLimits {
         let mut changes = table.changes();
         let mut applied = table.with(values);
         limits.apply(&applied);
+        limits.follow_spaces(&table);
         let followed = Arc::clone(&limits);
         let task = async move {
             while changes.changed().await.is_ok() {
+                followed.follow_spaces(&table);
                 let wanted = table.with(values);
                 if wanted != applied {
                     followed.apply(&wanted);
@@ -43,6 +45,11 @@ impl SharedLimits {
             }
         };
         (limits, Box::pin(task))
+    }
+
+    /// Takes over the cluster's spaces. Doing so under the metadata's lock keeps older ones from replacing newer ones.
+    pub(crate) fn follow_spaces(&self, table: &Published<MetadataTable>) {
+        table.with(|table| self.overrides.spaces().set(table.spaces()));
     }
 
     pub fn add(&self, part: Arc<dyn Limited>) {

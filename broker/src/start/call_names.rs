@@ -18,9 +18,11 @@ const PINNED: &str = "
     Rebalance RecoverMetadata RecoverPartition ReleaseHold ReplaceBroker ReportMirror ResolveSchemas RestoreCluster
     RestoreOffsets RestoreSchemas RestoreTopic SettleWriters SurveyReplica TrimPartition UnpinPartitions
     GiveWay KeptReplicas OweMarkers PurgeTopic StoreCopiedEnds UndeleteTopic
+    AlterOwnAcls AlterSpace CopySpaces CountSpaces CreateSpace DeleteSpace
     VerifyBackup queues.abort queues.change queues.copy queues.job queues.letters queues.name queues.offsets
     queues.progress queues.reopen queues.stalls queues.states
     copies.forget copies.missed copies.order copies.register copies.replicas
+    usage.append usage.connections usage.recent usage.stored
 ";
 
 #[test]
@@ -33,6 +35,7 @@ fn calls_between_brokers_keep_their_names_and_share_none() {
         flowstone_broker_mirror::CALL_NAMES,
         flowstone_broker_queues::CALL_NAMES,
         flowstone_broker_schemas::CALL_NAMES,
+        flowstone_broker_usage::CALL_NAMES,
     ];
     let mut declared = BTreeSet::new();
     for name in node_call_names().chain(features.concat()) {

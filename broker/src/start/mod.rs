@@ -40,6 +40,7 @@ use flowstone_broker_node::{groups, transactions};
 use flowstone_broker_queues::Queues;
 use flowstone_broker_schemas::Schemas;
 use flowstone_broker_schemas::calls::get_here;
+use flowstone_broker_usage::TopicUsage;
 use flowstone_coordination::metadata::table::FEATURE_LEVEL;
 use flowstone_storage::{Disk, RealDisk};
 use futures::future::BoxFuture;
@@ -176,12 +177,16 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     starting.spawn(transactions::driver::run(Arc::clone(&node)));
     starting.spawn(transactions::owed::run(Arc::clone(&node)));
     starting.spawn(flowstone_broker_node::admin::give_way::run(Arc::clone(&node)));
+    starting.spawn(flowstone_broker_node::admin::spaces::watch::run(Arc::clone(&node)));
     starting.spawn(audit::writer::run(Arc::clone(&node)));
     traffic::watch(&node);
     notes::watch(&node);
     let history = Recorder::new(&node, &queues);
     // A shutdown waits for this task as it does for the servers, so that the last write is completed.
     starting.life.serving.push(tokio::spawn(Arc::clone(&history).run(data_dir)));
+    let (usage, task) = TopicUsage::start(&node);
+    // A shutdown waits for this task, which then stores the last figures.
+    starting.life.serving.push(tokio::spawn(task));
     peer_service.serve_all(&node);
     let parts = Parts {
         node: Arc::clone(&node),
@@ -192,6 +197,7 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
         copies,
         queues: Arc::clone(&queues),
         schemas: Arc::clone(&schemas),
+        usage: Arc::clone(&usage),
     };
     starting.gate.open(parts);
     let local = LocalSchemas(Arc::new(move |caller, request| get_here(Arc::clone(&schemas), caller, request)));
@@ -216,5 +222,6 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
         replicas: starting.replicas,
         table: node.table.clone(),
         metrics: Arc::clone(&node.metrics),
+        usage: Arc::downgrade(&usage),
     })
 }

@@ -26,6 +26,7 @@ const _: fn(&Record) -> &[Kind] = |record| match record {
     }
     Record::AclsChanged(_) => &[Kind::Acls],
     Record::QuotaChanged(_) => &[Kind::Quotas],
+    Record::SpaceChanged(_) | Record::SpaceRemoved(_) => &[Kind::Spaces],
     Record::SchemaLossesRaised(_) => &[Kind::Schemas],
     Record::QueueChanged(_) | Record::QueueRemoved(_) => &[Kind::Queues],
     Record::TopicKept(_)

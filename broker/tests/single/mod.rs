@@ -21,6 +21,7 @@ mod reference;
 mod schemas;
 mod security;
 mod settings;
+mod spaces;
 mod start_stop;
 mod timestamps;
 mod topics;

@@ -16,7 +16,7 @@ use super::mode::Mode;
 use super::names::{ADMIN, ROLE, USER, invalid};
 use super::principal::Principal;
 use super::quota::{Entity, Limits, QuotaKey};
-use super::records::{show_acls, show_decoy_key, show_principal, show_quota};
+use super::records::{show_acls_by, show_decoy_key, show_principal, show_quota};
 use super::rules::{ACLS_MAX, AccessRules, PRINCIPALS_MAX, QUOTA_ENTITIES_MAX};
 
 /// Privilege level of the client that sends a command. The levels are ordered from least to most privileged.
@@ -44,6 +44,11 @@ pub enum AccessCommand {
     },
     /// Adds and removes ACLs. An ACL that is both added and removed exists afterwards.
     Acls(pb::AlterAclsRequest),
+    /// The same for the owner of a space, whose user and groups are `login`. Each ACL must lie in one of its spaces.
+    OwnAcls {
+        request: pb::AlterAclsRequest,
+        login: Vec<String>,
+    },
     Quotas(pb::AlterQuotasRequest),
     /// Makes the first step of a [`CopyPlan`].
     Copy {
@@ -56,6 +61,13 @@ pub enum AccessCommand {
 }
 
 impl AccessCommand {
+    /// Returns whether the command sets a quota on changes of partitions, or on time.
+    pub(crate) fn limits_work(&self) -> bool {
+        let Self::Quotas(request) = self else { return false };
+        let mut set = request.quotas.iter().filter(|quota| quota.value.is_some());
+        set.any(|quota| QuotaKey::parse(&quota.key).is_ok_and(QuotaKey::limits_work))
+    }
+
     /// Returns whether the command sets a quota of a client id.
     pub(crate) fn limits_client_id(&self) -> bool {
         let Self::Quotas(request) = self else { return false };
@@ -73,7 +85,7 @@ impl fmt::Debug for AccessCommand {
                     .field("authority", authority)
                     .finish_non_exhaustive()
             }
-            Self::Acls(request) => request.fmt(f),
+            Self::Acls(request) | Self::OwnAcls { request, .. } => request.fmt(f),
             Self::Quotas(request) => request.fmt(f),
             Self::Copy { request, .. } => {
                 f.debug_struct("Copy").field("mirror", &request.mirror).finish_non_exhaustive()
@@ -100,7 +112,8 @@ pub(crate) fn decide(
         AccessCommand::Copy { request, login, random } => {
             Ok(CopyPlan::new(rules, request, login, feature_level).records(random, new_version))
         }
-        AccessCommand::Acls(request) => alter_acls(rules, request),
+        AccessCommand::Acls(request) => alter_acls(rules, request, None),
+        AccessCommand::OwnAcls { request, login } => alter_acls(rules, request, Some(login.as_slice())),
         AccessCommand::Quotas(request) => alter_quotas(rules, request),
     }
 }
@@ -227,18 +240,31 @@ fn check_count(things: &str, before: usize, after: usize, max: usize) -> Result<
     Err(invalid(format!("the cluster would have {after} {things}, and the limit is {max}; delete some first")))
 }
 
-fn alter_acls(rules: &AccessRules, request: &pb::AlterAclsRequest) -> Result<Vec<Kind>, Error> {
+/// `owner` is the login of a caller who may change only the ACLs of its spaces.
+fn alter_acls(
+    rules: &AccessRules,
+    request: &pb::AlterAclsRequest,
+    owner: Option<&[String]>,
+) -> Result<Vec<Kind>, Error> {
     let parse = |acls: &[pb::Acl]| acls.iter().map(Acl::from_pb).collect::<Result<BTreeSet<_>, _>>();
     let (mut added, mut removed) = (parse(&request.add)?, parse(&request.remove)?);
     if added.iter().any(|acl| acl.denies && acl.principal.strip_prefix(ROLE) == Some(ADMIN)) {
         return Err(invalid("no ACL can restrict the role `admin`; revoke the role, and allow what is needed instead"));
     }
+    if let Some(login) = owner {
+        added.iter().try_for_each(|acl| rules.check_owner_adds(login, acl))?;
+        removed.iter().try_for_each(|acl| rules.check_owner_removes(login, acl))?;
+    }
     removed.retain(|acl| rules.acls.contains(acl) && !added.contains(acl));
-    added.retain(|acl| !rules.acls.contains(acl));
-    let before = rules.acls.count();
-    check_count("ACLs", before, before + added.len() - removed.len(), ACLS_MAX)?;
+    // An administrator who repeats an owner's denial makes it one that the owner cannot remove.
+    added.retain(|acl| !rules.acls.contains(acl) || (owner.is_none() && rules.owners_denials.contains(acl)));
+    let (before, new) = (rules.acls.count(), added.iter().filter(|acl| !rules.acls.contains(acl)).count());
+    check_count("ACLs", before, before + new - removed.len(), ACLS_MAX)?;
+    if owner.is_some() {
+        rules.check_space_counts(added.iter(), removed.iter())?;
+    }
     let is_change = !added.is_empty() || !removed.is_empty();
-    Ok(Vec::from_iter(is_change.then(|| show_acls(&added, &removed, OWN))))
+    Ok(Vec::from_iter(is_change.then(|| show_acls_by(&added, &removed, OWN, owner.is_some()))))
 }
 
 fn alter_quotas(rules: &AccessRules, request: &pb::AlterQuotasRequest) -> Result<Vec<Kind>, Error> {

@@ -9,6 +9,8 @@ pub enum Decision<'a> {
     Admin,
     /// The operation is allowed because the client has the role `viewer`, which may describe everything.
     Viewer,
+    /// The operation is allowed because the client owns the space of the resource.
+    Owner,
     /// Allowed or denied by this ACL.
     ByAcl(&'a Acl),
     /// The operation is denied because no ACL allows it.
@@ -25,7 +27,7 @@ pub enum Decision<'a> {
 impl<'a> Decision<'a> {
     pub fn is_allowed(self) -> bool {
         match self {
-            Self::Admin | Self::Viewer => true,
+            Self::Admin | Self::Viewer | Self::Owner => true,
             Self::ByAcl(acl) => !acl.denies,
             Self::NoAcl | Self::InternalTopic | Self::MetadataLog | Self::Disabled => false,
         }
@@ -46,6 +48,7 @@ impl<'a> Decision<'a> {
             Self::ByAcl(acl) => return format!("an ACL allows it: {acl}"),
             Self::Admin => "the role `admin` allows everything",
             Self::Viewer => "the role `viewer` allows describing everything",
+            Self::Owner => "the owner of a space may do everything in it",
             Self::NoAcl => "no ACL allows it",
             Self::InternalTopic => "no ACL allows it; wildcards and prefixes do not cover internal topics",
             Self::MetadataLog => "only the role `admin` may read the metadata log",

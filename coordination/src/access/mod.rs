@@ -8,6 +8,7 @@
 //! - A wildcard or a prefix allows nothing on internal topics. A denial applies to them.
 //! - Only `admin` reads the metadata log.
 //! - ACLs may name subjects of the schema registry.
+//! - The owner of a space may do everything in it that no ACL denies, and manages the ACLs within it.
 
 mod acl;
 mod acl_index;
@@ -17,6 +18,7 @@ mod copy;
 mod decision;
 mod mode;
 mod names;
+mod owners;
 mod principal;
 mod quota;
 mod records;
@@ -28,6 +30,8 @@ mod rules;
 mod command_tests;
 #[cfg(test)]
 mod decision_tests;
+#[cfg(test)]
+mod owner_tests;
 #[cfg(test)]
 pub(crate) mod testing;
 

@@ -31,11 +31,15 @@ impl AccessRules {
         self.decoy_key().map(show_decoy_key).into_iter().chain(principals).chain(acls).chain(quotas)
     }
 
-    /// Returns the records that add some of these rules' ACLs: one for the cluster's own, and one for each mirror's.
+    /// Returns the records that add some of these rules' ACLs: one for the cluster's own, one for the denials of
+    /// owners, and one for each mirror's.
     pub(super) fn show_acls_as_marked<'a>(&self, acls: impl Iterator<Item = &'a Acl>) -> Vec<Kind> {
-        let mut by_mirror = BTreeMap::<&str, Vec<&Acl>>::new();
-        acls.for_each(|acl| by_mirror.entry(self.copies.acls.mirror(acl)).or_default().push(acl));
-        by_mirror.into_iter().map(|(mirror, acls)| show_acls(acls, [], mirror)).collect()
+        let mut by_mirror = BTreeMap::<(&str, bool), Vec<&Acl>>::new();
+        for acl in acls {
+            by_mirror.entry((self.copies.acls.mirror(acl), self.owners_denials.contains(acl))).or_default().push(acl);
+        }
+        let marked = by_mirror.into_iter();
+        marked.map(|((mirror, is_by_owner), acls)| show_acls_by(acls, [], mirror, is_by_owner)).collect()
     }
 
     pub(crate) fn change_principal(&mut self, record: PrincipalChanged) {
@@ -68,6 +72,11 @@ impl AccessRules {
         let marks = &mut Arc::make_mut(&mut self.copies).acls;
         removed.iter().for_each(|acl| marks.set(acl, OWN));
         added.iter().for_each(|acl| marks.set(acl, &record.mirror));
+        let of_owners = Arc::make_mut(&mut self.owners_denials);
+        for acl in removed.iter().chain(&added) {
+            of_owners.remove(acl);
+        }
+        of_owners.extend(added.iter().filter(|acl| acl.denies && record.is_by_owner).cloned());
         let acls = Arc::make_mut(&mut self.acls);
         // Last one first: the lists are sorted, so fewer ACLs have to move.
         removed.iter().rev().for_each(|acl| acls.remove(acl));
@@ -112,7 +121,17 @@ pub(super) fn show_acls<'a>(
     removed: impl IntoIterator<Item = &'a Acl>,
     mirror: &str,
 ) -> Kind {
+    show_acls_by(added, removed, mirror, false)
+}
+
+pub(super) fn show_acls_by<'a>(
+    added: impl IntoIterator<Item = &'a Acl>,
+    removed: impl IntoIterator<Item = &'a Acl>,
+    mirror: &str,
+    is_by_owner: bool,
+) -> Kind {
     Kind::AclsChanged(AclsChanged {
+        is_by_owner,
         added: added.into_iter().map(show_acl).collect(),
         removed: removed.into_iter().map(show_acl).collect(),
         mirror: mirror.to_owned(),

@@ -1,6 +1,6 @@
 //! The cluster's principals, ACLs and quotas, and the permission check.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use super::principal::Principal;
 use super::quota::{QuotaKey, QuotaTable, SharedBy};
 use super::resource::{Operation, Resource};
 use crate::internal_topics::{InternalTopic, METADATA_TOPIC};
+use crate::prefixes::Prefixes;
 
 /// Maximum number of principals in the cluster: users and user groups together.
 pub const PRINCIPALS_MAX: usize = 10_000;
@@ -24,6 +25,14 @@ pub const PRINCIPALS_MAX: usize = 10_000;
 pub const ACLS_MAX: usize = 50_000;
 /// Maximum number of users, client ids and addresses that have quotas.
 pub const QUOTA_ENTITIES_MAX: usize = 10_000;
+
+/// A space, as far as permissions depend on it.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Owner {
+    pub(super) space: String,
+    /// Empty if the space has no owner.
+    pub(super) principal: String,
+}
 
 /// The cluster's access control state: the enforcement mode, users and groups, ACLs and quotas. Its `Debug` output
 /// contains no secret keys.
@@ -37,8 +46,14 @@ pub struct AccessRules {
     pub(super) quotas: Arc<QuotaTable>,
     pub(super) decoy_key: Option<Arc<[u8]>>,
     pub(super) copies: Arc<Copies>,
+    /// It follows from the metadata's spaces.
+    pub(super) owners: Arc<Prefixes<Owner>>,
+    /// The denials that the owner of a space has added, and may remove. All others are an administrator's.
+    pub(super) owners_denials: Arc<BTreeSet<Acl>>,
     /// Whether `__schemas` exists as the schema registry's topic. It follows from the metadata's topics.
     has_registry: bool,
+    /// Whether `__usage` exists as an internal topic. It follows from the metadata's topics.
+    has_usage: bool,
 }
 
 impl fmt::Debug for AccessRules {
@@ -66,12 +81,27 @@ impl AccessRules {
         self.has_registry = has_registry;
     }
 
-    /// Returns whether `name` is that of an internal topic, or is reserved for one.
-    pub fn is_internal_topic(&self, name: &str) -> bool {
-        TopicName::is_reserved(name) || (self.has_registry && name == InternalTopic::Schemas.name())
+    /// Returns the rules with these spaces, each as its name, prefix and owner; `None` if they have the same already.
+    pub(crate) fn with_owners<'a>(&self, spaces: impl Iterator<Item = (&'a str, &'a str, &'a str)>) -> Option<Self> {
+        let mut owners = Prefixes::default();
+        for (space, prefix, principal) in spaces {
+            owners.insert(prefix, Owner { space: space.to_owned(), principal: principal.to_owned() });
+        }
+        (owners != *self.owners).then(|| Self { owners: Arc::new(owners), ..self.clone() })
     }
 
-    fn is_internal(&self, resource: Resource<'_>) -> bool {
+    pub(crate) fn set_has_usage(&mut self) {
+        self.has_usage = true;
+    }
+
+    /// Returns whether `name` is that of an internal topic, or is reserved for one.
+    pub fn is_internal_topic(&self, name: &str) -> bool {
+        TopicName::is_reserved(name)
+            || (self.has_registry && name == InternalTopic::Schemas.name())
+            || (self.has_usage && name == crate::internal_topics::USAGE_TOPIC)
+    }
+
+    pub(super) fn is_internal(&self, resource: Resource<'_>) -> bool {
         matches!(resource, Resource::Topic(name) if self.is_internal_topic(name))
     }
 
@@ -88,8 +118,9 @@ impl AccessRules {
     /// 4. If a matching ACL denies the operation, it is denied. A denial of `User:*` also matches an anonymous client.
     ///    If `principals` ends with [`UNKNOWN_GROUPS`], the denials of all groups and of their roles match.
     /// 5. If a matching ACL allows the operation, it is allowed.
-    /// 6. A viewer may describe everything.
-    /// 7. A client with the permission `Create` on the cluster may create every topic that is not internal.
+    /// 6. The owner of a space may do everything in it.
+    /// 7. A viewer may describe everything.
+    /// 8. A client with the permission `Create` on the cluster may create every topic that is not internal.
     ///
     /// The ACLs of the topic `T` also match the subjects `T-key` and `T-value`.
     pub fn authorize(
@@ -114,6 +145,9 @@ impl AccessRules {
         let of_topic = topic.and_then(|topic| self.deciding_acl(principals, host, operation, topic));
         if let Some(acl) = own.into_iter().chain(of_topic).min_by_key(|acl| !acl.denies) {
             return Decision::ByAcl(acl);
+        }
+        if self.owns_resource(principals, resource) {
+            return Decision::Owner;
         }
         if matches!(operation, Operation::Describe | Operation::DescribeConfigs) && self.has_role(principals, VIEWER) {
             return Decision::Viewer;
@@ -175,12 +209,12 @@ impl AccessRules {
     }
 
     /// Returns whether `role` was granted to one of `principals`, or is itself listed in `principals` as `Role:NAME`.
-    fn has_role(&self, principals: &[String], role: &str) -> bool {
+    pub(super) fn has_role(&self, principals: &[String], role: &str) -> bool {
         let named = principals.iter().filter_map(|principal| principal.strip_prefix(ROLE));
         named.chain(self.roles(principals)).any(|held| held == role)
     }
 
-    fn is_disabled(&self, principals: &[String]) -> bool {
+    pub(super) fn is_disabled(&self, principals: &[String]) -> bool {
         principals.first().and_then(|user| self.principal(user)).is_some_and(|user| user.disabled)
     }
 

@@ -15,7 +15,7 @@ pub const LOCAL_BYTES: &str = "local.retention.bytes";
 /// All topic settings of the archive. They need [`ARCHIVE`](flowstone_levels::gates::ARCHIVE).
 pub const OF_TOPICS: [&str; 3] = [LOCAL_BYTES, LOCAL_MS, ENABLE];
 /// Value of a local limit that means "the same as `retention.ms` or `retention.bytes`".
-pub(super) const AS_RETENTION: &str = "-2";
+pub(crate) const AS_RETENTION: &str = "-2";
 
 /// A setting of the cluster whose value is a duration.
 #[derive(Debug)]

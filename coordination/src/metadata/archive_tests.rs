@@ -72,6 +72,7 @@ fn restored_topic(cluster: &mut Cluster, hold: Option<HoldId>) -> MetadataComman
         cuts: vec![Some(CUT), None],
         has_records: true,
         hold,
+        beyond_limits: false,
         lost: Vec::new(),
     })))
 }

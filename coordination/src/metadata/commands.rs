@@ -20,6 +20,8 @@ mod queues;
 mod replica_count;
 mod restore;
 mod schemas;
+mod space_limits;
+mod spaces;
 mod topics;
 mod upgrade;
 
@@ -62,6 +64,7 @@ pub use queues::{check_queue_level, planned_queue, unknown_deleted_queue, unknow
 pub use replica_count::{REPLICATION_FACTOR_DEFAULT, automatic_replicas, default_replicas};
 pub use restore::{LostMajority, RestoreCommand, RestorePartition, RestoreTopic, RestoredWriters};
 pub use schemas::{RestoreSchemas, RestoredRegistry, check_registry};
+pub use spaces::{SpaceCommand, altered_space, copied_spaces, created_space};
 
 /// A requested change of the cluster metadata. A command draws no random numbers itself: the caller passes either the
 /// random values or a seed for them.
@@ -95,6 +98,8 @@ pub enum MetadataCommand {
     AlterClusterConfig(AlterClusterConfig),
     /// Changes principals, ACLs or quotas. The reply is [`MetadataReply::Done`].
     Access(AccessCommand),
+    /// Changes spaces. The reply is [`MetadataReply::Done`].
+    Space(Box<SpaceCommand>),
     /// Creates a topic.
     CreateTopic(CreateTopic),
     /// Creates a topic with an explicit replica assignment. `assigned` lists the brokers of each partition, the
@@ -108,6 +113,8 @@ pub enum MetadataCommand {
     EnsureInternalTopic { topic: InternalTopic, topic_id: TopicId, seed: u64 },
     /// Creates the topic `__audit`. Succeeds without a change if it exists.
     EnsureAuditTopic { topic_id: TopicId, seed: u64 },
+    /// Creates the topic `__usage`. Succeeds without a change if it exists, and fails if a user's topic has its name.
+    EnsureUsageTopic { topic_id: TopicId, seed: u64 },
     /// Deletes a topic for good.
     DeleteTopic { name: String },
     /// Deletes the topic with this id. A newer topic that reuses the name has another id, and so is not affected.
@@ -166,6 +173,7 @@ impl MetadataCommand {
             | Self::AlterTopic(_)
             | Self::EnsureInternalTopic { .. }
             | Self::EnsureAuditTopic { .. }
+            | Self::EnsureUsageTopic { .. }
             | Self::DrainBroker { .. }
             | Self::ReplaceBroker(_)
             | Self::MovePartition(_)
@@ -418,6 +426,7 @@ fn decide_knowing(
         | MetadataCommand::Deleted(_)
         | MetadataCommand::Mirror(_)
         | MetadataCommand::Queue(_)
+        | MetadataCommand::Space(_)
         | MetadataCommand::AlterClusterConfig(_)
             if table.archive().is_restoring() =>
         {
@@ -448,11 +457,15 @@ fn decide_knowing(
             if command.limits_client_id() {
                 super::upgrade::check_level(table, gates::CLIENT_QUOTAS, "a quota for a client id")?;
             }
+            if command.limits_work() {
+                super::upgrade::check_level(table, gates::WORK_QUOTAS, "a quota on changes of partitions or on time")?;
+            }
             if let AccessCommand::Copy { request, .. } = &command {
                 check_access_copy(table, request)?;
             }
             Ok((access::decide(table.access(), &command, table.applied(), table.feature_level())?, MetadataReply::Done))
         }
+        MetadataCommand::Space(command) => Ok((spaces::decide(table, *command)?, MetadataReply::Done)),
         MetadataCommand::CreateTopic(create) => topics::create(table, usage, create, None),
         MetadataCommand::CreateAssignedTopic { topic, assigned } => {
             topics::create(table, usage, topic, Some(&assigned))
@@ -466,6 +479,7 @@ fn decide_knowing(
             topics::ensure(table, usage, topic, topic_id, seed)
         }
         MetadataCommand::EnsureAuditTopic { topic_id, seed } => topics::ensure_audit(table, usage, topic_id, seed),
+        MetadataCommand::EnsureUsageTopic { topic_id, seed } => topics::ensure_usage(table, usage, topic_id, seed),
         MetadataCommand::DeleteTopic { name } => topics::delete(table, &name),
         MetadataCommand::DeleteTopicById(id) => topics::delete_by_id(table, id),
         MetadataCommand::Deleted(command) => deleted::decide(table, command, now),

@@ -26,6 +26,7 @@ pub enum Reason {
     PartitionLimit,
     QueueLimit,
     Disk(BrokerId),
+    SpaceDisk,
 }
 
 /// A deleted topic that must be removed now.
@@ -51,6 +52,7 @@ impl fmt::Display for Reason {
             Self::PartitionLimit => f.write_str("the cluster has reached `limits.partitions`"),
             Self::QueueLimit => f.write_str("the cluster or one of its topics has reached a limit on queues"),
             Self::Disk(broker) => write!(f, "the disk of broker {broker} runs short"),
+            Self::SpaceDisk => f.write_str("its space needs the disk space"),
         }
     }
 }

@@ -87,6 +87,8 @@ mod scaling_tests;
 mod schemas_tests;
 pub mod slow_disks;
 #[cfg(test)]
+mod space_tests;
+#[cfg(test)]
 mod table_tests;
 #[cfg(test)]
 mod testing;

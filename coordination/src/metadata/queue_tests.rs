@@ -82,6 +82,7 @@ impl Cluster {
             cuts: Vec::new(),
             has_records: false,
             hold: Some(HOLD),
+            beyond_limits: false,
             writers: Default::default(),
             lost: Vec::new(),
         };

@@ -66,6 +66,7 @@ impl MetadataTable {
             .chain(self.owed_markers().checkpoint_records())
             .chain(show_acted(self.past_actions().iter()))
             .chain(self.access().checkpoint_records())
+            .chain(self.spaces().all().map(|space| Kind::SpaceChanged(space.to_record())))
             .chain(self.archive().checkpoint_records())
             .chain(self.known_mirrors().checkpoint_records())
             .chain(self.queue_table().checkpoint_records())
@@ -200,6 +201,7 @@ fn show_created_with(topic: &Topic, show_entry: impl Fn(&PartitionEntry) -> Part
         writers_version: topic.writers_version,
         lost: topic.lost.iter().map(show_lost).filter(|_| !is_injected(Bug::CheckpointForgetsLosses)).collect(),
         is_registry: topic.coordinated() == Some(InternalTopic::Schemas),
+        is_usage: topic.is_usage(),
     }
 }
 

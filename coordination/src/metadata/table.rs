@@ -4,6 +4,7 @@ mod apply;
 mod deleted;
 mod histories;
 mod machine;
+mod spaces;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -35,6 +36,7 @@ use crate::config::cluster::ClusterConfig;
 use crate::config::topic::{self, TopicOverrides};
 use crate::internal_topics::InternalTopic;
 use crate::limits::Limit;
+use crate::spaces::Spaces;
 
 pub use self::deleted::{DeletedTopic, DeletedTopics};
 pub use super::change::ReplicaLocation;
@@ -168,6 +170,11 @@ impl Topic {
         InternalTopic::named(&self.name).filter(|_| self.internal)
     }
 
+    /// Returns whether this is the topic in which brokers store who has used which topic.
+    pub fn is_usage(&self) -> bool {
+        self.internal && self.name == crate::internal_topics::USAGE_TOPIC
+    }
+
     /// Returns the topic's mirror, unless the topic is an ordinary one or promoted.
     pub fn live_mirror(&self) -> Option<&Mirror> {
         self.mirror.as_deref().filter(|mirror| mirror.end.is_none())
@@ -271,6 +278,7 @@ pub struct MetadataTable {
     bootstrap_record: Option<BootstrapEntry>,
     config: ClusterConfig,
     access: Arc<AccessRules>,
+    spaces: Arc<Spaces>,
     archive: Arc<ArchiveState>,
     known_mirrors: Arc<KnownMirrors>,
     lineage: Arc<Lineage>,
@@ -328,6 +336,7 @@ impl MetadataTable {
             bootstrap_record: None,
             config: ClusterConfig::default(),
             access: Arc::default(),
+            spaces: Arc::default(),
             archive: Arc::default(),
             known_mirrors: Arc::default(),
             lineage: Arc::default(),

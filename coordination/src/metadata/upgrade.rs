@@ -36,6 +36,10 @@ const FEATURES: &[(FeatureGate, &str)] = &[
     (gates::CLIENT_QUOTAS, "quotas for client ids"),
     (gates::PROTECTION, "protected topics, and forbidding all deletions of topics"),
     (gates::SHARED_LIMITS, "raising shared limits without a restart"),
+    (gates::SPACES, "spaces"),
+    (gates::USAGE_HISTORY, "a history of who uses which topic"),
+    (gates::WORK_QUOTAS, "quotas on changes of partitions and on a broker's time"),
+    (gates::MIXED_GROUPS, "groups that change their protocol while they run"),
 ];
 
 /// Checks that the cluster has the feature level of `gate`. `what` names the feature, in the singular.

@@ -21,7 +21,7 @@ use super::placement::SeededRandom;
 use super::ranking::{BrokerCondition, Counts, Evenness, Prospect, Ranking};
 use super::table::{BrokerEntry, MetadataTable, ReplicaLocation};
 use super::usage::Usage;
-use crate::internal_topics::{AUDIT_TOPIC, InternalTopic};
+use crate::internal_topics::{AUDIT_TOPIC, InternalTopic, USAGE_TOPIC};
 
 /// Maximum number of replicas that one call of [`due`] replaces. Each replacement is a record in the log, and starts
 /// copying a partition.
@@ -90,7 +90,7 @@ fn raises(table: &MetadataTable, usage: &Usage, moves_left: usize, draws: &mut S
     let condition = |broker: &BrokerEntry| BrokerCondition::of(broker, &unfit);
     let able: Vec<_> = table.brokers().filter(|broker| Ranking::Raise.admits(condition(broker))).collect();
     let wanted = able.len().min(REPLICATION_FACTOR_DEFAULT as usize);
-    let names = InternalTopic::ALL.into_iter().map(InternalTopic::name).chain([AUDIT_TOPIC]);
+    let names = InternalTopic::ALL.into_iter().map(InternalTopic::name).chain([AUDIT_TOPIC, USAGE_TOPIC]);
     let topics = names.filter_map(|name| table.topic_named(name)).filter(|topic| topic.internal);
     let short =
         topics.flat_map(|topic| topic.entries().map(move |(tp, entry)| (topic, tp, entry))).filter(|(_, _, entry)| {

@@ -19,6 +19,16 @@ pub struct Measured {
 }
 
 impl Measured {
+    /// Judges a `count` to which `leaders` have contributed, where there are `partitions` to lead. With too many, a
+    /// deposed leader has counted a partition a second time, and the count says nothing.
+    pub fn of(count: u64, leaders: u64, partitions: u64) -> Self {
+        if leaders > partitions { Self::default() } else { Self { count, is_complete: leaders == partitions } }
+    }
+
+    pub fn known(self) -> Option<u64> {
+        self.is_complete.then_some(self.count)
+    }
+
     /// Returns whether `limit` is used up now. Once it is, the use must fall by `margin` below it.
     fn fills(self, limit: Option<u64>, margin: u64, was_full: bool) -> bool {
         let Some(limit) = limit else { return false };

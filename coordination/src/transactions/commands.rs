@@ -224,6 +224,7 @@ fn init(table: &TransactionTable, id: &str, timeout: Duration, fresh: ProducerId
     check_id(id)?;
     check_timeout(table, timeout)?;
     let Some((key, known)) = table.key(id).zip(table.get(id)) else {
+        table.rules().overrides.spaces().check_new_id(id, table.iter().map(|(id, _)| id))?;
         if table.len() >= table.rules().ids_allowed() {
             return Err(Error::new(
                 ErrorCode::Overloaded,

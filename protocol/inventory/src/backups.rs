@@ -7,6 +7,7 @@ use crate::setting::SettingGroup;
 // The answers that several of the ways below share.
 const ARCHIVED: Answer = Partly("a backup has the records of a topic only with `remote.storage.enable=true`");
 const AUDIT: Answer = LeftOut("each cluster has its own; to keep them, read `__audit` into a file or another system");
+const USAGE: Answer = LeftOut("each cluster has its own; `flowstone space usage -o json` prints the figures of a bill");
 const ERASURES: Answer = Partly(
     "a key that was erased after the backup is back if that was below feature level 5, or with `--without-erasures`",
 );
@@ -29,12 +30,14 @@ pub(crate) fn backup(kind: Kind) -> Answer {
         | Kind::Roles
         | Kind::Acls
         | Kind::Quotas
+        | Kind::Spaces
         | Kind::ClusterSettings
         | Kind::Erasures
         | Kind::LostRanges
         | Kind::Pins => Carried,
         Kind::Records => ARCHIVED,
         Kind::AuditLog => AUDIT,
+        Kind::Usage => USAGE,
         Kind::DeletedTopics => DELETED,
     }
 }
@@ -53,6 +56,9 @@ pub(crate) fn cluster_restore(kind: Kind) -> Answer {
         | Kind::Acls
         | Kind::LostRanges => Carried,
         Kind::Quotas => Partly("a user, client id or address that has quotas in the new cluster already keeps those"),
+        Kind::Spaces => {
+            Partly("a space of the new cluster stays, in place of one with its name or an overlapping prefix")
+        }
         Kind::Records => ARCHIVED,
         Kind::Users => Partly("a user that the new cluster has already keeps its new password"),
         Kind::ClusterSettings => Partly(
@@ -62,6 +68,7 @@ pub(crate) fn cluster_restore(kind: Kind) -> Answer {
         Kind::Erasures => ERASURES,
         Kind::Pins => PINS,
         Kind::AuditLog => AUDIT,
+        Kind::Usage => USAGE,
         Kind::DeletedTopics => DELETED,
     }
 }
@@ -82,9 +89,16 @@ pub(crate) fn topic_restore(kind: Kind) -> Answer {
             "the registry belongs to the whole cluster; `flowstone schema import --from URL` copies another one",
         ),
         Kind::Acls => LeftOut("the ACLs that this cluster has for the topic's name apply; see `flowstone acl list`"),
-        Kind::Users | Kind::Roles | Kind::Quotas | Kind::ClusterSettings | Kind::AuditLog | Kind::DeletedTopics => {
-            LeftOut("they belong to the whole cluster")
+        Kind::Spaces => {
+            LeftOut("the space that this cluster has for the topic's name applies; see `flowstone space list`")
         }
+        Kind::Users
+        | Kind::Roles
+        | Kind::Quotas
+        | Kind::ClusterSettings
+        | Kind::AuditLog
+        | Kind::Usage
+        | Kind::DeletedTopics => LeftOut("they belong to the whole cluster"),
         Kind::Erasures => ERASURES,
         Kind::Pins => PINS,
     }

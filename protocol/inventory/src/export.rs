@@ -7,13 +7,14 @@ use crate::kind::Kind;
 pub(crate) fn answer(kind: Kind) -> Answer {
     match kind {
         Kind::Topics => Partly("only a copier can create a mirror topic"),
-        Kind::TopicSettings | Kind::Queues | Kind::Roles | Kind::Acls | Kind::Quotas => Carried,
+        Kind::TopicSettings | Kind::Queues | Kind::Roles | Kind::Acls | Kind::Quotas | Kind::Spaces => Carried,
         Kind::Records
         | Kind::GroupOffsets
         | Kind::QueueProgress
         | Kind::Erasures
         | Kind::LostRanges
         | Kind::AuditLog
+        | Kind::Usage
         | Kind::DeletedTopics => LeftOut("the file describes a set-up, and is no backup"),
         Kind::Schemas => LeftOut("the file cannot keep their ids; `flowstone schema import` does"),
         Kind::SchemaSettings => Partly("the file has only the levels of compatibility"),

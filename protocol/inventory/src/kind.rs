@@ -45,11 +45,13 @@ kinds! {
     Roles, "roles", "roles", "The members of each role.";
     Acls, "acls", "ACLs", "The permissions and denials on every kind of resource.";
     Quotas, "quotas", "quotas", "The limits of users, client ids and addresses.";
+    Spaces, "spaces", "spaces", "The spaces, with their owners, limits and rules.";
     ClusterSettings, "cluster_settings", "settings of the cluster", "All that `flowstone cluster config set` stores, such as `delete.topic.enable`.";
     Erasures, "erasures", "erasures", "The keys that `flowstone key erase` has removed.";
     LostRanges, "lost_ranges", "lost ranges", "The offsets whose records a partition is known to lack.";
     Pins, "pins", "pins", "The partitions that the autopilot must leave on their brokers.";
     AuditLog, "audit_log", "audit events", "The topic `__audit`, which says who has changed what.";
+    Usage, "usage", "history of use", "The topic `__usage`, which says who has used which topic.";
     DeletedTopics, "deleted_topics", "deleted topics", "The deleted topics that `flowstone topic undelete` can still bring back. Deleted queues stay behind in the same way.";
 }
 

@@ -16,7 +16,7 @@ pub(crate) fn copier(kind: Kind) -> Answer {
         Kind::Schemas | Kind::SchemaSettings => OnRequest(
             "`everything = true` in the copier's file copies them from Flowstone, and `registry` from any registry",
         ),
-        Kind::Users | Kind::Roles => {
+        Kind::Users | Kind::Roles | Kind::Spaces => {
             OnRequest("`everything = true` or `access` in the copier's file copies them, but only from Flowstone")
         }
         Kind::Acls | Kind::Quotas => OnRequest("`everything = true` or `access` in the copier's file copies them"),
@@ -27,7 +27,7 @@ pub(crate) fn copier(kind: Kind) -> Answer {
             "`everything = true` or `erasures = true` in the copier's file repeats them, if both clusters have feature level 5",
         ),
         Kind::Pins => LeftOut("they name the brokers of one cluster"),
-        Kind::AuditLog => LeftOut("each cluster has its own"),
+        Kind::AuditLog | Kind::Usage => LeftOut("each cluster has its own"),
         Kind::DeletedTopics => {
             LeftOut("only their own cluster can undelete them; a mirror topic stays when its source is deleted")
         }
@@ -53,13 +53,13 @@ pub fn removal(kind: Kind) -> Answer {
         ),
         Kind::Records => Partly("a mirror with a retention of its own keeps them"),
         Kind::Schemas => Partly("with `registry`, a permanent deletion becomes a soft one, or is only reported"),
-        Kind::Users | Kind::Roles | Kind::Acls | Kind::Quotas => {
+        Kind::Users | Kind::Roles | Kind::Acls | Kind::Quotas | Kind::Spaces => {
             Partly("the copier removes its copies, and leaves what is the destination's own")
         }
         Kind::TopicSettings => Partly("a protected copy stays protected"),
         Kind::Queues | Kind::QueueProgress | Kind::SchemaSettings | Kind::LostRanges => Carried,
         Kind::ClusterSettings => LeftOut("the copier never relaxes `security.access`"),
-        Kind::Erasures | Kind::Pins | Kind::AuditLog | Kind::DeletedTopics => copier(kind),
+        Kind::Erasures | Kind::Pins | Kind::AuditLog | Kind::Usage | Kind::DeletedTopics => copier(kind),
     }
 }
 

@@ -220,3 +220,15 @@ pub const SHORT_SUMMARIES: FeatureGate = FeatureGate::at(6);
 
 /// From this level on, the metadata stores spaces. Older brokers cannot read these records.
 pub const SPACES: FeatureGate = FeatureGate::at(6);
+
+/// Allows the quotas `controller_mutation_rate` and `request_percentage`. Older brokers cannot read these records of
+/// the metadata.
+pub const WORK_QUOTAS: FeatureGate = FeatureGate::at(6);
+
+/// From this level on, members with Kafka's classic protocol share a group with members whose partitions the broker
+/// assigns. An older coordinator would not answer them, and would give their partitions to others.
+pub const MIXED_GROUPS: FeatureGate = FeatureGate::at(6);
+
+/// From this level on, brokers store who uses which topic in `__usage`. Older brokers would take that topic for a
+/// user's.
+pub const USAGE_HISTORY: FeatureGate = FeatureGate::at(6);

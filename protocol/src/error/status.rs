@@ -44,8 +44,12 @@ impl ErrorCode {
             | Self::UnknownSchemaVersion
             | Self::UnknownSchema
             | Self::UnknownQueue
+            | Self::UnknownSpace
             | Self::UnknownTransaction => Code::NotFound,
-            Self::TopicAlreadyExists | Self::QueueAlreadyExists | Self::DuplicateSequence => Code::AlreadyExists,
+            Self::TopicAlreadyExists
+            | Self::QueueAlreadyExists
+            | Self::SpaceAlreadyExists
+            | Self::DuplicateSequence => Code::AlreadyExists,
             Self::PermissionDenied | Self::InternalTopic => Code::PermissionDenied,
             Self::Unauthenticated => Code::Unauthenticated,
             Self::Unsupported => Code::Unimplemented,
@@ -79,7 +83,7 @@ impl ErrorCode {
             | Self::IndexNotReady
             | Self::UnstableOffsets => Code::Unavailable,
             Self::TimedOut => Code::DeadlineExceeded,
-            Self::Overloaded | Self::DiskFull | Self::GroupFull => Code::ResourceExhausted,
+            Self::Overloaded | Self::DiskFull | Self::SpaceFull | Self::GroupFull => Code::ResourceExhausted,
             Self::OutOfOrderSequence
             | Self::UnknownProducer
             | Self::ProducerExpired
@@ -96,6 +100,7 @@ impl ErrorCode {
             | Self::SchemaReferenced
             | Self::LockLost
             | Self::QueueFull
+            | Self::PolicyViolation
             | Self::TopicProtected
             | Self::TopicDeletionDisabled
             | Self::InvalidTransactionState => Code::FailedPrecondition,

@@ -156,6 +156,12 @@ impl Survey {
         Wholeness::of(table, topic, &self.found)
     }
 
+    /// Returns the disk space that the files of `topic` take on the brokers that have answered.
+    pub(super) fn bytes_of(&self, topic: &Topic) -> u64 {
+        let places = topic.entries().flat_map(|(_, entry)| entry.places());
+        places.filter_map(|place| self.bytes.get(&place.replica)).sum()
+    }
+
     fn describe(&self, table: &MetadataTable, deleted: &DeletedTopic) -> pb::DeletedTopic {
         let DeletedTopic { topic, deletion, missed_erasure_at, .. } = deleted;
         let Wholeness { incomplete, awaited } = self.wholeness(table, topic);
@@ -167,7 +173,6 @@ impl Survey {
         } else {
             (pb::DeletedTopicState::Whole, String::new())
         };
-        let places = topic.entries().flat_map(|(_, entry)| entry.places());
         pb::DeletedTopic {
             name: topic.name.clone(),
             topic_id: show_id(topic.id),
@@ -178,7 +183,7 @@ impl Survey {
             state: state.into(),
             detail,
             incomplete_partitions: incomplete.iter().map(|partition| partition.get()).collect(),
-            bytes: places.filter_map(|place| self.bytes.get(&place.replica)).sum(),
+            bytes: self.bytes_of(topic),
             broker_ids: brokers_of(topic).into_iter().map(BrokerId::get).collect(),
             missed_erasure_at_ms: missed_erasure_at.map_or(0, |at| at.get()),
         }

@@ -68,7 +68,7 @@ async fn purge_due(node: &Node) -> Result<(), Error> {
     Ok(())
 }
 
-async fn purge_topics(node: &Node, topics: &[TopicId], reason: Reason) -> Result<(), Error> {
+pub(super) async fn purge_topics(node: &Node, topics: &[TopicId], reason: Reason) -> Result<(), Error> {
     for some in topics.chunks(AT_ONCE_MAX) {
         for deleted in purge_ids(node, some.to_vec()).await? {
             report(node, Resource::Topic(&deleted.topic.name), &deleted.deletion.by, reason);

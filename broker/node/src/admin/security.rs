@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_coordination::access::{AccessCommand, AccessRules, Acl, Copies, Decision, check_principal};
+use flowstone_coordination::access::{AccessCommand, AccessRules, Acl, Copies, Decision, QuotaKey, check_principal};
 use flowstone_coordination::metadata::commands::{MetadataCommand, may_copy_access};
 use flowstone_protocol::murmur2::murmur2;
 use flowstone_protocol::{Error, ErrorCode, pb};
@@ -13,6 +13,7 @@ use flowstone_security::random;
 use futures::future::BoxFuture;
 use futures::future::join_all;
 
+use super::ownership::Ownership;
 use super::spread::{ANSWER_MAX, other_brokers, spread_rules};
 use crate::access::{Caller, Operation, Resource};
 use crate::cluster::broker_calls::{self as calls, Runs, send};
@@ -105,13 +106,22 @@ pub fn alter_acls<'a>(
     request: pb::AlterAclsRequest,
 ) -> BoxFuture<'a, Result<pb::AlterAclsResponse, Error>> {
     Box::pin(async move {
-        caller.check(Operation::Alter, Resource::Cluster)?;
+        let as_owner = Ownership::of(node, caller, Operation::Alter).map(|owner| owner.check(&request));
+        let is_by_owner = matches!(as_owner, Some(Ok(())));
+        if !is_by_owner {
+            // An owner is told why this ACL is not its own, instead of the advice to ask for the whole cluster.
+            let refusal = as_owner.and_then(Result::err);
+            caller.check(Operation::Alter, Resource::Cluster).map_err(|denial| refusal.unwrap_or(denial))?;
+        }
         for (what, acls) in [("remove", &request.remove), ("add", &request.add)] {
             for acl in acls.iter().filter_map(|acl| Acl::from_pb(acl).ok()) {
                 caller.record_change(Operation::Alter, Resource::Cluster, format!("{what} ACL: {acl}"));
             }
         }
-        node.control.run(node, caller, calls::AlterAcls(request)).await?;
+        match is_by_owner {
+            true => node.control.run(node, caller, calls::AlterOwnAcls(request)).await?,
+            false => node.control.run(node, caller, calls::AlterAcls(request)).await?,
+        }
         spread_rules(node).await;
         Ok(pb::AlterAclsResponse { access: access(node) })
     })
@@ -127,15 +137,32 @@ impl Runs<calls::AlterAcls> for Node {
     }
 }
 
+impl Runs<calls::AlterOwnAcls> for Node {
+    fn run<'a>(
+        &'a self,
+        caller: &'a Caller,
+        calls::AlterOwnAcls(request): calls::AlterOwnAcls,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(decide(self, AccessCommand::OwnAcls { request, login: caller.principals().to_vec() }))
+    }
+}
+
+/// Lists all ACLs; for the owner of a space who may not describe the cluster, those that lie in its spaces.
 pub async fn list_acls(
     node: &Node,
     caller: &Caller,
     request: pb::ListAclsRequest,
 ) -> Result<pb::ListAclsResponse, Error> {
-    caller.check(Operation::Describe, Resource::Cluster)?;
+    let owner = Ownership::confining(node, caller, Operation::Describe);
+    if owner.is_none() {
+        caller.check(Operation::Describe, Resource::Cluster)?;
+    }
     let mut copied: Vec<_> =
         copied(node, |copies, mirror| copies.acls_of(mirror).into_iter().map(Acl::to_pb).collect());
-    let is_wanted = |acl: &pb::Acl| request.with_subjects || acl.resource_type() != pb::ResourceType::Subject;
+    let is_wanted = |acl: &pb::Acl| {
+        (request.with_subjects || acl.resource_type() != pb::ResourceType::Subject)
+            && owner.as_ref().is_none_or(|owner| owner.covers(acl))
+    };
     copied.retain(is_wanted);
     Ok(pb::ListAclsResponse { acls: node.access.rules().acls().map(Acl::to_pb).filter(is_wanted).collect(), copied })
 }
@@ -177,10 +204,13 @@ impl Runs<calls::AlterQuotas> for Node {
 pub async fn list_quotas(
     node: &Node,
     caller: &Caller,
-    _request: pb::ListQuotasRequest,
+    request: pb::ListQuotasRequest,
 ) -> Result<pb::ListQuotasResponse, Error> {
     caller.check(Operation::DescribeConfigs, Resource::Cluster)?;
-    Ok(pb::ListQuotasResponse { quotas: node.access.rules().quotas(), copied: copied(node, Copies::quotas_of) })
+    let mut quotas = node.access.rules().quotas();
+    // COMPAT(0.4.0): Its client fails at a key that it does not know.
+    quotas.retain(|quota| request.every_key || !QuotaKey::parse(&quota.key).is_ok_and(QuotaKey::limits_work));
+    Ok(pb::ListQuotasResponse { quotas, copied: copied(node, Copies::quotas_of) })
 }
 
 /// Handles `TestAccess`: reports whether the given principals may perform an operation on a resource, and why.

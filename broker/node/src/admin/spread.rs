@@ -35,6 +35,7 @@ pub(super) fn other_brokers(node: &Node) -> Vec<(BrokerId, bool)> {
 async fn apply_rules(node: &Node) -> Result<(), Error> {
     node.control.caught_up().await?;
     node.access.refresh(&node.table);
+    node.limits.follow_spaces(&node.table);
     Ok(())
 }
 

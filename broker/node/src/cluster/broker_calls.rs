@@ -16,10 +16,10 @@ use bytes::Bytes;
 use flowstone_broker_net::peer::PeerClient;
 use flowstone_protocol::internal::{LostRangesChanged, OwedMarkersChanged};
 use flowstone_protocol::peer::{
-    AddTopicPartitionsRequest, AuditEvents, BrokerHeartbeatRequest, BrokerHeartbeatResponse,
-    CreateAssignedTopicRequest, DeleteTopicByIdRequest, ForwardRequest, FurthestGroupRequest, FurthestGroupResponse,
-    GiveWayRequest, KeptReplicasRequest, KeptReplicasResponse, ReplicaSurvey, SurveyReplicaRequest, TokenKeys,
-    TransactionMarker,
+    AddTopicPartitionsRequest, AuditEvents, BrokerHeartbeatRequest, BrokerHeartbeatResponse, CountSpacesRequest,
+    CountSpacesResponse, CreateAssignedTopicRequest, DeleteTopicByIdRequest, ForwardRequest, FurthestGroupRequest,
+    FurthestGroupResponse, GiveWayRequest, KeptReplicasRequest, KeptReplicasResponse, ReplicaSurvey,
+    SurveyReplicaRequest, TokenKeys, TransactionMarker,
 };
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, PartitionId, pb};
 use futures::future::BoxFuture;
@@ -312,6 +312,15 @@ broker_calls! {
     AlterAcls(pb::AlterAclsRequest) -> (), Harmless, "AlterAcls";
     AlterQuotas(pb::AlterQuotasRequest) -> (), Harmless, "AlterQuotas";
     CopyAccess(pb::CopyAccessRequest) -> pb::CopyAccessResponse, Harmless, "CopyAccess";
+    /// Like [`AlterAcls`], for a caller who may change only the ACLs of its spaces. This call and the next five need
+    /// feature level 6.
+    AlterOwnAcls(pb::AlterAclsRequest) -> (), Harmless, "AlterOwnAcls";
+    CreateSpace(pb::Space) -> (), Harmful, "CreateSpace";
+    AlterSpace(pb::AlterSpaceRequest) -> (), Harmful, "AlterSpace";
+    DeleteSpace(pb::DeleteSpaceRequest) -> (), Harmful, "DeleteSpace";
+    CopySpaces(pb::CopySpacesRequest) -> (), Harmless, "CopySpaces";
+    /// Asks a broker what the spaces use in the partitions that it leads.
+    CountSpaces(CountSpacesRequest) -> CountSpacesResponse, Harmless, "CountSpaces";
     /// Waits until the called broker has applied the newest users, ACLs and quotas.
     ApplyRules(()) -> (), Harmless, "ApplyRules";
     /// Asks a broker to list the client requests that failed its permission checks.

@@ -22,6 +22,7 @@ pub fn check_append<'a>(
 ) -> BoxFuture<'a, Result<(Bytes, BatchHeader), Error>> {
     Box::pin(async move {
         node.disk_space.check()?;
+        node.limits.overrides.spaces().check_takes_records(&partition.topic)?;
         // The replica would refuse the batch too, but only if its condition holds. A frozen topic is left to the
         // replica: it may have stored this batch before, and a resent append must learn that.
         node.check_no_mirror(partition.tp).await?;

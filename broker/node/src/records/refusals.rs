@@ -22,8 +22,9 @@ pub struct RefusalLog(Mutex<HashMap<(TopicId, ErrorCode), Instant>>);
 impl RefusalLog {
     /// Logs that a batch of `caller` has broken a rule of its topic, unless a like line is recent.
     pub(super) fn note(&self, caller: &Caller, partition: &OpenPartition, error: &Error) {
-        let is_of_record = matches!(error.code, ErrorCode::InvalidRecord | ErrorCode::InvalidTimestamp);
-        if is_of_record && self.is_due(partition.tp.topic, error.code, Instant::now()) {
+        let is_of_rule =
+            matches!(error.code, ErrorCode::InvalidRecord | ErrorCode::InvalidTimestamp | ErrorCode::SpaceFull);
+        if is_of_rule && self.is_due(partition.tp.topic, error.code, Instant::now()) {
             tracing::warn!(
                 topic = &*partition.topic,
                 partition = partition.tp.partition.get(),

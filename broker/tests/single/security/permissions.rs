@@ -88,6 +88,11 @@ fn data_cases(id: &Bytes) -> Vec<Case> {
         filtered("Log/Metadata", (), &[(Describe, Topic)]),
         filtered("Log/WatchMetadata", (), &[(Describe, Topic)]),
         case("Log/ListOffsets", message!(ListOffsetsRequest, queries: [query]), &[(Describe, Topic)]),
+        case("Usage/ListTopicClients", message!(ListTopicClientsRequest, topics: [NAME.to_owned()]), &[(Alter, Topic)]),
+        filtered("Usage/ListTopicUse", (), &[(Describe, Topic)]),
+        case("Usage/SumSpaceUsage", (), &[]),
+        case("Usage/ListConnections", (), &[]),
+        case("Usage/ListConnections", message!(ListConnectionsRequest, principal: "User:x"), &[(Describe, Cluster)]),
         case("Log/InitProducer", (), &[]),
         case("Keys/Exchange", by_key(pb::key_request::Call::Get(Default::default())), &[(Read, Topic)]),
         case("Keys/Exchange", by_key(pb::key_request::Call::History(Default::default())), &[(Read, Topic)]),
@@ -341,6 +346,9 @@ fn admin_cases() -> Vec<Case> {
     let history = |scope: pb::HistoryScope| message!(ReadHistoryRequest, scope: scope, names: [NAME.to_owned()]);
     let mut cases = vec![
         case("Auth/WhoAmI", (), &[]),
+        // Both show only the spaces that the caller may see; `spaces.rs` tests that.
+        case("Spaces/ListSpaces", (), &[]),
+        case("Spaces/DescribeSpace", (), &[]),
         case("Admin/CreateTopic", message!(CreateTopicRequest, name: "new", validate_only: true), &[(Create, Topic)]),
         filtered("Admin/ListTopics", (), &[(Describe, Topic)]),
         filtered("Admin/ListPartitions", (), &[(Describe, Topic)]),
@@ -407,6 +415,9 @@ fn admin_cases() -> Vec<Case> {
                 "Autopilot/UnpinPartitions",
                 "Security/AlterPrincipals",
                 "Security/AlterAcls",
+                "Spaces/CreateSpace",
+                "Spaces/AlterSpace",
+                "Spaces/DeleteSpace",
             ],
         ),
     ];
@@ -421,6 +432,7 @@ fn admin_cases() -> Vec<Case> {
         "Archive/RestoreCluster",
         "Security/ReadAccess",
         "Security/CopyAccess",
+        "Spaces/CopySpaces",
     ];
     cases.extend(for_admins.map(|path| Case { is_for_admins: true, ..case(path, (), &[(Alter, Cluster)]) }));
     cases

@@ -12,6 +12,7 @@ use super::super::upgrade::level_refusal;
 use super::protection::check_defaults;
 use super::queues::dead_letters::check_dead_letter_defaults;
 use super::replica_count::{default_replicas, fewest_replicas, replicas_under};
+use super::space_limits::check_inherited;
 use super::{AlterClusterConfig, Decided, MetadataReply};
 use crate::access;
 use crate::config::cluster::{
@@ -39,6 +40,7 @@ pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result
         table.topics().try_for_each(|topic| check_stays_archived(topic, after.topic_defaults(), &topic.overrides))?;
         check_defaults(table, after.topic_defaults())?;
         check_heirs(table, &after)?;
+        check_inherited(table, after.topic_defaults())?;
         check_dead_letter_defaults(table, after.topic_defaults())?;
     }
     let mut records = Vec::new();

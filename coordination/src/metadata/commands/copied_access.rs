@@ -15,6 +15,11 @@ use crate::metadata::upgrade::level_refusal;
 /// - `NOT_A_MIRROR` after the mirror's promotion;
 /// - `INVALID_REQUEST` if the mirror has another source, or a verdict that its source has another history.
 pub fn check_access_copy(table: &MetadataTable, request: &pb::CopyAccessRequest) -> Result<(), Error> {
+    check_copy(table, request, "users, ACLs and quotas")
+}
+
+/// As [`check_access_copy`]. `things` names what is copied.
+pub(super) fn check_copy(table: &MetadataTable, request: &pb::CopyAccessRequest, things: &str) -> Result<(), Error> {
     let level = table.feature_level();
     let (topics, source) = (topics_of(table, &request.mirror), &request.source_cluster_id);
     let (code, text) = if !gates::MIRROR_REPAIRS.is_open_at(level) {
@@ -33,7 +38,7 @@ pub fn check_access_copy(table: &MetadataTable, request: &pb::CopyAccessRequest)
     } else {
         return Ok(());
     };
-    Err(Error::new(code, format!("cannot copy users, ACLs and quotas: {text}")))
+    Err(Error::new(code, format!("cannot copy {things}: {text}")))
 }
 
 fn has_verdict(table: &MetadataTable, name: &str) -> bool {

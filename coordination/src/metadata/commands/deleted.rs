@@ -14,7 +14,7 @@ use super::super::records::{show_kept, show_missed_erasure, show_topic};
 use super::super::table::{DeletedTopic, MetadataTable, Topic};
 use super::config::check_stays_archived;
 use super::queues::dead_letters;
-use super::{Decided, MetadataReply, mirrors, topics, unknown_topic_id};
+use super::{Decided, MetadataReply, mirrors, space_limits, topics, unknown_topic_id};
 
 /// A change of the deleted topics. Unless a variant says otherwise, it may be repeated, and its reply is
 /// [`MetadataReply::Done`].
@@ -92,6 +92,9 @@ pub fn check_may_return(
     topics::check_topic_count(table)
         .and_then(|()| topics::check_partition_count(table, topic.partitions.len()))
         .map_err(|error| error.with_topic(name))?;
+    // Under another name, a mirror topic comes back as a promoted one.
+    let mirror = topic.mirror.clone().filter(|_| name == topic.name);
+    space_limits::check_topic(table, None, &Topic { name: name.to_owned(), mirror, ..Topic::clone(topic) })?;
     let defaults = table.config().topic_defaults();
     check_stays_archived(topic, defaults, &topic.overrides).map_err(|mut refusal| {
         refusal.message = format!(

@@ -12,6 +12,7 @@ use super::super::records::{show_broker, show_fenced, show_reassigned, show_reco
 use super::super::table::{BrokerEntry, METADATA_PARTITION, MetadataTable, Recovery, ReplicaLocation, Topic};
 use super::config::check_config;
 use super::protection::check_may_resize;
+use super::space_limits::check_resize;
 use super::{
     Decided, Leadership, MetadataReply, MovePartition, MoveProgress, Orderer, PlannedMove, RecoverPartition,
     unknown_broker, unknown_partition, unknown_topic,
@@ -139,6 +140,7 @@ pub(super) fn move_for(
     // An unchanged number of replicas is not checked: it stays valid even if the limits have changed since.
     if wanted.brokers.len() != entry.replicas().len() {
         check_may_resize(topic, entry.replicas().len(), wanted.brokers.len()).map_err(in_partition)?;
+        check_resize(table, topic, entry.replicas().len(), wanted.brokers.len()).map_err(in_partition)?;
         check_config(table, &table.inherited(topic), &topic.overrides, wanted.brokers.len() as u32)
             .map_err(in_partition)?;
     }

@@ -16,6 +16,7 @@ use self::draft::Draft;
 use super::super::queues::{Queue, QueueTable};
 use super::super::table::MetadataTable;
 use super::super::upgrade::check_level;
+use super::space_limits::check_queue;
 use crate::config::queue::{CONTROL_KEYS, QueueConfigs};
 use crate::coordinator::PIECE_BYTES;
 
@@ -43,6 +44,9 @@ pub fn planned_queue(table: &MetadataTable, request: &QueueRequest, now: Timesta
     check_key_levels(table, &request.set)?;
     let (name, id) = (request.name.as_str(), QueueId(request.id));
     let existing = table.queue(name).map(|queue| &**queue);
+    if !matches!(request.action(), QueueAction::Alter | QueueAction::Seek | QueueAction::Copy) {
+        check_queue(table, name)?;
+    }
     let mut draft = match (request.action(), existing) {
         (QueueAction::Create, Some(queue)) if queue.id == id => return Ok(queue.clone()),
         (QueueAction::Create, Some(_)) => {

@@ -26,11 +26,12 @@ use super::archive::check_enabled;
 use super::partitions::{check_majority_lost, companions, first_voter};
 use super::schemas::{self, RestoreSchemas};
 use super::{
-    CreateTopic, Decided, MetadataReply, being_restored, lost_ranges, queues, topics, unknown_partition,
-    unknown_topic_id,
+    CreateTopic, Decided, MetadataReply, being_restored, lost_ranges, queues, space_limits, spaces, topics,
+    unknown_partition, unknown_topic_id,
 };
 use crate::access::{AccessRules, Mode};
 use crate::config::cluster::SECURITY_ACCESS;
+use crate::spaces::Spaces;
 
 /// Maximum number of holds that the cluster needs at one time.
 const HOLDS_MAX: usize = 10_000;
@@ -47,6 +48,8 @@ pub enum RestoreCommand {
     /// Adds the queues of the backup. If the reply is [`MetadataReply::More`], the caller must repeat it. The topics must
     /// come later: a leader removes the stored state of a queue that the metadata lacks.
     Queues(Arc<QueueTable>),
+    /// Adds the spaces of the backup. If the reply is [`MetadataReply::More`], the caller must repeat it.
+    Spaces(Arc<Spaces>),
     /// Prepares the schema registry for the backup's schemas.
     Schemas(RestoreSchemas),
     /// Creates a topic that continues one in a backup. The reply is [`MetadataReply::Topic`].
@@ -72,6 +75,8 @@ pub struct RestoreTopic {
     pub has_records: bool,
     /// The topic's own hold; `None` if the whole cluster is being restored.
     pub hold: Option<HoldId>,
+    /// Whether the limits and rules of the topic's space are ignored.
+    pub beyond_limits: bool,
     pub writers: RestoredWriters,
     /// What each partition lacks, in order.
     pub lost: Vec<LostRanges>,
@@ -139,6 +144,11 @@ pub(super) fn decide(
             let reply = if records.is_empty() { MetadataReply::Done } else { MetadataReply::More };
             Ok((records, reply))
         }
+        RestoreCommand::Spaces(old) if is_restoring => {
+            let records = spaces::restore(table, &old)?;
+            let reply = if records.is_empty() { MetadataReply::Done } else { MetadataReply::More };
+            Ok((records, reply))
+        }
         RestoreCommand::Lineage(changes) if is_restoring => done(table.restored_lineage(&changes)),
         RestoreCommand::End { access } if is_restoring => {
             let stricter = (access > table.config().access_mode())
@@ -203,11 +213,18 @@ fn changed(set: &BTreeMap<String, String>, unset: Vec<String>) -> Kind {
 }
 
 fn create(table: &MetadataTable, usage: &Usage, restore: RestoreTopic, now: Timestamp) -> Result<Decided, Error> {
-    let RestoreTopic { create, control_format, origins, cuts, has_records, hold, writers, lost } = restore;
+    let RestoreTopic { create, control_format, origins, cuts, has_records, hold, beyond_limits, writers, lost } =
+        restore;
     if let Some(existing) = table.topic_named(&create.name).filter(|it| it.id == create.topic_id) {
         return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing))));
     }
     let empty = topics::planned(table, usage, create, None)?;
+    if !beyond_limits {
+        space_limits::check_topic(table, None, &empty).map_err(|mut refusal| {
+            refusal.message.push_str("; `--beyond-limits` restores the topic nevertheless");
+            refusal
+        })?;
+    }
     let partitions = empty.partitions.iter().enumerate().map(|(number, entry)| {
         PartitionEntry::new(Assignment { restored: cuts.get(number).copied().flatten(), ..entry.assignment() })
     });

@@ -18,13 +18,14 @@ use super::config::{canonical, changed, check_config, check_stays_archived};
 use super::protection::{check_may_alter, check_may_delete};
 use super::queues::dead_letters::check_stays_dead_letter_topic;
 use super::replica_count::{automatic_replicas, check_assigned, check_replicas, fewest_replicas};
+use super::space_limits::check_topic;
 use super::{
     AddPartitions, AlterTopic, CreateTopic, Decided, MetadataReply, internal_topic, unknown_topic, unknown_topic_id,
 };
 use crate::access;
 use crate::config::given;
 use crate::config::topic::{TopicOverrides, canonical_value, has_key_index, has_local_limit, known_key};
-use crate::internal_topics::{AUDIT_TOPIC, InternalTopic, audit_overrides};
+use crate::internal_topics::{AUDIT_TOPIC, InternalTopic, USAGE_TOPIC, audit_overrides, usage_overrides};
 
 pub(super) fn create(
     table: &MetadataTable,
@@ -38,6 +39,7 @@ pub(super) fn create(
         return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing))));
     }
     let topic = planned(table, usage, create, assigned)?;
+    check_topic(table, None, &topic)?;
     let records = if validate_only { Vec::new() } else { vec![show_created(&topic)] };
     Ok((records, MetadataReply::Topic(Arc::new(topic))))
 }
@@ -177,6 +179,29 @@ pub(super) fn ensure_audit(
     create_internal(table, usage, shape, topic_id, seed)
 }
 
+/// Creates `__usage` if it does not exist.
+pub(super) fn ensure_usage(
+    table: &MetadataTable,
+    usage: &Usage,
+    topic_id: TopicId,
+    seed: u64,
+) -> Result<Decided, Error> {
+    crate::metadata::upgrade::check_level(table, gates::USAGE_HISTORY, "the topic `__usage`")?;
+    match table.topic_named(USAGE_TOPIC) {
+        Some(existing) if existing.internal => Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing)))),
+        Some(_) => {
+            let text = "a user's topic has the name `__usage`; copy its records to another topic, and delete it";
+            Err(Error::new(ErrorCode::TopicAlreadyExists, text).with_topic(USAGE_TOPIC))
+        }
+        None => {
+            let control_format = table.rules().control_format;
+            let shape =
+                InternalShape { name: USAGE_TOPIC, partitions: 1, overrides: usage_overrides(), control_format };
+            create_internal(table, usage, shape, topic_id, seed)
+        }
+    }
+}
+
 /// Name, partition count and settings of an internal topic that is to be created.
 struct InternalShape {
     name: &'static str,
@@ -261,6 +286,7 @@ pub(super) fn alter(table: &MetadataTable, usage: &Usage, alter: AlterTopic, mir
         }
     }
     check_may_alter(table, topic, &altered, mirror)?;
+    check_topic(table, Some(topic), &altered)?;
     if alter.validate_only {
         records.clear();
     }
@@ -286,6 +312,7 @@ pub(super) fn add_partitions(table: &MetadataTable, usage: &Usage, add: &AddPart
     };
     let mut altered = Topic::clone(topic);
     let record = extend(&mut altered, added.map_err(in_topic)?);
+    check_topic(table, Some(topic), &altered)?;
     let records = if add.validate_only { Vec::new() } else { vec![record] };
     Ok((records, MetadataReply::Topic(Arc::new(altered))))
 }

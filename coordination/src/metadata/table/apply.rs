@@ -29,6 +29,7 @@ use super::{
 use crate::config::cluster::ClusterConfig;
 use crate::config::topic::{TopicOverrides, has_local_limit};
 use crate::internal_topics::InternalTopic;
+use crate::spaces::Space;
 
 impl MetadataTable {
     fn found(&mut self, record: &ClusterFounded, at: Offset) -> Result<(), Error> {
@@ -148,7 +149,7 @@ impl MetadataTable {
             former_names: record.former_names.into(),
             returns: record.returns,
             replication_factor: record.replication_factor as u32,
-            internal: record.is_registry || TopicName::is_reserved(&record.name),
+            internal: record.is_registry || record.is_usage || TopicName::is_reserved(&record.name),
             control_format: records::parse_control_format(record.control_format, at)?,
             partitions: partitions.collect::<Result<Chunked<_>, Error>>()?,
             overrides: record.configs.into_iter().map(|config| (config.key, config.value)).collect(),
@@ -163,6 +164,9 @@ impl MetadataTable {
         }
         if topic.coordinated() == Some(InternalTopic::Schemas) {
             Arc::make_mut(&mut self.access).set_has_registry(true);
+        }
+        if topic.is_usage() {
+            Arc::make_mut(&mut self.access).set_has_usage();
         }
         for (tp, entry) in topic.entries() {
             self.count(tp, entry, true);
@@ -473,6 +477,15 @@ impl MetadataTable {
             }
             Kind::QuotaChanged(record) => {
                 Arc::make_mut(&mut self.access).change_quota(&record).map_err(|field| malformed(at, field))
+            }
+            Kind::SpaceChanged(record) => {
+                let space = Space::from_record(record).ok_or_else(|| malformed(at, "space"))?;
+                self.change_spaces(|spaces| spaces.put(space));
+                Ok(())
+            }
+            Kind::SpaceRemoved(record) => {
+                self.change_spaces(|spaces| spaces.remove(&record.name));
+                Ok(())
             }
             Kind::DecoyKeyCreated(record) => {
                 Arc::make_mut(&mut self.access).set_decoy_key(&record.key);

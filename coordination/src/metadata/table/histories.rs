@@ -69,10 +69,12 @@ impl MetadataTable {
             Kind::PartitionRecovered(recovery) if self.has_copied_state(&recovery.topic_id) => {
                 Arc::make_mut(&mut self.lineage).break_off(at);
             }
+            Kind::SpaceChanged(space) if self.redefines_space(space) => Arc::make_mut(&mut self.lineage).changed(at),
             Kind::PrincipalChanged(_)
             | Kind::PrincipalRemoved(_)
             | Kind::AclsChanged(_)
             | Kind::QuotaChanged(_)
+            | Kind::SpaceRemoved(_)
             | Kind::ClusterConfigChanged(_)
             | Kind::TopicCreated(_)
             | Kind::TopicConfigChanged(_)

@@ -10,6 +10,7 @@ use flowstone_coordination::access::Mode;
 use flowstone_coordination::metadata::archive::HoldId;
 use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand, MetadataReply, RestoreCommand};
 use flowstone_coordination::metadata::table::MetadataTable;
+use flowstone_inventory::some_of;
 use flowstone_protocol::{Error, ErrorCode, TopicId, pb};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use futures::{StreamExt, stream};
@@ -75,7 +76,9 @@ impl Restorer {
         let early = if is_injected(Bug::TopicsBeforeRestoreBegan) { topics.clone() } else { Vec::new() };
         let registry = schemas::command(&table, &salvage.loaded, id, 0);
         let queues = RestoreCommand::Queues(Arc::clone(salvage.loaded.table.queue_table()));
-        let commands = [RestoreCommand::Begin { hold: id }, settings, queues].into_iter().chain(registry).chain(topics);
+        let spaces = RestoreCommand::Spaces(Arc::clone(salvage.loaded.table.spaces()));
+        let commands =
+            [RestoreCommand::Begin { hold: id }, settings, spaces, queues].into_iter().chain(registry).chain(topics);
         let commands = [MetadataCommand::Archive(enable)].into_iter().chain(commands.map(MetadataCommand::Restore));
         let commands = commands.collect();
         let copy = table.clone();
@@ -130,6 +133,8 @@ impl Restorer {
         self.submit(settings).await?;
         let access = RestoreCommand::Access(Arc::clone(loaded.table.access()));
         while matches!(self.submit(access.clone()).await?, MetadataReply::More) {}
+        let spaces = RestoreCommand::Spaces(Arc::clone(loaded.table.spaces()));
+        while matches!(self.submit(spaces.clone()).await?, MetadataReply::More) {}
         let queues = RestoreCommand::Queues(Arc::clone(loaded.table.queue_table()));
         while matches!(self.submit(queues.clone()).await?, MetadataReply::More) {}
         self.restore_schemas(loaded, hold).await?;
@@ -195,6 +200,7 @@ impl Restorer {
                 .warnings
                 .push("permissions are enforced after the restore: log in as one of the old users".to_owned());
         }
+        summary.warnings.extend(spaces_beyond_limits(old));
         summary.warnings.extend(left_out::of_cluster(table, old, &settings));
         Steps { settings: RestoreCommand::Settings(settings.settings().clone()), topics, summary }
     }
@@ -238,4 +244,17 @@ impl Restorer {
     pub(super) fn report(&self, what: &str, done: usize, total: usize) {
         *self.progress.lock() = step(what, done, total);
     }
+}
+
+/// Returns the warning about the spaces of the backup that have used up a limit, or whose topics break a rule.
+fn spaces_beyond_limits(old: &MetadataTable) -> Option<String> {
+    let beyond = old.spaces().all().filter(|space| {
+        space.fill != Default::default()
+            || space.limits.partitions.is_some_and(|limit| old.partitions_in(space) > limit)
+            || old.breaches_in(space).next().is_some()
+    });
+    let names = some_of(beyond.map(|space| &space.name))?;
+    Some(format!(
+        "some spaces were beyond a limit or a rule, and are restored whole: {names}; see `flowstone space list`"
+    ))
 }

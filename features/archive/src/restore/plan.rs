@@ -224,6 +224,8 @@ impl<'a> Plan<'a> {
                 seed,
                 validate_only: false,
             },
+            // The restore of a cluster must never fail on a rule. That of one topic sets this anew.
+            beyond_limits: true,
             control_format: old.control_format,
             origins: std::iter::once(origin).chain(earlier).take(ORIGINS_MAX).collect(),
             cuts: cuts.iter().map(|cut| cut.map(source)).collect(),

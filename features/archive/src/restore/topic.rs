@@ -84,7 +84,8 @@ impl Restorer {
         let old = target.old(&source)?;
         source.omissions.warnings = [self.doubts(&source.loaded, Some(old.id)).await, skipped].concat();
         let id = HoldId { backup: source.loaded.manifest.summary.id, random: self.hold_random(&request.request_id) };
-        let held = |command| RestoreCommand::Topic(Box::new(RestoreTopic { hold: Some(id), ..command }));
+        let beyond_limits = request.beyond_limits;
+        let held = |command| RestoreCommand::Topic(Box::new(RestoreTopic { hold: Some(id), beyond_limits, ..command }));
         // Before the objects are checked, which may take hours.
         plan::rehearse(table.clone(), vec![MetadataCommand::Restore(held(self.plan(target, &source, &old).0))])?;
         let (scope, care) = target.scope(&old);

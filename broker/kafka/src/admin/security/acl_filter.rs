@@ -106,6 +106,11 @@ impl Filter {
         Ok(Self(filter))
     }
 
+    /// Returns whether the filter asks for the cluster, or for a name that `is_own` refuses.
+    pub(super) fn names_foreign(&self, is_own: impl Fn(&str) -> bool) -> bool {
+        self.0.resource_type_filter == CLUSTER || self.0.resource_name_filter.as_ref().is_some_and(|name| !is_own(name))
+    }
+
     pub(super) fn selects(&self, acl: &Binding) -> bool {
         let Self(filter) = self;
         let fits = |wanted: i8, value: i8| wanted == ANY || wanted == value;
