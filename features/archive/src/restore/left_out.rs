@@ -29,6 +29,14 @@ pub(super) fn of_cluster(table: &MetadataTable, old: &MetadataTable, settings: &
             let kept = access.quotas().into_iter().filter(|old| limited.contains(&old.entity) && !own.contains(old));
             some_of(kept.map(|quota| quota.entity).collect::<BTreeSet<_>>())
         }
+        Kind::Spaces => {
+            let own = table.spaces();
+            let displaced = old.spaces().all().filter(|space| match own.named(&space.name) {
+                Some(namesake) => namesake.to_pb() != space.to_pb(),
+                None => own.check_fits(space).is_err(),
+            });
+            some_of(displaced.map(|space| &space.name))
+        }
         Kind::ClusterSettings => {
             let differs = |key: &str, value: &str| match key {
                 SECURITY_ACCESS => table.config().access_mode() > old.config().access_mode(),
@@ -42,6 +50,7 @@ pub(super) fn of_cluster(table: &MetadataTable, old: &MetadataTable, settings: &
         Kind::Erasures => later_erasures(old, topics()),
         Kind::Pins => pins(topics()),
         Kind::AuditLog => some_of(old.topic_named(AUDIT_TOPIC).map(|topic| &topic.name)),
+        Kind::Usage => some_of(old.topics().filter(|topic| topic.is_usage()).map(|topic| &topic.name)),
         Kind::DeletedTopics => {
             some_of(BTreeSet::from_iter(old.deleted_topics().all().map(|deleted| &deleted.topic.name)))
         }
@@ -97,10 +106,14 @@ pub(super) fn of_topic(table: &MetadataTable, loaded: &Loaded, old: &Topic, name
         // The plan has warnings of its own for the first three, and the answer counts the groups.
         Kind::Topics | Kind::TopicSettings | Kind::Records | Kind::GroupOffsets | Kind::LostRanges => None,
         // These are no part of a topic.
-        Kind::DeletedTopics => None,
-        Kind::SchemaSettings | Kind::Users | Kind::Roles | Kind::Quotas | Kind::ClusterSettings | Kind::AuditLog => {
-            None
-        }
+        Kind::DeletedTopics | Kind::Spaces => None,
+        Kind::SchemaSettings
+        | Kind::Users
+        | Kind::Roles
+        | Kind::Quotas
+        | Kind::ClusterSettings
+        | Kind::AuditLog
+        | Kind::Usage => None,
     })
 }
 

@@ -86,6 +86,7 @@ fn held(call: &Call, kind: Kind, in_registry: InRegistry<'_>) -> Vec<String> {
         Kind::Roles => unnamed(rules.principals().any(|(_, principal)| !principal.roles.is_empty())),
         Kind::Acls => unnamed(rules.acls().next().is_some()),
         Kind::Quotas => unnamed(rules.has_quotas()),
+        Kind::Spaces => unnamed(node.table.with(|table| !table.spaces().is_empty())),
         Kind::ClusterSettings => {
             let mut settings = node.table.with(|table| table.config().settings().clone());
             // Two clusters are meant to have different names.
@@ -104,6 +105,7 @@ fn held(call: &Call, kind: Kind, in_registry: InRegistry<'_>) -> Vec<String> {
             pinned.filter_map(|topic| shown(&topic.name)).collect()
         }
         Kind::AuditLog => unnamed(node.table.with(|table| table.topic_named(AUDIT_TOPIC).is_some())),
+        Kind::Usage => unnamed(node.table.with(|table| table.topics().any(|topic| topic.is_usage()))),
         Kind::DeletedTopics => unnamed(node.table.with(|table| table.deleted_topics().all().next().is_some())),
     }
 }
