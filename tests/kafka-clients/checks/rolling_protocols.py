@@ -1,4 +1,4 @@
-"""Members of Java and librdkafka roll from the classic protocol to KIP-848 and back while coordinators are killed."""
+"""Java, librdkafka and franz-go roll from the classic protocol to KIP-848 and back while coordinators are killed."""
 
 import functools
 
@@ -8,12 +8,17 @@ from harness.driver import Driver, leave
 from harness.registry import check
 
 PARTITIONS = 6
-MEMBERS = ("java-4", "confluent-kafka", "java-4")
+MEMBERS = ("java-4", "confluent-kafka", "franz-go")
 ASSIGNORS = {
-    "eager": {"java-4": "org.apache.kafka.clients.consumer.RangeAssignor", "confluent-kafka": "range"},
+    "eager": {
+        "java-4": "org.apache.kafka.clients.consumer.RangeAssignor",
+        "confluent-kafka": "range",
+        "franz-go": "range",
+    },
     "cooperative": {
         "java-4": "org.apache.kafka.clients.consumer.CooperativeStickyAssignor",
         "confluent-kafka": "cooperative-sticky",
+        "franz-go": "cooperative-sticky",
     },
 }
 # A member that is removed for its silence goes on reading, so no session may expire during a failover.

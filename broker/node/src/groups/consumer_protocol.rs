@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flowstone_coordination::groups::commands::conversion::ConvertedMember;
-use flowstone_coordination::groups::state::Member;
+use flowstone_coordination::groups::state::{Generation, Member};
 use flowstone_kafka::messages::{CONSUMER_PROTOCOL_TYPE, ConsumerProtocolAssignment, ConsumerProtocolTopicPartitions};
 use flowstone_protocol::{PartitionId, TopicName, TopicPartition};
 
@@ -16,6 +16,8 @@ use crate::node::Node;
 
 /// Name of the assignor of Kafka Streams. Its members fail on an assignment without that assignor's own data.
 const STREAMS: &str = "stream";
+/// Assignors that need no data in an assignment. librdkafka and sarama put a member's earlier partitions there.
+const STICKY: [&str; 2] = ["sticky", "cooperative-sticky"];
 
 /// Decodes subscriptions and assignments.
 pub(super) struct Decoder<'a> {
@@ -60,17 +62,18 @@ impl<'a> Decoder<'a> {
     /// The reason why the group cannot be converted.
     pub(super) fn converted(
         &mut self,
-        protocol_type: &str,
+        generation: &Generation,
         id: Arc<str>,
         mut member: Member,
     ) -> Result<ConvertedMember, &'static str> {
-        let claimed = self.subscribe(protocol_type, &mut member)?;
+        let claimed = self.subscribe(&generation.protocol_type, &mut member)?;
         let assignment = match member.assignment.is_empty() {
             true => ConsumerProtocolAssignment::default(),
             false => ConsumerProtocolAssignment::decode(member.assignment.clone())
                 .map_err(|_| "a member's assignment is malformed")?,
         };
-        if assignment.user_data.as_ref().is_some_and(|data| !data.is_empty()) {
+        let has_data = assignment.user_data.as_ref().is_some_and(|data| !data.is_empty());
+        if has_data && !STICKY.contains(&generation.protocol.as_str()) {
             return Err("the group's assignments carry data of their assignor");
         }
         Ok(ConvertedMember { id, member, assigned: self.partitions(&assignment.assigned_partitions), claimed })

@@ -100,10 +100,10 @@ impl LedGroups {
             // The member was removed, and the group has become classic since.
             return Err(unknown_member(&name));
         }
-        let (protocol_type, mut decoder) = (machine.generation().protocol_type, Decoder::new(node));
+        let (generation, mut decoder) = (machine.generation(), Decoder::new(node));
         let members = machine.members_to_convert().into_iter();
         let members: Result<Vec<ConvertedMember>, &str> =
-            members.map(|(id, member)| decoder.converted(&protocol_type, id, member)).collect();
+            members.map(|(id, member)| decoder.converted(&generation, id, member)).collect();
         let members = members.map_err(|why| not_convertible(&name, why))?;
         if !decoder.unknown.is_subset(deleted) {
             return Ok(Attempt::Unknown(decoder.unknown));

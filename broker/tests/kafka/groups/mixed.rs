@@ -124,7 +124,7 @@ async fn cooperative_member_keeps_what_it_claims_even_if_the_coordinator_dies() 
 }
 
 #[tokio::test]
-async fn classic_member_joins_a_group_of_kip_848_and_is_removed_if_it_ignores_a_rebalance() {
+async fn classic_member_joins_a_group_of_kip_848_and_is_removed_if_it_does_not_finish_a_rebalance() {
     let (_world, _, mut client) = started(&[]).await;
     let new = owning(&mut client, subscribing("new"), 4).await;
     let connect = JoinGroupRequest { protocol_type: "connect".into(), ..claiming("", &[]) };
@@ -142,17 +142,12 @@ async fn classic_member_joins_a_group_of_kip_848_and_is_removed_if_it_ignores_a_
     let kept = owning(&mut client, polling("new", new.member_epoch), 2).await.assignment.expect("partitions");
     let topic_partitions = Some(kept.topic_partitions);
     client.call(1, &ConsumerGroupHeartbeatRequest { topic_partitions, ..polling("new", new.member_epoch) }).await;
-    let hasty = JoinGroupRequest { rebalance_timeout_ms: 2_000, ..claiming(&given.member_id, &[]) };
-    let (old, owned) = rejoined(&mut client, &hasty).await;
-    assert_eq!(owned.len(), 2);
+    assert_eq!(rejoined(&mut client, &claiming(&given.member_id, &[])).await.1.len(), 2);
 
-    let unsubscribed = ConsumerGroupHeartbeatRequest {
-        subscribed_topic_names: Some(Vec::new()),
-        topic_partitions: Some(Vec::new()),
-        ..subscribing("new")
-    };
-    assert_eq!(client.call(1, &polling("new", -1)).await.error_code, Code::NONE);
-    assert_eq!(client.call(1, &unsubscribed).await.error_code, Code::NONE);
+    // Its heartbeats keep its session alive, but it never sends `SyncGroup`.
+    let hasty = JoinGroupRequest { rebalance_timeout_ms: 200, ..claiming(&given.member_id, &[]) };
+    let old = client.call(9, &hasty).await;
+    assert_eq!(old.error_code, Code::NONE);
     heartbeat_gets(&mut client, &old, Code::UNKNOWN_MEMBER_ID).await;
 }
 
@@ -202,6 +197,17 @@ async fn group_whose_assignments_carry_data_stays_classic() {
     assert_eq!(refused.error_code, Code::GROUP_ID_NOT_FOUND);
     assert!(refused.error_message.is_some_and(|why| why.contains("data of their assignor")));
     assert_eq!(client.call(4, &heartbeat(&old)).await.error_code, Code::NONE);
+}
+
+#[tokio::test]
+async fn data_of_a_sticky_assignor_does_not_prevent_the_change() {
+    let (_world, _, mut client) = started(&[]).await;
+    let mut request = claiming("", &[]);
+    request.protocols[0].name = "cooperative-sticky".into();
+    let old = client.call(3, &request).await;
+    assert_eq!(client.call(3, &assigning(&old, &ALL, b"earlier partitions")).await.error_code, Code::NONE);
+    assert_eq!(client.call(1, &subscribing("new")).await.error_code, Code::NONE);
+    heartbeat_gets(&mut client, &old, Code::REBALANCE_IN_PROGRESS).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -151,7 +151,7 @@ public final class Client {
         settings.put("isolation.level", options.get("isolation"));
         settings.put("auto.offset.reset", "earliest");
         if (options.get("protocol").equals("classic")) {
-            settings.put("session.timeout.ms", 10000);
+            settings.putIfAbsent("session.timeout.ms", 10000);
             settings.put("heartbeat.interval.ms", 500);
         }
         return new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer());

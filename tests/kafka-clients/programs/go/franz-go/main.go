@@ -23,9 +23,15 @@ var codecs = map[string]kgo.CompressionCodec{
 	"zstd":   kgo.ZstdCompression(),
 }
 
+var balancers = map[string]kgo.GroupBalancer{
+	"range":              kgo.RangeBalancer(),
+	"cooperative-sticky": kgo.CooperativeStickyBalancer(),
+}
+
 func main() {
 	cli.Main(map[string]func(context.Context){
-		"produce": produce, "consume": consume, "copy": copyRecords, "accept": accept, "work": work, "end": end,
+		"produce": produce, "consume": consume, "own": own, "copy": copyRecords,
+		"accept": accept, "work": work, "end": end,
 	})
 }
 
@@ -74,6 +80,32 @@ func consume(ctx context.Context) {
 		for _, record := range checked(client.PollFetches(ctx)) {
 			fmt.Println("record", record.Partition, record.Offset, string(record.Key), string(record.Value))
 		}
+	}
+	client.Close()
+}
+
+func own(ctx context.Context) {
+	reporter := func(change string) func(context.Context, *kgo.Client, map[string][]int32) {
+		return func(_ context.Context, _ *kgo.Client, partitions map[string][]int32) {
+			words := []any{change, time.Now().UnixMicro()}
+			for _, partition := range partitions[cli.Option("topic")] {
+				words = append(words, partition)
+			}
+			fmt.Println(words...)
+		}
+	}
+	options := memberSettings(
+		kgo.OnPartitionsAssigned(reporter("took")),
+		kgo.OnPartitionsRevoked(reporter("gave")),
+		kgo.OnPartitionsLost(reporter("lost")))
+	if cli.Option("protocol") == "classic" {
+		options = append(options,
+			kgo.Balancers(balancers[cli.Option("partition.assignment.strategy")]),
+			kgo.SessionTimeout(cli.Must(time.ParseDuration(cli.Option("session.timeout.ms")+"ms"))))
+	}
+	client := cli.Must(kgo.NewClient(options...))
+	for ctx.Err() == nil {
+		checked(client.PollFetches(ctx))
 	}
 	client.Close()
 }

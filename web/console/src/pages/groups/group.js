@@ -138,6 +138,7 @@ function members(page, group) {
     columns: [
       { title: 'Member', sort: 'name', by: memberName, cell: (member) => h('b', memberName(member)) },
       { title: 'Host', sort: 'host', by: (member) => member.host, cell: ({ host }) => shown(host) },
+      group.members.some((member) => member.protocol) && { title: 'Protocol', cell: ({ protocol }) => shown(protocol ?? '') },
       { title: 'Reads', wide: true, cell: ({ owned }) => partitionList(owned) || h('span.dim', 'Nothing') },
       { title: 'Unread', right: true, sort: 'lag', by: lagOf, cell: (member) => count(lagOf(member)) },
       { title: 'Id', wide: true, cell: (member) => h('span.m.dim', shown(member.member_id)) },
