@@ -187,7 +187,7 @@ impl ProduceSession {
     fn receive(&mut self, request: pb::ProduceRequest) {
         let topic = TopicId::from_slice(&request.topic_id);
         let load = self.guard.load(&self.node, Usage::BytesIn, topic, request.batch.len());
-        if self.guard.lines_up(&load, &self.held) {
+        if self.guard.lines_up(&load, request.acks() != pb::Acks::None, &self.held) {
             self.waiting = Some(request);
         } else {
             self.guard.charge_load(&load);

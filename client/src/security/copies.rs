@@ -30,7 +30,7 @@ impl Security {
     /// # Errors
     /// As [`list_quotas`](Self::list_quotas).
     pub async fn list_copied_quotas(&self) -> Result<Vec<String>> {
-        Ok(self.cluster.call_admin(&pb::ListQuotasRequest {}).await?.copied)
+        Ok(self.cluster.call_admin(&pb::ListQuotasRequest { every_key: true }).await?.copied)
     }
 
     /// Sends a copier's `ReadAccess`. It is no part of this crate's interface.

@@ -7,7 +7,7 @@ use flowstone_protocol::quota_entity::split_client_id;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
-use super::{Security, principal, unknown};
+use super::{Security, principal};
 use crate::error::{Error, ErrorCode, Result};
 use crate::quota_kind::QuotaKind;
 
@@ -80,7 +80,7 @@ impl Security {
         })
     }
 
-    /// Returns all limits, sorted by entity.
+    /// Returns all limits of the kinds in [`QuotaKind::ALL`], sorted by entity. A later release may have further kinds.
     ///
     /// # Errors
     /// Only errors that every call may return, such as `PERMISSION_DENIED`.
@@ -91,13 +91,12 @@ impl Security {
     #[inline(never)]
     fn list_quotas_boxed(&self) -> BoxFuture<'_, Result<Vec<Quota>>> {
         Box::pin(async move {
-            let request = pb::ListQuotasRequest {};
+            let request = pb::ListQuotasRequest { every_key: true };
             let answer = self.cluster.call_admin(&request);
             let mut quotas = Vec::new();
             for pb::Quota { entity, key, value } in answer.await?.quotas {
                 let kind = QuotaKind::ALL.iter().copied().find(|kind| kind.as_str() == key);
-                let kind = kind.ok_or_else(|| unknown(format_args!("the quota `{key}`")))?;
-                quotas.extend(value.map(|value| Quota { entity, kind, value }));
+                quotas.extend(kind.zip(value).map(|(kind, value)| Quota { entity, kind, value }));
             }
             quotas.sort();
             Ok(quotas)

@@ -137,7 +137,7 @@ impl Session {
         let usage = if is_append(&received) { Usage::BytesIn } else { Usage::BytesOut };
         let load = self.guard.load(&self.node, usage, TopicId::from_slice(&received.request.topic_id), received.bytes);
         let waits = match usage {
-            Usage::BytesIn => self.guard.lines_up(&load, &self.held),
+            Usage::BytesIn => self.guard.lines_up(&load, true, &self.held),
             _ => self.guard.must_wait_to_read(&load, cx),
         };
         if waits {

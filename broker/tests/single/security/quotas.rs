@@ -161,6 +161,20 @@ async fn new_streams_of_any_user_wait_for_the_rates_of_a_space_but_a_copier_does
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn newer_kinds_are_listed_only_for_callers_that_ask() {
+    let secured = Secured::start(&[]).await;
+    for key in ["requests", "controller_mutation_rate", "request_percentage"] {
+        set_quota(&secured, "User:billing", key, Some(10)).await;
+    }
+    for (every_key, count) in [(false, 1), (true, 3)] {
+        let listed = secured.security().list_quotas(pb::ListQuotasRequest { every_key }).await.expect("listed");
+        let quotas = listed.into_inner().quotas;
+        assert_eq!((quotas.len(), quotas[0].key.as_str()), (count, "requests"));
+    }
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn streams_and_calls_are_served_under_a_quota_on_time() {
     let secured = Secured::start(&[]).await;
     let topic = Topic { name: "orders".into(), id: secured.create_topic("orders").await };

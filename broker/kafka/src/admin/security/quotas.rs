@@ -44,7 +44,7 @@ pub(in crate::admin) async fn describe(
 }
 
 async fn selected(call: &Call, request: &DescribeClientQuotasRequest) -> Result<Vec<DescribedQuotas>, Refusal> {
-    let stored = list_quotas(&call.node, &call.caller, pb::ListQuotasRequest::default()).await?.quotas;
+    let stored = list_quotas(&call.node, &call.caller, pb::ListQuotasRequest { every_key: true }).await?.quotas;
     check_filters(&request.components)?;
     let mut by_entity = BTreeMap::<String, Vec<QuotaValue>>::new();
     for quota in stored {

@@ -1,5 +1,6 @@
 //! Charges a caller's requests to its quotas, and to the rates of spaces.
 
+use std::future::ready;
 use std::time::{Duration, Instant};
 
 use flowstone_coordination::access::{AccessRules, Operation, Resource};
@@ -9,7 +10,7 @@ use flowstone_protocol::{Error, ErrorCode};
 use futures::future::BoxFuture;
 
 use super::{Caller, Client};
-use crate::access::quotas::{Charged, Load, Quotas, Slot, THROTTLE_MAX, TopicRef, Usage};
+use crate::access::quotas::{Charged, Load, Patience, Quotas, Slot, TopicRef, Usage};
 
 /// The client id of every copier.
 const COPIER_ID: &str = "flowstone-mirror";
@@ -114,13 +115,20 @@ impl Caller {
     /// which the caller has to wait after the request has started. The request should hold no buffer space meanwhile.
     ///
     /// # Errors
-    /// `OVERLOADED` if too many requests wait. The future fails likewise if the line stays full for [`THROTTLE_MAX`].
-    pub fn line_up(&self, load: Load) -> Result<BoxFuture<'static, Result<Duration, Error>>, Error> {
-        let place = match self.as_client() {
-            Some(client) => Some(client.policy.quotas.room.enter(self.principal(), load.amount).ok_or_else(crowded)?),
-            None => None,
-        };
-        let (caller, gives_up) = (self.clone(), Instant::now() + THROTTLE_MAX);
+    /// `OVERLOADED` if too many requests wait. The future fails likewise if the line is full until `patience` is over.
+    pub fn line_up(
+        &self,
+        load: Load,
+        patience: Patience,
+    ) -> Result<BoxFuture<'static, Result<Duration, Error>>, Error> {
+        let place = self.as_client().map(|client| client.policy.quotas.room.enter(self.principal(), load.amount));
+        if matches!(place, Some(None)) {
+            return match patience {
+                Patience::NeverRefused => Ok(Box::pin(ready(Ok(self.charge(&load))))),
+                Patience::Retried | Patience::Endless => Err(crowded()),
+            };
+        }
+        let (caller, began) = (self.clone(), Instant::now());
         Ok(Box::pin(async move {
             let _place = place;
             loop {
@@ -129,7 +137,7 @@ impl Caller {
                         tokio::time::sleep(starts_in).await;
                         return Ok(pause);
                     }
-                    Slot::NoneFor(_) if Instant::now() >= gives_up => return Err(crowded()),
+                    Slot::NoneFor(_) if patience.is_over(began.elapsed()) => return Err(crowded()),
                     Slot::NoneFor(wait) => tokio::time::sleep(wait).await,
                 }
             }

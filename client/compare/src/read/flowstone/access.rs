@@ -36,7 +36,7 @@ pub(super) async fn roles(admin: &Admin) -> Known<Facts> {
 
 pub(super) async fn quotas(admin: &Admin) -> Known<Facts> {
     let mut facts = Facts::default();
-    for quota in admin.call_controller(&pb::ListQuotasRequest {}).await.map_err(why)?.quotas {
+    for quota in admin.call_controller(&pb::ListQuotasRequest { every_key: true }).await.map_err(why)?.quotas {
         facts.text(&[&quota.entity, &quota.key], quota.value());
     }
     Ok(facts)
