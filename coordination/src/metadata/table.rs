@@ -497,7 +497,9 @@ impl MetadataTable {
     /// was deleted during a decommission, and has come back.
     pub(super) fn departed_brokers(&self) -> impl Iterator<Item = BrokerId> {
         let holders = self.loads.iter().filter(|(_, load)| load.replicas > 0).map(|(broker, _)| *broker);
-        holders.filter(|broker| !self.brokers.contains_key(broker))
+        // A seed of a new cluster is a voter before it has registered.
+        let was_removed = |broker: &BrokerId| self.removed.values().any(|removed| removed == broker);
+        holders.filter(move |broker| !self.brokers.contains_key(broker) && was_removed(broker))
     }
 
     pub fn topic(&self, id: TopicId) -> Option<&Arc<Topic>> {

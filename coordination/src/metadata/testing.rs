@@ -70,18 +70,24 @@ impl Cluster {
     }
 
     pub(super) fn with_rules(racks: &[&str], rules: MetadataRules) -> Self {
+        let mut cluster = Self::founded(racks.len().min(3), rules);
+        for (id, rack) in (1..).zip(racks) {
+            cluster.register_in(id, rack);
+        }
+        cluster
+    }
+
+    /// Returns a cluster whose voters have the ids 1 to `voters`. No broker has registered yet.
+    pub(super) fn founded(voters: usize, rules: MetadataRules) -> Self {
         let mut cluster =
             Self { table: MetadataTable::new(rules), log: Vec::new(), draws: SeededRandom::from_seed(0xc0ffee) };
-        let voters = (1..=racks.len().min(3)).map(|id| ReplicaLocation {
+        let voters = (1..=voters).map(|id| ReplicaLocation {
             broker: BrokerId::new(id as i32),
             directory: DirectoryId::new(id as u128),
             replica: ReplicaId::new(1_000 + id as u64),
         });
         let voters = voters.collect();
         cluster.run(MetadataCommand::Found { cluster: ClusterId::new(9), voters, feature_level: 1 }).expect("created");
-        for (id, rack) in (1..).zip(racks) {
-            cluster.register_in(id, rack);
-        }
         cluster
     }
 

@@ -151,7 +151,7 @@ fn replacements(table: &MetadataTable) -> impl Iterator<Item = (TopicPartition, 
 mod tests {
     use super::super::commands::ReplaceBroker;
     use super::super::table::METADATA_PARTITION;
-    use super::super::testing::Cluster;
+    use super::super::testing::{Cluster, rules};
     use super::*;
     use crate::config::topic::TopicConfig;
     use flowstone_protocol::TopicId;
@@ -241,6 +241,15 @@ mod tests {
         assert!(cluster.table().broker(BrokerId::new(1)).is_none());
         cluster.try_register(1, 1).expect_err("its data directory cannot register again");
         cluster.try_register(1, 55).expect("an empty data directory can register");
+    }
+
+    #[test]
+    fn seed_that_registers_late_stays_a_voter() {
+        let mut cluster = Cluster::founded(3, rules());
+        for id in [1, 2, 4] {
+            cluster.register(id);
+        }
+        assert_eq!(settle(&mut cluster, 3), 0, "nothing is due");
     }
 
     #[test]
