@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import os
 from pathlib import Path
 from typing import Any, Callable
 
@@ -26,6 +28,7 @@ def expect_forgotten(
     sites = (shop.primary, shop.standby)
     for site in sites:
         site.configure(HASTY)
+        _age_interrupted_uploads(site)
 
     def expect_all_gone() -> None:
         nonlocal to_adopt
@@ -53,6 +56,14 @@ def expect_forgotten(
 def files_with(site: Site, *needles: bytes) -> list[Path]:
     folders = [site.archive, *(broker.data for broker in site.brokers)]
     return [path for folder in folders for path in traces.files_with(folder, *needles)]
+
+
+def _age_interrupted_uploads(site: Site) -> None:
+    """A killed broker may leave a part of an upload, which sweeps delete only after an hour. Lets that hour pass."""
+    for path in site.archive.rglob("*~unfinished"):
+        with contextlib.suppress(FileNotFoundError):
+            long_ago = path.stat().st_mtime - 2 * 60 * 60
+            os.utime(path, (long_ago, long_ago))
 
 
 def _purge_deleted_topics(sites: tuple[Site, Site]) -> None:

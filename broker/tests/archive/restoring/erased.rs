@@ -1,13 +1,15 @@
 //! Restores of backups from before an erasure, and the status of those backups.
 
+use std::time::{Duration, SystemTime};
+
 use flowstone_client::admin::ChangeJob;
 use flowstone_client::archive::{RestoreCluster, RestoreTopic};
-use flowstone_client::copies::{Copies, ErasedPartition, PlaceKind, PlaceState};
+use flowstone_client::copies::{Copies, ErasedPartition, Place, PlaceKind, PlaceState};
 use flowstone_client::{Client, ErrorCode, NewQueue, Record};
 use flowstone_protocol::pb;
 
 use super::{assert_refused, kill_all, restore, values};
-use crate::archive::support::{TestArchive, backup, calls, client, cluster_id, configure, create};
+use crate::archive::support::{TestArchive, backup, calls, client, cluster_id, configure, create, delete_now};
 use crate::archive::world::{Topic, until};
 
 const SECRET: &str = "1 Elm Road";
@@ -160,4 +162,37 @@ async fn status_names_backups_and_a_forgotten_hold_until_no_file_has_the_records
         async || if files().is_empty() { Ok(()) } else { Err(format!("{:?}", files())) },
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_upload_of_a_deleted_namesake_is_a_copy_until_a_sweep_deletes_it() {
+    let archive = TestArchive::new();
+    let (world, _) = archive.enabled(1).await;
+    let client = client(&world).await;
+    create(&world, "people", 1, &[]).await.expect("created");
+    put(&client, "people", "ada", SECRET).await;
+    backup(&world).await;
+    let object = archive.files("/objects/").remove(0);
+    let interrupted = object.with_extension("0~unfinished");
+    std::fs::copy(&object, &interrupted).expect("copied");
+
+    delete_now(&world, "people").await;
+    create(&world, "people", 1, &[]).await.expect("created");
+    let copies = async || client.erasure_copies("people", &[]).await.expect("described");
+    assert!(!copies().await.are_gone());
+
+    configure(&world, &[("backup.retention", "0s"), ("archive.sweep_interval", "1s")]).await;
+    until("the deletion of the object", async || if object.exists() { Err(String::new()) } else { Ok(()) }).await;
+    let left = copies().await;
+    let is_named = |place: &Place| place.all == PlaceState::Pending && place.detail.contains("interrupted an upload");
+    assert!(has_secret(&archive) && left.places.iter().any(is_named), "{left:#?}");
+
+    let long_ago = SystemTime::now() - Duration::from_secs(2 * 60 * 60);
+    std::fs::File::open(&interrupted).expect("opened").set_modified(long_ago).expect("dated back");
+    until("the end of all copies", async || {
+        let left = copies().await;
+        if left.are_gone() { Ok(()) } else { Err(format!("{left:#?}")) }
+    })
+    .await;
+    assert!(!has_secret(&archive));
 }

@@ -20,6 +20,10 @@ use crate::backup::{index, keys};
 use crate::names;
 use crate::store::Store;
 
+/// A topic's folder stays for as long as it has the file of an interrupted upload, which no listing shows.
+const OF_DELETED_KIN: &str = "a deleted topic of the same name or origin has files; sweeps delete them once no backup, \
+    hold or restored topic uses them, and up to an hour later if a crash has interrupted an upload";
+
 /// Something in the archive that has records of a topic, beside the topic's current objects.
 #[derive(Clone, Debug)]
 pub struct Keeper {
@@ -165,7 +169,7 @@ impl Keepers {
         let (mut replaced, mut deleted_topics) = (search.replaced(table.is_archived(topic)).await?, BTreeSet::new());
         for deleted in self.deleted(&search).await? {
             if deleted.as_ref().is_some_and(|it| it.matches(&search.kinship)) {
-                replaced = Keeper { has_deleted_kin: true, ..replaced.unerased() };
+                replaced = Keeper { has_deleted_kin: true, detail: OF_DELETED_KIN.to_owned(), ..replaced.unerased() };
             } else {
                 deleted_topics.insert(deleted.map(|it| it.name));
             }
