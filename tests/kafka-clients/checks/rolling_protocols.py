@@ -84,11 +84,13 @@ def roll(assignors, context):
             # The new member has joined by then, and the others may still be moving their partitions.
             members[place].wait_until("its first assignment", members[place].lines)
             victim.kill()
+            wait_for("another coordinator", lambda dead=victim: cluster.coordinator("readers") is not dead)
+            # With KIP-848, an idle member of franz-go 1.22 looks for a new coordinator only once the old one answers.
+            victim.restart()
             wait_until_shared(cluster, members)
             is_mixed = place < len(MEMBERS) - 1
             shown = {member.get("protocol") for member in describe(cluster)["members"]}
             expect_equal(shown, {"classic", "consumer"} if is_mixed else {None}, "protocols of the members")
-            victim.restart()
             cluster.wait_until_healthy()
         expect_equal("leader" in describe(cluster), protocol == "classic", "whether the group is classic")
     leave(*members)
