@@ -2,10 +2,14 @@
 
 use flowstone_broker::RunningBroker;
 use flowstone_protocol::pb::TopicUseVerdict::{Unknown, Unused, Used};
+use flowstone_protocol::pb::log_client::LogClient;
 use flowstone_protocol::pb::spaces_client::SpacesClient;
 use flowstone_protocol::pb::usage_client::UsageClient;
 use flowstone_protocol::{ErrorCode, pb};
-use flowstone_test_worlds::single::{self, batch, channel, get, now};
+use flowstone_test_worlds::secured::{Secured, allow};
+use flowstone_test_worlds::single::{self, Topic, batch, channel, get, now, position};
+use futures::{StreamExt, stream};
+use tonic::metadata::MetadataValue;
 
 use crate::cluster::world::{World, until};
 
@@ -117,4 +121,23 @@ async fn figures_stay_in_memory_below_level_6_and_if_a_user_has_the_name() {
         assert_eq!(bytes_of(&world.broker, "orders").await, written.len() as u64);
         world.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_id_of_a_copier_alone_hides_no_reader() {
+    let secured = Secured::start(&[]).await;
+    let topic = Topic { name: "orders".into(), id: secured.create_topic("orders").await };
+    secured.add_acls(vec![allow("*", pb::AclOperation::Read, pb::ResourceType::Topic, "orders")]).await;
+    let request = pb::FetchRequest { set: vec![position(0, &topic, 0, 1)], remove: vec![], credit_bytes: 1 };
+    let mut request = tonic::Request::new(stream::iter([request]).chain(stream::pending()));
+    request.metadata_mut().insert("client-id", MetadataValue::from_static("flowstone-mirror"));
+    let reading = LogClient::new(secured.channel(Some("bob")).await).fetch(request).await.expect("a stream");
+    until("a used topic", async || {
+        let request = pb::ListTopicUseRequest { window_ms: MONTH };
+        let answer = UsageClient::new(secured.local.clone()).list_topic_use(request).await.expect("answered");
+        if answer.get_ref().topics[0].verdict() == Used { Ok(()) } else { Err(format!("{answer:?}")) }
+    })
+    .await;
+    drop(reading);
+    secured.stop().await;
 }

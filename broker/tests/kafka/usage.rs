@@ -4,9 +4,10 @@ use flowstone_protocol::pb::usage_client::UsageClient;
 use flowstone_protocol::pb::{self, AclOperation, ClientActivity, ResourceType};
 
 use crate::kafka::client::{Client, produce_request};
+use crate::kafka::membership::{started, subscribing};
 use crate::kafka::secured::allow;
 use crate::kafka::secured_client::{create_topic, fetch_request, start_secured};
-use crate::kafka::world::{batch, until};
+use crate::kafka::world::{batch, channel, until};
 
 #[tokio::test]
 async fn clients_are_counted_and_their_connections_are_listed_until_they_close() {
@@ -39,6 +40,21 @@ async fn clients_are_counted_and_their_connections_are_listed_until_they_close()
     until("the end of the connection", async || {
         let listed = usage.list_connections(of_ada.clone()).await.expect("listed").into_inner().connections;
         if listed.is_empty() { Ok(()) } else { Err(format!("{listed:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn member_of_a_group_uses_its_topic_without_fetching() {
+    let (world, _, mut client) = started(&[]).await;
+    let mut usage = UsageClient::new(channel(&world.broker).await);
+    let request = pb::ListTopicUseRequest::default();
+    let before = usage.list_topic_use(request).await.expect("answered").into_inner();
+    assert_eq!(before.topics[0].verdict(), pb::TopicUseVerdict::Unknown);
+    client.call(1, &subscribing("paused")).await;
+    until("a used topic", async || {
+        let answer = usage.list_topic_use(request).await.expect("answered").into_inner();
+        if answer.topics[0].verdict() == pb::TopicUseVerdict::Used { Ok(()) } else { Err(format!("{answer:?}")) }
     })
     .await;
 }

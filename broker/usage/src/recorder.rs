@@ -13,7 +13,7 @@ use flowstone_broker_node::node::Node;
 use flowstone_coordination::internal_topics::USAGE_TOPIC;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_levels::gates;
-use flowstone_protocol::{Error, Offset, TopicId};
+use flowstone_protocol::{BrokerId, Error, Offset, TopicId};
 use flowstone_usage::{Ending, HOUR_MS, Ledger, Period};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
@@ -40,20 +40,31 @@ pub(crate) struct Recorder {
 
 struct State {
     ledger: Ledger,
-    /// The topics that existed at the position `seen_to` of the metadata.
+    /// The topics that existed at the position `seen_to` of the metadata, but for those that a mirror was filling.
     topics: HashSet<TopicId>,
     seen_to: Offset,
+    own_run: (BrokerId, u64),
+    /// The runs of all brokers at that position. Empty until the metadata has `own_run`: older ones are no news.
+    runs: HashSet<(BrokerId, u64)>,
 }
 
 impl State {
-    /// Notes the topics that have appeared since the last call.
+    /// Notes the topics that have appeared since the last call, and the runs that have ended.
     fn follow(&mut self, table: &MetadataTable) {
+        let runs: HashSet<_> = table.brokers().map(|broker| (broker.id, broker.incarnation)).collect();
+        if runs.contains(&self.own_run) {
+            self.runs.difference(&runs).for_each(|(broker, run)| self.ledger.note_ended(*broker, *run, now()));
+            self.runs = runs;
+        }
         match table.deleted_since(self.seen_to) {
             Some(deleted) => deleted.iter().for_each(|id| _ = self.topics.remove(id)),
             None => self.topics.retain(|id| table.topic(*id).is_some()),
         }
         for topic in table.changed_since(self.seen_to) {
-            if self.topics.insert(topic.id) && !topic.internal {
+            if topic.live_mirror().is_some() {
+                // Its clients are at the source, so it appears with its promotion.
+                self.topics.remove(&topic.id);
+            } else if self.topics.insert(topic.id) && !topic.internal {
                 self.ledger.note_appeared(topic.id, now());
             }
         }
@@ -63,25 +74,35 @@ impl State {
 
 impl Recorder {
     pub(crate) fn new(node: &Arc<Node>) -> Self {
-        let (topics, seen_to) = node.table.with(|table| (table.topics().map(|it| it.id).collect(), table.applied()));
-        let state = State { ledger: Ledger::new(node.id, rand::random(), now()), topics, seen_to };
+        let run = node.control.peers.incarnation();
+        let state = node.table.with(|table| {
+            let mut state = State {
+                ledger: Ledger::new(node.id, run, now()),
+                topics: table.topics().filter(|it| it.live_mirror().is_none()).map(|it| it.id).collect(),
+                seen_to: table.applied(),
+                own_run: (node.id, run),
+                runs: HashSet::new(),
+            };
+            state.follow(table);
+            state
+        });
         Self { node: Arc::clone(node), state: Mutex::new(state) }
     }
 
     /// Returns the periods that are not stored, with the open one.
     pub(crate) fn periods(&self) -> Vec<Period> {
-        self.follow_topics();
+        self.follow_metadata();
         let state = self.state.lock();
         state.ledger.periods(self.node.metrics.clients.rows(), now())
     }
 
     pub(crate) fn close(&self, ending: Ending) {
-        self.follow_topics();
+        self.follow_metadata();
         let mut state = self.state.lock();
         state.ledger.close(self.node.metrics.clients.take(), now(), ending);
     }
 
-    fn follow_topics(&self) {
+    fn follow_metadata(&self) {
         let mut state = self.state.lock();
         self.node.table.with(|table| state.follow(table));
     }
@@ -96,7 +117,7 @@ impl Recorder {
         };
         tokio::select! {
             () = stopped => {}
-            () = self.watch_topics() => {}
+            () = self.watch_metadata() => {}
             () = self.record() => {}
         }
         if stored::partition(&self.node).is_none() {
@@ -113,11 +134,11 @@ impl Recorder {
         }
     }
 
-    /// Notes new topics. It never returns.
-    async fn watch_topics(&self) {
+    /// Notes new topics and ended runs. It never returns.
+    async fn watch_metadata(&self) {
         let mut changes = self.node.table.changes();
         while changes.changed().await.is_ok() {
-            self.follow_topics();
+            self.follow_metadata();
         }
         std::future::pending().await
     }

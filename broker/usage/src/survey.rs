@@ -8,9 +8,10 @@ use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::cluster::broker_calls::{BrokerCall, Running, Runs};
 use flowstone_broker_node::cluster::feature_calls;
+use flowstone_broker_node::groups::calls::progress::subscribed_topics;
 use flowstone_broker_node::node::Node;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicId, pb};
-use flowstone_usage::{DAY_MS, Detail, Question, Row, Summary, known_since};
+use flowstone_usage::{DAY_MS, Detail, Figures, Question, Row, Summary, known_since};
 use futures::future::join_all;
 
 use crate::broker_calls::{AppendPeriod, AskRecent, AskStored, Recent, TopicSize};
@@ -22,6 +23,8 @@ const WINDOW_DAYS_MAX: i64 = 90;
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// Time for which the sums of `__usage` are awaited.
 const SCAN_MAX: Duration = Duration::from_secs(20);
+/// How far a broker's clock may be behind that of the broker that asks. Its latest uses seem older by that time.
+const BEHIND_MS_MAX: i64 = 600_000;
 
 /// What the cluster knows about a question.
 pub(crate) struct Survey {
@@ -29,7 +32,7 @@ pub(crate) struct Survey {
     pub(crate) groups: Vec<pb::TopicReaderGroup>,
     pub(crate) sizes: Vec<TopicSize>,
     pub(crate) coverage: pb::UsageCoverage,
-    /// Whether all brokers have answered, and `__usage` was read.
+    /// Whether all brokers have answered, their clocks agree, and `__usage` was read.
     pub(crate) has_all_sources: bool,
 }
 
@@ -47,7 +50,10 @@ pub(crate) fn question(detail: Detail, window_ms: i64, default_days: i64) -> Res
 pub(crate) async fn survey(node: &Node, mut question: Question) -> Survey {
     let (answers, mut coverage) = ask_all(node, &AskRecent(question.clone())).await;
     let (mut summary, mut groups, mut sizes) = (Summary::new(question.clone()), Vec::new(), Vec::new());
-    for (_, recent) in answers {
+    for (broker, recent) in answers {
+        if recent.figures.spans.last().is_some_and(|open| open.to_ms < question.now_ms - BEHIND_MS_MAX) {
+            coverage.doubts.push(format!("the clock of broker {broker} is behind that of broker {}", node.id));
+        }
         question.summed_from.extend(recent.figures.spans.first());
         summary.merge(recent.figures);
         groups.extend(recent.groups);
@@ -64,10 +70,10 @@ pub(crate) async fn survey(node: &Node, mut question: Question) -> Survey {
     }
     let figures = summary.finish();
     let (known_since_ms, has_all_sources) =
-        (known_since(&figures.spans, to_ms).max(from_ms), coverage.doubts.is_empty());
+        (known_since(&figures.spans, &figures.ended_runs, to_ms).max(from_ms), coverage.doubts.is_empty());
     if has_all_sources && known_since_ms > from_ms {
-        let text = "a part of the time is not known: the cluster is new, upgraded or restored, or a broker has stopped \
-                    without storing its figures";
+        let text = "a part of the time is not known: the cluster is new, upgraded or restored, a broker has stopped \
+                    without storing its figures, or a clock has jumped";
         coverage.doubts.push(text.to_owned());
     }
     let coverage = pb::UsageCoverage { from_ms, to_ms, known_since_ms, ..coverage };
@@ -102,7 +108,9 @@ impl Runs<AskRecent> for TopicUsage {
         Box::pin(async move {
             let groups = groups_here(&self.node, &question.topic_ids);
             let sizes = if question.detail() == Detail::Users { sizes_here(&self.node) } else { Vec::new() };
+            let rows = if question.detail() == Detail::Topics { subscriptions_here(&self.node) } else { Vec::new() };
             let mut summary = Summary::new(question);
+            summary.merge(Figures { rows, ..Figures::default() });
             self.recorder.periods().into_iter().for_each(|period| summary.add(period));
             Ok(Recent { figures: summary.finish(), groups, sizes })
         })
@@ -131,6 +139,13 @@ fn groups_here(node: &Node, topic_ids: &[Bytes]) -> Vec<pb::TopicReaderGroup> {
     let rows = lag.topics.iter().filter(|row| wanted.contains(&row.topic_id));
     rows.map(|row| pb::TopicReaderGroup { topic: row.topic.clone(), group: row.group.to_string(), lag: row.records })
         .collect()
+}
+
+/// Returns a present use of each topic that a member of a group wants. One that has paused its partitions fetches nothing.
+fn subscriptions_here(node: &Node) -> Vec<Row> {
+    let last_ms = now().get();
+    let row = |topic: TopicId| Row { topic_id: Bytes::copy_from_slice(&topic.to_bytes()), last_ms, ..Row::default() };
+    subscribed_topics(node).into_iter().map(row).collect()
 }
 
 fn sizes_here(node: &Node) -> Vec<TopicSize> {

@@ -2,13 +2,14 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::names::repeated;
 use flowstone_coordination::metadata::commands::unknown_topic;
-use flowstone_coordination::metadata::table::Topic;
+use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, ErrorCode, TopicId, pb};
 use flowstone_usage::{Activity, Detail, Question, Row, verdict};
 
@@ -43,10 +44,11 @@ pub fn list_clients<'a>(
         let mut clients = Vec::new();
         for row in rows {
             let Some(topic) = topics.get(&row.topic_id) else { continue };
-            if row.activity() == Activity::Appears && !topic.origins.is_empty() {
+            if row.activity() == Activity::Appears && (!topic.origins.is_empty() || topic.mirror.is_some()) {
+                let how = if topic.mirror.is_some() { "promoted" } else { "restored" };
                 coverage
                     .doubts
-                    .push(format!("topic `{}` was restored, and its earlier clients are not known", topic.name));
+                    .push(format!("topic `{}` was {how}, and its earlier clients are not known", topic.name));
             }
             clients.extend(client(&topic.name, row));
         }
@@ -63,7 +65,7 @@ pub fn list_clients<'a>(
 fn client(topic: &str, row: Row) -> Option<pb::TopicClient> {
     let activity = match row.activity() {
         Activity::Writes => pb::ClientActivity::Writes,
-        Activity::Reads => pb::ClientActivity::Reads,
+        Activity::Reads | Activity::Copies => pb::ClientActivity::Reads,
         Activity::Works => pb::ClientActivity::Works,
         Activity::Appears => return None,
     };
@@ -86,14 +88,17 @@ pub fn list_use<'a>(
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let Survey { rows, coverage, has_all_sources, .. } = survey(node, question).await;
 
-        let times = |activity: Activity| -> HashMap<TopicId, i64> {
-            let rows = rows.iter().filter(|row| row.activity() == activity);
-            rows.filter_map(|row| Some((TopicId::from_slice(&row.topic_id)?, row.last_ms))).collect()
+        let times = |activity: Activity| {
+            let rows = rows.iter().filter(move |row| row.activity() == activity);
+            rows.filter_map(|row| Some((TopicId::from_slice(&row.topic_id)?, row.last_ms)))
         };
-        let (used, appeared) = (times(Activity::Writes), times(Activity::Appears));
+        let by_queues = node.table.with(|table| uses_by_queues(table, &rows));
+        let (used, appeared) = (latest(times(Activity::Writes).chain(by_queues)), latest(times(Activity::Appears)));
         let judged = |topic: &Arc<Topic>| {
             let last_ms = used.get(&topic.id).copied();
-            let known_since_ms = coverage.known_since_ms.max(appeared.get(&topic.id).copied().unwrap_or_default());
+            // The clients of a mirror topic are at its source, and come here with the promotion.
+            let appeared_ms = topic.live_mirror().map_or(appeared.get(&topic.id).copied(), |_| Some(coverage.to_ms));
+            let known_since_ms = coverage.known_since_ms.max(appeared_ms.unwrap_or_default());
             let verdict =
                 verdict(last_ms.is_some(), has_all_sources.then_some(known_since_ms), coverage.from_ms).into();
             pb::TopicUse { topic: topic.name.clone(), verdict, last_ms: last_ms.unwrap_or_default(), known_since_ms }
@@ -101,4 +106,26 @@ pub fn list_use<'a>(
         let topics = topics.iter().map(judged).collect();
         Ok(pb::ListTopicUseResponse { topics, coverage: Some(coverage) })
     })
+}
+
+/// Returns the topics that each queue with workers needs, and the latest time at which it had one. The workers' own rows
+/// lack the topic for dead letters, and an idle topic that the queue has got after they had joined.
+fn uses_by_queues(table: &MetadataTable, rows: &[Row]) -> Vec<(TopicId, i64)> {
+    let worked = latest(rows.iter().map(|row| (row.queue.as_str(), row.last_ms)));
+    let mut uses = Vec::new();
+    for queue in table.queues() {
+        let Some(last_ms) = worked.get(queue.name.as_str()) else { continue };
+        let names = queue.topics.keys().chain(&queue.settings.dead_letter_topic);
+        uses.extend(names.filter_map(|name| table.topic_named(name)).map(|topic| (topic.id, *last_ms)));
+    }
+    uses
+}
+
+fn latest<K: Eq + Hash>(times: impl Iterator<Item = (K, i64)>) -> HashMap<K, i64> {
+    let mut latest = HashMap::new();
+    for (key, time_ms) in times {
+        let known = latest.entry(key).or_insert(time_ms);
+        *known = time_ms.max(*known);
+    }
+    latest
 }

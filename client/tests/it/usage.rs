@@ -2,7 +2,7 @@
 
 use flowstone_client::spaces::NewSpace;
 use flowstone_client::usage::{Activity, TopicClient, Verdict};
-use flowstone_client::{Admin, Client, ErrorCode, NewQueue, NewTopic, Record};
+use flowstone_client::{Admin, AlterQueue, Client, ErrorCode, NewQueue, NewTopic, Record};
 use flowstone_test_support::{LIGHT_SETTINGS, soon, until};
 use std::time::Duration;
 
@@ -72,6 +72,35 @@ async fn worker_is_counted_with_its_queue() {
         ("mailer", Activity::Works, Some("mail"))
     );
     assert!(worker.bytes > 0);
+}
+
+#[tokio::test]
+async fn queue_with_a_worker_uses_its_topic_for_dead_letters_and_a_topic_that_it_gets_later() {
+    let (broker, admin) = start().await;
+    for topic in ["dead", "later"] {
+        admin.create_topic(NewTopic::new(topic)).await.unwrap();
+    }
+    let queue = NewQueue::new("mail").topic("ads.clicks").config("errors.deadletterqueue.topic.name", "dead");
+    admin.create_queue(queue).await.unwrap();
+    let used = async || {
+        let topics = admin.list_topic_use(DAY).await.unwrap().topics;
+        Vec::from_iter(topics.into_iter().filter(|it| it.verdict == Verdict::Used).map(|it| it.topic))
+    };
+    assert_eq!(used().await, ["ads.clicks"]);
+    let mut worker = named(&broker, "mailer").await.queue("mail").start().await.unwrap();
+    let _job = soon("a job", worker.next_job()).await.unwrap().unwrap();
+    admin.alter_queue(AlterQueue::new("mail").add_topic("later")).await.unwrap();
+    assert_eq!(used().await, ["ads.clicks", "dead", "later"]);
+}
+
+#[tokio::test]
+async fn producer_whose_records_are_refused_uses_the_topic() {
+    let (broker, admin) = start().await;
+    admin.create_topic(NewTopic::new("fresh").config("message.timestamp.before.max.ms", "1000")).await.unwrap();
+    let producer = named(&broker, "late").await.producer().build().await.unwrap();
+    producer.send(Record::to("fresh").value("x").timestamp_millis(1)).await.unwrap().await.unwrap_err();
+    let clients = admin.list_topic_clients(&["fresh"], DAY).await.unwrap().clients;
+    assert_eq!(Vec::from_iter(clients.iter().map(|it| (&*it.client_id, it.bytes))), [("late", 0)]);
 }
 
 #[tokio::test]

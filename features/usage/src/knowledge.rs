@@ -1,18 +1,20 @@
 //! Says since when the periods of all brokers have no gap, and what follows for a topic.
 
+use std::collections::HashSet;
+
 use flowstone_protocol::pb::TopicUseVerdict;
 
-use crate::period::{Ending, HOUR_MS, Span};
+use crate::period::{EndedRun, Ending, HOUR_MS, Span};
 
 /// Returns the time from which `spans` cover all that their brokers have served. They must be sorted by broker, run and
-/// sequence.
+/// sequence. Each of `ended_runs` that has not stored its stop is a gap, even if it has no span at all.
 ///
 /// ```text
 ///   broker 1   [--][--][-]stop   [--][--][--][--][-open     a clean stop leaves no gap
 ///   broker 2   [--][--][--] ...crash    [---][--][-open     known since its next start
 ///   broker 3                                [---][-open     it has joined later
 /// ```
-pub fn known_since(spans: &[Span], now_ms: i64) -> i64 {
+pub fn known_since(spans: &[Span], ended_runs: &[EndedRun], now_ms: i64) -> i64 {
     // Once `__usage` exists, each run stores a period as soon as it begins.
     let first_stored = spans.iter().filter(|span| span.is_stored).map(|span| span.to_ms).min().unwrap_or(now_ms);
     let of_broker = |spans: &[Span]| {
@@ -37,7 +39,11 @@ pub fn known_since(spans: &[Span], now_ms: i64) -> i64 {
         }
         since
     };
-    spans.chunk_by(|a, b| a.broker == b.broker).map(of_broker).max().unwrap_or(now_ms).min(now_ms)
+    let since = spans.chunk_by(|a, b| a.broker == b.broker).map(of_broker).max().unwrap_or(now_ms);
+    let stops = spans.iter().filter(|span| span.ending() == Ending::Stopped);
+    let stopped: HashSet<_> = stops.map(|span| (span.broker, span.run)).collect();
+    let lost = ended_runs.iter().filter(|ended| !stopped.contains(&(ended.broker, ended.run)));
+    lost.map(|ended| ended.at_ms).fold(since, i64::max).min(now_ms)
 }
 
 /// Says whether a topic was used since `from_ms`. `known_since_ms` is `None` if the figures of a broker are missing.
@@ -59,6 +65,10 @@ mod tests {
 
     /// Returns the hour since which all is known at hour 100. All periods that have ended are stored, or none.
     fn since(spans: &[Short], is_stored: bool) -> i64 {
+        since_with(spans, is_stored, &[])
+    }
+
+    fn since_with(spans: &[Short], is_stored: bool, ended_runs: &[EndedRun]) -> i64 {
         let span = |&(broker, run, sequence, from, to, ending): &Short| Span {
             broker,
             run,
@@ -68,7 +78,7 @@ mod tests {
             ending: ending.into(),
             is_stored: is_stored && ending != Open,
         };
-        known_since(&Vec::from_iter(spans.iter().map(span)), 100 * HOUR_MS) / HOUR_MS
+        known_since(&Vec::from_iter(spans.iter().map(span)), ended_runs, 100 * HOUR_MS) / HOUR_MS
     }
 
     #[test]
@@ -89,6 +99,22 @@ mod tests {
             assert_eq!(since(spans, true), expected, "{name}");
         }
         assert_eq!(since(&[first, open, (2, 6, 0, 70, 100, Open)], false), 70, "broker 2 may have run before");
+    }
+
+    #[test]
+    fn run_that_only_another_broker_has_noticed_is_a_gap() {
+        let ended = |run, hour: i64| EndedRun { broker: 2, run, at_ms: hour * HOUR_MS };
+        let (first, open) = ((1, 5, 0, 10, 11, Continued), (1, 5, 1, 11, 100, Open));
+        let (stopped, latest) = ((2, 6, 0, 10, 30, Stopped), (2, 8, 0, 70, 100, Open));
+        let cases: [(&str, &[Short], &[EndedRun], i64); 4] = [
+            ("clean stop", &[first, open, stopped, latest], &[ended(6, 70)], 10),
+            ("crash before the first period", &[first, open, stopped, latest], &[ended(6, 31), ended(7, 70)], 70),
+            ("upgraded later", &[first, open, latest], &[ended(7, 70)], 70),
+            ("removed without an upgrade", &[first, open], &[ended(7, 60)], 60),
+        ];
+        for (name, spans, ended_runs, expected) in cases {
+            assert_eq!(since_with(spans, true, ended_runs), expected, "{name}");
+        }
     }
 
     #[test]

@@ -22,5 +22,5 @@ pub use connections::{ListedConnection, OpenConnections};
 pub use knowledge::{known_since, verdict};
 pub use ledger::Ledger;
 pub use meter::{Meter, Tally, Use};
-pub use period::{Activity, BROKER, COPIER, DAY_MS, Ending, HOUR_MS, OTHER, Period, Row, Span};
+pub use period::{Activity, BROKER, DAY_MS, EndedRun, Ending, HOUR_MS, OTHER, Period, Row, Span};
 pub use summary::{Detail, Figures, Question, Summary};

@@ -13,7 +13,7 @@ use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use parking_lot::RwLock;
 
-use crate::period::{Activity, OTHER, Row, folded_id, short_id, short_user};
+use crate::period::{Activity, OTHER, Row, short_id, short_user};
 
 /// Numbers of rows, of one topic and of all, from which a new row loses its client id. From twice as many, it loses
 /// its user too. The limit for a topic keeps clients with random ids from filling the table for all.
@@ -119,7 +119,7 @@ struct Table {
 impl Table {
     /// Returns the row that counts for `used`, or else the key of the row that is to be added for it.
     fn place<'a>(&self, used: Use<'a>) -> Result<Arc<Counters>, Use<'a>> {
-        let of_user = Use { client_id: folded_id(used.client_id), ..used };
+        let of_user = Use { client_id: OTHER, ..used };
         for (key, times) in [(used, 1), (of_user, 2)] {
             if let Some(found) = self.find(key) {
                 return Ok(found);
@@ -201,7 +201,6 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::period::COPIER;
 
     thread_local!(static NOW: Cell<i64> = const { Cell::new(0) });
 
@@ -255,13 +254,15 @@ mod tests {
         let (meter, uses) = (meter(), 3 * ROWS_MAX);
         (0..uses).for_each(|user| reads(&meter, user % 100, &user.to_string(), "app").add(1));
         reads(&meter, 500, "late", "app").add(1);
-        reads(&meter, 501, "late", COPIER).add(1);
+        let (topic, activity) = (TopicId::new(501), Activity::Copies);
+        meter.tally(Use { topic, activity, user: "late", client_id: "copier", queue: "" }, "orders").add(1);
         let rows = meter.take();
         assert_eq!(rows.len(), 2 * ROWS_MAX + 102);
         assert_eq!(rows.iter().map(|row| row.bytes).sum::<u64>(), uses as u64 + 2);
         let of =
             |topic: u128| rows.iter().find(|row| row.topic_id[..] == TopicId::new(topic).to_bytes()).expect("a row");
-        assert_eq!([500, 501].map(|it| (&*of(it).user, &*of(it).client_id)), [(OTHER, OTHER), (OTHER, COPIER)]);
+        let kept = [500, 501].map(|it| (&*of(it).user, &*of(it).client_id, of(it).activity()));
+        assert_eq!(kept, [(OTHER, OTHER, Activity::Reads), (OTHER, OTHER, Activity::Copies)]);
         reads(&meter, 0, "late", "app").add(1);
         assert_eq!(meter.rows()[0].client_id, "app", "the next period has room again");
     }

@@ -13,8 +13,6 @@ pub const DAY_MS: i64 = 24 * HOUR_MS;
 pub const OTHER: &str = "(other)";
 /// Stands for the user if a broker writes for itself.
 pub const BROKER: &str = "(broker)";
-/// The client id of a mirror's copier. It reads every topic, so its use proves nothing.
-pub const COPIER: &str = "flowstone-mirror";
 
 const USER_BYTES_MAX: usize = 256;
 const CLIENT_ID_BYTES_MAX: usize = 128;
@@ -29,8 +27,10 @@ pub enum Activity {
     Reads = 1,
     /// A worker takes its records from a queue, or waits for them.
     Works = 2,
-    /// It was created, restored or undeleted. The row has no client and no bytes.
+    /// It was created, restored, undeleted or promoted. The row has no client and no bytes.
     Appears = 3,
+    /// A mirror's copier reads it. A copier reads every topic, so this is no use.
+    Copies = 4,
 }
 
 /// One client's use of one topic.
@@ -83,7 +83,7 @@ pub struct Span {
     /// The broker's id.
     #[prost(int32, tag = "1")]
     pub broker: i32,
-    /// A random number that changes with each start of the broker.
+    /// The incarnation of the broker's process: a random number that changes with each start.
     #[prost(fixed64, tag = "2")]
     pub run: u64,
     /// Counts the periods of a run from 0, so that a missing or repeated one is noticed.
@@ -103,6 +103,21 @@ pub struct Span {
     pub is_stored: bool,
 }
 
+/// A run that the metadata no longer has: its broker has started again, or was removed. Other brokers note that, because
+/// the run itself may have stored nothing.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct EndedRun {
+    /// The broker's id.
+    #[prost(int32, tag = "1")]
+    pub broker: i32,
+    /// As in [`Span`].
+    #[prost(fixed64, tag = "2")]
+    pub run: u64,
+    /// When it was noticed. The run has served nobody since.
+    #[prost(int64, tag = "3")]
+    pub at_ms: i64,
+}
+
 /// A span, and what happened in it.
 #[derive(Clone, PartialEq, Message)]
 pub struct Period {
@@ -112,6 +127,9 @@ pub struct Period {
     /// In no order.
     #[prost(message, repeated, tag = "2")]
     pub rows: Vec<Row>,
+    /// The runs of other brokers whose end was noticed in the span.
+    #[prost(message, repeated, tag = "3")]
+    pub ended_runs: Vec<EndedRun>,
 }
 
 /// Returns as much of a principal as is kept.
@@ -122,9 +140,4 @@ pub(crate) fn short_user(user: &str) -> &str {
 /// Returns as much as is kept of a text that a client has chosen.
 pub(crate) fn short_id(id: &str) -> &str {
     &id[..id.floor_char_boundary(CLIENT_ID_BYTES_MAX)]
-}
-
-/// Returns what a full table keeps of a client id. A copier stays apart, because its use must not count.
-pub(crate) fn folded_id(client_id: &str) -> &'static str {
-    if client_id == COPIER { COPIER } else { OTHER }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 
-use crate::period::{Activity, COPIER, DAY_MS, OTHER, Period, Row, Span, folded_id};
+use crate::period::{Activity, DAY_MS, EndedRun, OTHER, Period, Row, Span};
 
 /// Number of sums from which a new one loses its client id. From twice as many, it loses its user too.
 const SUMS_MAX: usize = 20_000;
@@ -14,9 +14,10 @@ const SUMS_MAX: usize = 20_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum Detail {
-    /// All but the topic's name, and only for the question's topics.
+    /// All but the topic's name, and only for the question's topics. A copier is called a reader.
     Clients = 0,
-    /// The topic's id, and whether it has appeared or was used. Every use is called a write. Copiers are left out.
+    /// The topic's id, the queue, and whether the topic has appeared or was used. Every use is called a write. The reads
+    /// of copiers are left out.
     Topics = 1,
     /// The topic's name, the user and the activity, of the rows that have bytes.
     Users = 2,
@@ -52,6 +53,9 @@ pub struct Figures {
     /// The periods that were summed, sorted by broker, run and sequence.
     #[prost(message, repeated, tag = "2")]
     pub spans: Vec<Span>,
+    /// The runs whose end those periods note.
+    #[prost(message, repeated, tag = "3")]
+    pub ended_runs: Vec<EndedRun>,
 }
 
 /// Sums that are being built.
@@ -61,6 +65,7 @@ pub struct Summary {
     topics: HashSet<Bytes>,
     sums: HashMap<Key, Sum>,
     spans: BTreeMap<(i32, u64, u64), Span>,
+    ended_runs: Vec<EndedRun>,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -84,16 +89,17 @@ impl Summary {
     /// Begins with no period.
     pub fn new(question: Question) -> Self {
         let topics = question.topic_ids.iter().cloned().collect();
-        Self { question, topics, sums: HashMap::new(), spans: BTreeMap::new() }
+        Self { question, topics, sums: HashMap::new(), spans: BTreeMap::new(), ended_runs: Vec::new() }
     }
 
     /// Adds a period, unless it was added before. A broker stores one twice if a confirmation is lost.
-    pub fn add(&mut self, Period { span, rows }: Period) {
+    pub fn add(&mut self, Period { span, rows, ended_runs }: Period) {
         let includes =
             |first: &Span| (first.broker, first.run) == (span.broker, span.run) && first.sequence <= span.sequence;
         if self.question.summed_from.iter().any(includes) || !self.note(span) {
             return;
         }
+        self.ended_runs.extend(ended_runs);
         let day_from_ms = self.question.now_ms.saturating_sub(DAY_MS);
         for row in rows {
             if let Some(row) = self.reduced(row) {
@@ -103,7 +109,8 @@ impl Summary {
     }
 
     /// Adds another broker's sums of other periods, for the same question.
-    pub fn merge(&mut self, Figures { rows, spans }: Figures) {
+    pub fn merge(&mut self, Figures { rows, spans, ended_runs }: Figures) {
+        self.ended_runs.extend(ended_runs);
         for span in spans {
             self.note(span);
         }
@@ -115,7 +122,11 @@ impl Summary {
         let row = |(Key { topic_id, topic, activity, user, client_id, queue }, Sum { bytes, day_bytes, last_ms })| {
             Row { topic_id, topic, activity, user, client_id, queue, bytes, last_ms, day_bytes }
         };
-        Figures { rows: self.sums.into_iter().map(row).collect(), spans: self.spans.into_values().collect() }
+        Figures {
+            rows: self.sums.into_iter().map(row).collect(),
+            spans: self.spans.into_values().collect(),
+            ended_runs: self.ended_runs,
+        }
     }
 
     /// Returns whether the span is new.
@@ -132,14 +143,16 @@ impl Summary {
         match self.question.detail() {
             // The id is that of the question, because a part of a decoded record would keep all of it in memory.
             Detail::Clients => {
-                Some(Row { topic_id: self.topics.get(&row.topic_id)?.clone(), topic: none.topic, ..row })
+                let activity = if row.activity() == Activity::Copies { Activity::Reads.into() } else { row.activity };
+                Some(Row { topic_id: self.topics.get(&row.topic_id)?.clone(), topic: none.topic, activity, ..row })
             }
-            Detail::Topics if row.client_id == COPIER => None,
+            Detail::Topics if row.activity() == Activity::Copies => None,
             Detail::Topics => {
                 let activity = if row.activity() == Activity::Appears { Activity::Appears } else { Activity::Writes };
                 Some(Row {
                     topic_id: Bytes::copy_from_slice(&row.topic_id),
                     activity: activity.into(),
+                    queue: row.queue,
                     last_ms,
                     ..none
                 })
@@ -153,7 +166,7 @@ impl Summary {
         let Row { topic_id, topic, activity, user, client_id, queue, bytes, last_ms, day_bytes } = row;
         let mut key = Key { topic_id, topic, activity, user, client_id, queue };
         if self.question.detail() == Detail::Clients && self.lacks_room(&key, SUMS_MAX) {
-            key.client_id = folded_id(&key.client_id).to_owned();
+            key.client_id = OTHER.to_owned();
         }
         if !key.user.is_empty() && self.lacks_room(&key, 2 * SUMS_MAX) {
             (key.user, key.queue) = (OTHER.to_owned(), String::new());
@@ -188,7 +201,7 @@ mod tests {
     }
 
     fn period(sequence: u64, rows: Vec<Row>) -> Period {
-        Period { span: Span { sequence, ..Span::default() }, rows }
+        Period { span: Span { sequence, ..Span::default() }, rows, ended_runs: Vec::new() }
     }
 
     #[test]
@@ -212,14 +225,15 @@ mod tests {
         let mut both = summary(Detail::Users, &[]);
         both.merge(recent);
         both.merge(stored.finish());
-        let Figures { rows, spans } = both.finish();
+        let Figures { rows, spans, .. } = both.finish();
         assert_eq!((rows, spans.len()), (vec![Row { day_bytes: 3, ..row("", "", 3, 0) }], 2));
     }
 
     #[test]
     fn copier_is_no_use_but_the_rest_of_a_full_table_is() {
         let mut summary = summary(Detail::Topics, &[]);
-        summary.add(period(0, vec![row("copied", COPIER, 9, 0), row("crowded", OTHER, 0, 1)]));
+        let copied = Row { activity: Activity::Copies.into(), ..row("copied", "copier", 9, 0) };
+        summary.add(period(0, vec![copied, row("crowded", OTHER, 0, 1)]));
         assert_eq!(Vec::from_iter(summary.finish().rows.into_iter().map(|row| row.topic_id)), ["crowded"]);
     }
 

@@ -70,6 +70,11 @@ impl PeerClient {
         Self { shared }
     }
 
+    /// Returns the random id of this broker's process.
+    pub fn incarnation(&self) -> u64 {
+        self.shared.identity().incarnation
+    }
+
     /// Returns the measurements by which timeouts are prolonged.
     pub fn slowness(&self) -> &Slowness {
         &self.shared.slowness

@@ -33,7 +33,8 @@ impl Node {
 
     /// Returns the tally of what `caller` reads of the partition's topic.
     pub fn tally_reads(&self, caller: &Caller, partition: &OpenPartition) -> Tally {
-        self.tally(caller, (partition.tp.topic, &partition.topic), Activity::Reads, "")
+        let activity = if caller.is_copier() { Activity::Copies } else { Activity::Reads };
+        self.tally(caller, (partition.tp.topic, &partition.topic), activity, "")
     }
 
     /// Returns the tally of the jobs that `caller` gets from `topic` as a worker of `queue`.

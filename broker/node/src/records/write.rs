@@ -25,6 +25,7 @@ use flowstone_coordination::transactions::commands::{Addition, AdditionKind, che
 use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::{BatchHeader, Error, ErrorCode, TopicPartition, TransactionNumber};
 use flowstone_replication::{Acks, Permit, Produce, Produced, Reply};
+use flowstone_usage::Tally;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -120,6 +121,7 @@ struct Checked<T> {
     received: Instant,
     acks: Acks,
     partition: Arc<OpenPartition>,
+    tally: Tally,
     valid: Valid,
 }
 
@@ -230,8 +232,8 @@ impl<T: Send + 'static> Writer<T> {
         debug_assert!(self.preparing.is_none(), "the previous batch is still being prepared");
         let received = Instant::now();
         let Write { sender, tp, acks, transactional_id, accepted_queues, version, batch } = write;
-        let partition = match self.check_target(tp) {
-            Ok(partition) => partition,
+        let (partition, tally) = match self.check_target(tp) {
+            Ok(target) => target,
             Err(error) => return self.refuse(sender, error),
         };
         let passes_holds = !transactional_id.is_empty()
@@ -250,6 +252,7 @@ impl<T: Send + 'static> Writer<T> {
                     received,
                     acks,
                     partition,
+                    tally,
                     valid,
                 });
             }
@@ -272,6 +275,7 @@ impl<T: Send + 'static> Writer<T> {
                             received,
                             acks,
                             partition,
+                            tally,
                             valid,
                         }),
                         Err(refused) => {
@@ -296,14 +300,16 @@ impl<T: Send + 'static> Writer<T> {
         (self.answer)(sender, Err(refused));
     }
 
-    fn check_target(&self, tp: TopicPartition) -> Result<Arc<OpenPartition>, Error> {
+    fn check_target(&self, tp: TopicPartition) -> Result<(Arc<OpenPartition>, Tally), Error> {
         let partition = find(&self.node, &self.caller, Operation::Write, tp)?;
+        // Taken first, because a producer whose batches are refused still uses the topic.
+        let tally = self.node.tally_writes(&self.caller, &partition);
         self.node.disk_space.check().map_err(|error| self.node.explain(error, &partition))?;
         if let Err(error) = self.node.limits.overrides.spaces().check_takes_records(&partition.topic) {
             self.node.refusals.note(&self.caller, &partition, &error);
             return Err(self.node.explain(error, &partition));
         }
-        Ok(partition)
+        Ok((partition, tally))
     }
 
     fn admit(&mut self, mut checked: Checked<T>) {
@@ -411,14 +417,20 @@ impl<T: Send + 'static> Writer<T> {
 
     fn append_now(&self, checked: Checked<T>, number: Option<TransactionNumber>, permit: Permit) {
         let Checked {
-            sender, passes_holds, received, acks, partition, valid: Valid { batch, header, keys, .. }, ..
+            sender,
+            passes_holds,
+            received,
+            acks,
+            partition,
+            tally,
+            valid: Valid { batch, header, keys, .. },
+            ..
         } = checked;
         let (node, answer) = (Arc::clone(&self.node), self.answer);
         let replica = partition.replica.clone();
         let (producer, bytes, records) = (header.producer_id, batch.len(), header.data_records());
         // Looks the counters up now, because the reply runs on the shard's thread, which must not wait for locks.
         node.counters(&partition);
-        let tally = node.tally_writes(&self.caller, &partition);
         let reply = Reply::new(move |produced: Result<Produced, Error>| {
             node.metrics.answered(Api::Produce, received, produced.as_ref().err());
             if produced.as_ref().is_ok_and(|produced| !produced.is_duplicate) {

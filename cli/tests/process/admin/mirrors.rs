@@ -106,6 +106,9 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     promote(&["--topic", "alone.a"]).ok();
     centre.feed(&["produce", "alone.a"], b"3\n").ok();
     assert_eq!(centre.run(&["consume", "alone.a", "-e", "-f", "%o:%v "]).text(), "0:1 1:2 2:3 ");
+    // The topics' clients were at the source.
+    assert_eq!(centre.run(&["topic", "list", "alone.b", "--unused", "1ms", "-o", "name"]).text(), "");
+    centre.run(&["topic", "clients", "alone.a"]).fails(0, &["was promoted"]);
     centre.feed(&["produce", "alone.b"], b"x\n").fails(1, &["mirror"]);
 }
 

@@ -1,6 +1,6 @@
 //! Collects the topics and the lag of all groups that this broker coordinates, for a list of groups.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use flowstone_coordination::internal_topics::InternalTopic;
@@ -9,6 +9,7 @@ use flowstone_protocol::{TopicId, pb};
 use super::offsets::Fetched;
 use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::{known, led_here};
+use crate::groups::classic_members::read_topics;
 use crate::groups::lag::positions;
 use crate::node::Node;
 
@@ -55,6 +56,17 @@ pub fn progress(node: &Node, caller: &Caller, topic: Option<&str>) -> HashMap<Ar
         }
     }
     all
+}
+
+/// Returns the topics to which the present members of these groups subscribe, whether or not they fetch.
+pub fn subscribed_topics(node: &Node) -> HashSet<TopicId> {
+    let mut topics = HashSet::new();
+    for led in node.groups.all() {
+        let names: Vec<Arc<str>> = led.view.with(|table| table.groups().map(|(name, _)| Arc::clone(name)).collect());
+        let groups = names.iter().filter_map(|name| led.view.with(|table| table.shared_group(name)));
+        topics.extend(groups.filter_map(|group| read_topics(node, &group)).flatten());
+    }
+    topics
 }
 
 /// Returns the partitions of `__consumer_offsets` whose groups this broker has loaded and coordinates.
