@@ -13,10 +13,12 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The time for which the dry run of a deletion names clients.
+/// The time for which a deletion names clients.
 const RECENT: Duration = Duration::from_secs(7 * 24 * 3_600);
-/// Maximum number of clients that the dry run names for one topic.
+/// Maximum number of clients that a deletion names for one topic.
 const NAMED_MAX: usize = 10;
+/// Time for which a deletion that asks nobody waits for the names of clients.
+const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of topics in one request.
 const ASKED_MAX: usize = 1_000;
 
@@ -126,8 +128,27 @@ pub(super) async fn warn_of_deletion(admin: &Admin, topics: &[&str]) {
             }
             Err(error) => return say(format_args!("note: recent clients are not known: {error}")),
         };
-        topics.iter().for_each(|topic| warn_of_clients(topic, &listed));
+        for topic in topics {
+            warn_of_clients(topic, &listed);
+            if listed.coverage.doubts.is_empty() && listed.clients.iter().all(|client| client.topic != *topic) {
+                say(format_args!("no client has used topic {topic} in the last 7 days"));
+            }
+        }
         warn_of_doubts(&listed.coverage);
+    }
+}
+
+/// Names the known clients and groups of `topics`, for a deletion that goes on whatever the answer is. So it waits only
+/// a little, and does not say what is unknown.
+pub(super) async fn name_in_passing(admin: &Admin, topics: &[&str]) {
+    let naming = async {
+        for topics in topics.chunks(ASKED_MAX) {
+            let Ok(listed) = admin.list_topic_clients(topics, RECENT).await else { continue };
+            topics.iter().for_each(|topic| warn_of_clients(topic, &listed));
+        }
+    };
+    if tokio::time::timeout(WAIT_MAX, naming).await.is_err() {
+        say(format_args!("note: the cluster has not named recent clients in time"));
     }
 }
 
@@ -147,8 +168,5 @@ fn warn_of_clients(topic: &str, listed: &TopicClients) {
     let groups = Vec::from_iter(listed.groups.iter().filter(|it| it.topic == topic).map(|it| chosen(&it.group)));
     if !groups.is_empty() {
         say(format_args!("warning: topic {topic} is read by these groups: {}", groups.join(", ")));
-    }
-    if clients.is_empty() && listed.coverage.doubts.is_empty() {
-        say(format_args!("no client has used topic {topic} in the last 7 days"));
     }
 }

@@ -5,7 +5,7 @@ use crate::command_line::args::Common;
 use crate::commands::queue::losses;
 use crate::commands::undoing::{Prospect, Thing};
 use crate::failure::{Exit, Failure, Outcome};
-use crate::output::stdio::{confirm, say};
+use crate::output::stdio::{confirm, say, would_ask};
 use crate::output::{self, Format, List, Row};
 use crate::values::position::From;
 use crate::values::topics::Topics;
@@ -111,11 +111,16 @@ pub(super) async fn delete(client: &Client, args: &DeleteArgs, common: &Common) 
             Err(error) => return Err(error.into()),
         }
     }
-    if !deleted.is_empty() {
-        losses::warn_of_deletion(&admin, &Vec::from_iter(deleted.iter().map(|topic| topic.name.as_str()))).await;
+    let names = Vec::from_iter(deleted.iter().map(|topic| topic.name.as_str()));
+    if !names.is_empty() {
+        losses::warn_of_deletion(&admin, &names).await;
+    }
+    if args.dry_run || would_ask(args.yes) {
+        clients::warn_of_deletion(&admin, &names).await;
+    } else {
+        clients::name_in_passing(&admin, &names).await;
     }
     if args.dry_run {
-        clients::warn_of_deletion(&admin, &Vec::from_iter(deleted.iter().map(|topic| topic.name.as_str()))).await;
         deleted.iter().for_each(|topic| say(format_args!("{} would be deleted", topic.describe())));
         if !deleted.is_empty() {
             Prospect::of(&admin, args.now).await.tell();
@@ -124,7 +129,6 @@ pub(super) async fn delete(client: &Client, args: &DeleteArgs, common: &Common) 
     }
     let can_ask = io::stdin().is_terminal() && io::stderr().is_terminal();
     if topics.pattern().is_some() && !deleted.is_empty() && !args.yes && !can_ask {
-        let names: Vec<&str> = deleted.iter().map(|topic| topic.name.as_str()).collect();
         return Err(Failure::usage(format!(
             "the pattern matches {}: there is no terminal to ask for confirmation, so use --yes to delete them",
             names.join(", ")

@@ -25,6 +25,10 @@ fn clients_of_a_topic_are_named_and_an_unknown_topic_is_never_called_unused() {
     let outside = &run("space usage -o json").json()["spaces"][0];
     assert!(outside["space"].is_null() && outside["in_bytes"] == client["bytes"], "{outside}");
 
+    let deleted = run("topic delete orders --yes");
+    assert!(deleted.stdout.is_empty());
+    deleted.fails(0, &["(client id flowstone-cli) writes", "deleted"]);
+
     run("topic list --unused 30").fails(2, &["has no unit"]);
     run("topic clients missing").fails(3, &["missing"]);
 }
