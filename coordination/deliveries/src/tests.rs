@@ -99,6 +99,15 @@ fn entry_from_an_outdated_state_is_refused() {
 }
 
 #[test]
+fn seek_begins_a_new_generation_with_an_entry_that_replaces_the_state() {
+    let mut states = leader(&[entry(1, 0, 2, &[(0, true), (1, true)])]);
+    let seek = Deliveries { generation: 6, restarts: true, ..entry(2, 9, 9, &[]) };
+    assert_eq!(states.admit(TERM, &seek), Ok(()));
+    states.committed(&seek.encode_to_vec());
+    assert_eq!(shape(&states), (vec![], 9));
+}
+
+#[test]
 fn lost_entry_makes_the_queue_continue_at_the_lowest_unfinished_offset() {
     // The second entry has locked offset 1.
     let mut states = leader(&[entry(1, 0, 1, &[(0, true)]), entry(3, 1, 3, &[(0, false), (2, true)])]);

@@ -653,6 +653,13 @@ fn offsets_of_unsubscribed_topic_expire_while_group_has_members() {
 }
 
 #[test]
+fn partition_without_an_owner_is_not_unread_before_the_targets_are_known() {
+    let mut world = World::new(&[(1, 1)]);
+    world.join("a");
+    assert!(world.group().holder(tp(1, 0)).is_none() && !world.group().is_unread(tp(1, 0)));
+}
+
+#[test]
 fn old_offset_of_quiet_topic_survives_restart_of_its_only_reader() {
     let mut world = World::new(&[(1, 1), (2, 1)]);
     let day = Duration::from_secs(86_400);

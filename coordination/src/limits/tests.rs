@@ -37,6 +37,13 @@ fn warning_begins_at_four_fifths_of_the_sum_or_of_the_largest_name() {
 }
 
 #[test]
+fn uses_are_ordered_by_their_share_of_the_limit() {
+    let mut uses = [(9, 10), (3, 2), (800, 1_000), (0, 0), (1, u64::MAX)];
+    uses.sort_by_key(|(used, max)| fill(*used, *max));
+    assert_eq!(uses, [(0, 0), (1, u64::MAX), (800, 1_000), (9, 10), (3, 2)]);
+}
+
+#[test]
 fn setting_of_a_limit_is_a_positive_number_or_size() {
     let stored = |key, value| canonical_value(key, value, &[]).ok();
     assert_eq!(stored("limits.topics", " 20_000").as_deref(), Some("20000"));

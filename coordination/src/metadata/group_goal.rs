@@ -179,6 +179,7 @@ mod tests {
     use flowstone_protocol::{RaftIndex, Term};
     use flowstone_replication::{MemberStatus, Membership};
 
+    use super::super::testing::Cluster;
     use super::*;
 
     fn replica(id: u64) -> ReplicaId {
@@ -225,6 +226,17 @@ mod tests {
             epoch: LeaderEpoch::from_term(Term::new(1)),
             preferred: Some((BrokerId::new(preferred), replica(preferred as u64))),
         }
+    }
+
+    #[test]
+    fn broker_without_a_vote_observes_the_metadata_and_no_other_partition() {
+        let mut cluster = Cluster::of(4);
+        cluster.create("t", 1, 3);
+        let table = cluster.table();
+        let observers = |tp| GroupGoal::of(table, tp, table.partition(tp).expect("there")).observers;
+        let fourth = table.broker(BrokerId::new(4)).expect("registered");
+        assert_eq!(observers(METADATA_PARTITION), [fourth.metadata_replica]);
+        assert_eq!(observers(cluster.topic("t").entries().next().expect("one").0), []);
     }
 
     #[test]

@@ -223,6 +223,7 @@ fn settle(
 
 #[cfg(test)]
 mod tests {
+    use super::super::commands::MoveProgress;
     use super::super::testing::Cluster;
     use super::*;
 
@@ -310,6 +311,22 @@ mod tests {
         );
         story.tell(&cluster, tp, replicas[0], ReportedLoss::Lost);
         assert_eq!(story.due(&cluster, 3).len(), 0);
+    }
+
+    #[test]
+    fn lost_majority_of_the_targets_is_not_replaced_once_the_old_replicas_may_be_removed() {
+        let (mut cluster, mut story) = (Cluster::of(5), Story::new());
+        cluster.create_on("t", &[&[1, 2, 3]]);
+        cluster.move_to("t", 0, &[1, 4, 5]).expect("begun");
+        let topic = cluster.topic("t");
+        let (tp, entry) = topic.entries().next().expect("one");
+        let wanted: Vec<ReplicaId> = entry.replicas().iter().map(|place| place.replica).collect();
+        let progress = MoveProgress { tp, may_remove: true, removed: Vec::new(), wanted: wanted.clone(), seed: 1 };
+        cluster.run(MetadataCommand::MoveProgress(progress)).expect("registered");
+        story.tell(&cluster, tp, wanted[1], ReportedLoss::Lost);
+        assert_eq!(story.due(&cluster, 1).len(), 1);
+        story.tell(&cluster, tp, wanted[2], ReportedLoss::Lost);
+        assert_eq!(story.due(&cluster, 2).len(), 0, "the two may have been the only ones with a record");
     }
 
     #[test]

@@ -230,6 +230,16 @@ fn decommission_is_refused_until_drain_ends() {
 }
 
 #[test]
+fn empty_value_is_refused_without_a_given_text_of_the_same_setting() {
+    let c = &mut Cluster::of(1);
+    c.run(MetadataCommand::RaiseFeatureLevel).expect("raised");
+    let empty_beside = |text| create("t", 1, 1, &[("cleanup.policy", ""), text]);
+    let refused = c.run(empty_beside(("retention.ms:given", "5"))).expect_err("the text is of another setting");
+    assert!(refused.code == ErrorCode::InvalidConfig && refused.message.contains("cleanup.policy"), "{refused}");
+    c.run(empty_beside(("cleanup.policy:given", ""))).expect("created");
+}
+
+#[test]
 fn invalid_moves_are_refused() {
     use ErrorCode::{InvalidConfig, InvalidRequest, UnknownPartition, UnknownTopic};
     let c = &mut world();

@@ -5,10 +5,12 @@ use std::collections::VecDeque;
 
 use flowstone_protocol::control::{encode_marker, log_start_payload};
 use flowstone_protocol::{Compression, LeaderEpoch, ProducerEpoch, RecordBatchBuilder, Term};
+use flowstone_replication::Machine;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
+use crate::partition_machine::PartitionMachine;
 
 /// A log entry that is appended but not committed yet. For a transaction marker, it also holds the marker's bytes.
 #[derive(Clone, Debug)]
@@ -424,6 +426,17 @@ fn expired_producer_is_refused_as_expired() {
 }
 
 #[test]
+fn idle_partition_is_checked_for_expiry_only_while_it_has_producers() {
+    let mut partition = Partition::default();
+    assert!(!partition.producers.may_expire());
+    partition.send(7, 0, 0, 1).expect("appended");
+    partition.commit_all();
+    assert!(partition.producers.may_expire());
+    partition.expire();
+    assert!(!partition.producers.may_expire());
+}
+
+#[test]
 fn writing_producer_does_not_expire() {
     let mut partition = Partition::default();
     partition.send(7, 0, 0, 1).expect("appended");
@@ -534,6 +547,13 @@ fn compaction_makes_space_for_more_aborted_transactions() {
     assert_eq!(left, [(ProducerId::new(count - 1), Offset::new(2 * count - 2))]);
     assert_eq!(partition.producers.wants_clean_to(), None);
     assert_eq!(partition.write(7, 0, 0), Ok(2 * count));
+}
+
+#[test]
+fn replica_is_asked_to_compact_from_half_of_the_limit_of_aborted_transactions() {
+    let wanted = |count| PartitionMachine::Records(Box::new(with_aborts(count).producers)).wants_clean_to();
+    let half = ABORTED_MAX as i64 / 2;
+    assert_eq!([wanted(half - 1), wanted(half)], [None, Some(Offset::new(2 * half))]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Surroundings for unit tests: a virtual clock, a store in memory, and batches.
+//! Surroundings for unit tests: a virtual clock, a store in memory, metadata, and batches.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,6 +9,10 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_coordination::coordinator::StateMachine;
+use flowstone_coordination::metadata::change::ReplicaLocation;
+use flowstone_coordination::metadata::commands::{CreateTopic, MetadataCommand, MetadataRules, Registration};
+use flowstone_coordination::metadata::table::{FEATURE_LEVEL, MetadataTable};
 use flowstone_protocol::batch::stamped_prefix;
 use flowstone_protocol::{Compression, LeaderEpoch, Offset, RecordBatchBuilder, Timestamp};
 use futures::channel::oneshot;
@@ -177,6 +181,51 @@ impl Store for MemoryStore {
             Ok(())
         })
     }
+}
+
+/// Returns the metadata of cluster 1, which has one broker and the topic `orders` with the id 2.
+pub(crate) fn metadata() -> MetadataTable {
+    let (broker, directory) = (1.into(), 1_u128.into());
+    let voters = vec![ReplicaLocation { broker, directory, replica: 1.into() }];
+    let mut table = MetadataTable::new(MetadataRules {
+        topics_max: 10,
+        partitions_per_topic_max: 10,
+        partitions_max: 10,
+        batch_bytes_max: 1 << 24,
+        ..MetadataRules::default()
+    });
+    for command in [
+        MetadataCommand::Found { cluster: 1_u128.into(), voters, feature_level: FEATURE_LEVEL },
+        MetadataCommand::RegisterBroker(Registration {
+            id: broker,
+            directory,
+            client_address: "client".into(),
+            peer_address: "peer".into(),
+            rack: String::new(),
+            version: "1".into(),
+            incarnation: 1,
+            replaces: None,
+            feature_level: FEATURE_LEVEL,
+            kafka_listeners: Vec::new(),
+            seed: 1,
+        }),
+        MetadataCommand::CreateTopic(CreateTopic {
+            name: "orders".into(),
+            partitions: 1,
+            replication_factor: 1,
+            configs: Vec::new(),
+            topic_id: 2_u128.into(),
+            seed: 2,
+            validate_only: false,
+        }),
+    ] {
+        let (records, reply) = table.decide(command, TestEnv::START);
+        reply.unwrap();
+        for record in records {
+            table.apply(record, table.applied().next()).unwrap();
+        }
+    }
+    table
 }
 
 /// Returns a batch with these keys and values, as a log stores it at the offset `first`.

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use flowstone_protocol::PartitionId;
 use flowstone_protocol::lost::LostRanges;
+use flowstone_protocol::{LeaderEpoch, PartitionId, pb};
 
 use super::world::{SECOND, World};
-use crate::{Mode, Outcome};
+use crate::partition::PartitionCopy;
+use crate::{Mode, Outcome, Settings};
 
 /// Returns a world whose compacted topic has one batch for each of the keys. The first `copied` are mirrored.
 fn with_keys(keys: &[&str], copied: usize) -> World {
@@ -46,6 +47,17 @@ fn mirror_stores_only_what_it_lacks_and_follows_an_acknowledgement() {
     world.restart();
     world.sync();
     assert_eq!(stored(&world), "3/4/source/7/true;5//source/8/false");
+}
+
+#[test]
+fn mirror_gets_no_ranges_of_a_source_that_is_not_checked_yet() {
+    let (mut copy, settings) = (PartitionCopy::new(1, true), Settings::default());
+    copy.learn_losses(LostRanges::from_setting("3//recovery/7/false").unwrap(), LeaderEpoch::new(1));
+    let question = copy.ask_for_end(SECOND, &settings).unwrap();
+    copy.answered(SECOND, question.sent, &pb::AppendCopiedResult { end_offset: 5, ..Default::default() }, &settings);
+    copy.forget_end();
+    let question = copy.ask_for_end(SECOND, &settings).unwrap();
+    assert_eq!((question.sent.expected.get(), question.lost), (5, LostRanges::default()));
 }
 
 #[test]

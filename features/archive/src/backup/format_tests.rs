@@ -12,11 +12,13 @@ use flowstone_storage::{Checkpoint, ObjectName, small_file};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::broker_file::{BrokerFile, GroupOffsets, SavedCut};
+use super::broker_file::{BrokerFile, GroupOffsets, SavedCut, encode_metadata};
 use super::hold::{Gone, HoldFile, Omissions};
 use super::keys;
-use super::manifest::{Manifest, Part, Summary};
+use super::manifest::{DAMAGED, Manifest, Part, Summary};
+use super::reading::{load, load_readable};
 use crate::names;
+use crate::testing::{MemoryStore, TestEnv, metadata};
 
 pub(super) fn backup(number: u64) -> BackupId {
     BackupId { cluster: 1_u128.into(), number, random: 0xab }
@@ -126,6 +128,34 @@ fn file_of_a_broker_survives_encoding_but_not_damage() {
         noted: vec![names::object(&object(1, 1))],
     };
     check(&file, &file.encode(), |file| BrokerFile::decode("key", file));
+}
+
+#[test]
+fn intact_files_of_a_backup_can_be_loaded_without_the_lost_ones() {
+    let env = TestEnv::new();
+    let store = MemoryStore::new(&env);
+    let part = |id: i32| Part { backup: backup(9), broker: id.into(), partitions: [(tp(id), 0)].into() };
+    let manifest = Manifest { parts: vec![part(1), part(2), part(3)], ..manifest() };
+    let cut = SavedCut { backup: backup(9), term: 2.into(), end: 3.into(), checkpoint: None };
+    let intact = BrokerFile { cuts: [(tp(3), cut)].into(), ..BrokerFile::default() };
+    // The file of broker 1 is missing.
+    store.files.lock().extend([
+        (keys::metadata(backup(9)), encode_metadata(&metadata())),
+        (part(2).key(), "damaged".into()),
+        (part(3).key(), intact.encode()),
+    ]);
+    let (loaded, unread) = env.run(load_readable(&*store, manifest.clone())).unwrap();
+    assert_eq!(loaded.cuts, intact.cuts);
+    assert_eq!(Vec::from_iter(unread.into_iter().map(|(part, _)| part)), [part(1), part(2)]);
+    assert_eq!(env.run(load(&*store, manifest)).unwrap_err().code, ErrorCode::CorruptLog, "this needs all files");
+}
+
+#[test]
+fn partial_backup_is_shown_with_its_reason_and_as_unreadable_only_if_its_manifest_is_damaged() {
+    for (reason, unreadable) in [("", false), ("a partition missed it", false), (DAMAGED, true)] {
+        let shown = Summary { partial: reason.into(), ..summary(9) }.to_pb();
+        assert_eq!((shown.number, &*shown.partial_reason, shown.unreadable), (9, reason, unreadable));
+    }
 }
 
 #[test]

@@ -25,6 +25,7 @@ struct Bench {
     env: Arc<TestEnv>,
     store: Arc<MemoryStore>,
     cache: Arc<Cache>,
+    noticed: Arc<Noticed>,
     task: RefCell<BoxFuture<'static, ()>>,
     objects: Vec<ArchivedObject>,
     /// The most memory that a reader has seen the cache take.
@@ -36,10 +37,12 @@ impl Bench {
         let env = TestEnv::new();
         let store = MemoryStore::new(&env);
         *store.mood.lock() = Mood::Takes(LATENCY);
-        let cache = Arc::new(Cache::new(Arc::clone(&store) as _, Arc::clone(&env) as _, settings));
+        let noticed = Arc::new(Noticed::default());
+        let cache = Cache::new(Arc::clone(&store) as _, Arc::clone(&env) as _, settings);
+        let cache = Arc::new(cache.reporting_to(Arc::clone(&noticed)));
         let running = Arc::clone(&cache);
         let task = RefCell::new(async move { running.run().await }.boxed());
-        Self { env, store, cache, task, objects: Vec::new(), highest: Cell::new(0) }
+        Self { env, store, cache, noticed, task, objects: Vec::new(), highest: Cell::new(0) }
     }
 
     /// Returns a cache with space for `space` blocks, and `objects` objects of `blocks` blocks each.
@@ -274,6 +277,7 @@ fn damaged_object_is_loaded_once_more_and_then_named() {
             );
         }
         assert_eq!(bench.store.count("get"), requests);
+        assert_eq!(bench.noticed.take(), bench.objects, "the controller is to check it");
         bench.change_file(|file| *file = original.to_vec());
         bench.run(bench.env.sleep(Duration::from_secs(1)));
         assert_eq!(bench.run(bench.read(0, 1)), Ok(0..1));

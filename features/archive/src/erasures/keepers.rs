@@ -384,3 +384,33 @@ fn not_adopted(cluster: ClusterId) -> String {
         "the topic was restored from cluster {cluster}; if that is gone for good, run `flowstone archive adopt {cluster}`"
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::format_tests::summary;
+    use crate::testing::{MemoryStore, TestEnv, metadata};
+
+    #[test]
+    fn own_backup_goes_by_itself_and_that_of_another_cluster_waits_for_an_adoption() {
+        let (store, table, mut backup) = (MemoryStore::new(&TestEnv::new()), metadata(), summary(9));
+        let topic = table.topic_named("orders").unwrap();
+        let search = Search {
+            store: &*store,
+            table: &table,
+            own: backup.id.cluster,
+            topic: topic.id,
+            kinship: Kinship::of(topic),
+            predecessors: Vec::new(),
+            now: backup.at,
+            backups: Vec::new(),
+        };
+        let keeper = |backup: &Summary| search.backup("9".into(), backup, std::slice::from_ref(backup));
+        let expired = backup.at.after(table.config().backup_retention());
+        assert_eq!(keeper(&backup).until, Some(expired.after(2 * table.config().sweep_interval())));
+
+        backup.id.cluster = ClusterId::new(7);
+        let Keeper { until, detail, .. } = keeper(&backup);
+        assert!(until.is_none() && detail.contains("flowstone archive adopt"), "{until:?}: {detail}");
+    }
+}

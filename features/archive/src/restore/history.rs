@@ -314,6 +314,7 @@ fn choose(found: Vec<(u64, Result<Option<TopicId>, Error>)>, which: Which, name:
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::metadata;
 
     #[test]
     fn newest_backup_with_the_topic_is_chosen_and_earlier_topics_are_named() {
@@ -335,5 +336,13 @@ mod tests {
         assert_eq!(chosen("!-1", true).unwrap().skipped, ["backup 9 cannot be read: damaged"]);
         let codes = ["?1", "-!", "--"].map(|backups| chosen(backups, true).unwrap_err().code);
         assert_eq!(codes, [ErrorCode::Unsupported, ErrorCode::CorruptLog, ErrorCode::UnknownTopic]);
+    }
+
+    #[test]
+    fn only_topics_of_users_are_found_by_name() {
+        let table = metadata();
+        let found = table.topics().filter_map(|topic| Some(named(&table, &topic.name)?.name.as_str()));
+        assert_eq!(Vec::from_iter(found), ["orders"]);
+        assert!(table.topics().any(|topic| topic.internal));
     }
 }

@@ -73,3 +73,39 @@ fn lost(saved: SchemasCheckpoint, own: &SchemasCheckpoint) -> Vec<SchemaEntry> {
     });
     entries
 }
+
+#[cfg(test)]
+mod tests {
+    use flowstone_protocol::internal::SchemaVersionKey;
+
+    use super::*;
+
+    fn entry(key: Key) -> SchemaEntry {
+        SchemaEntry { key: SchemaKey { key: Some(key) }.encode_to_vec().into(), value: Bytes::new() }
+    }
+
+    /// Returns the first version of `subject`, which has the schema `id`.
+    fn version(subject: &str, id: i32) -> SchemaEntry {
+        let value = SchemaVersionValue { id, ..SchemaVersionValue::default() }.encode_to_vec().into();
+        SchemaEntry { value, ..entry(Key::Version(SchemaVersionKey { subject: subject.into(), version: 1 })) }
+    }
+
+    #[test]
+    fn lost_schema_returns_with_its_versions_unless_it_was_deleted_permanently() {
+        let entries = vec![entry(Key::Schema(1)), version("lost", 1), entry(Key::Schema(2)), version("deleted", 2)];
+        let saved = SchemasCheckpoint { applied: 5, entries };
+        for applied in [4, 6] {
+            let own = SchemasCheckpoint { applied, entries: vec![entry(Key::Retired(2))] };
+            assert_eq!(lost(saved.clone(), &own), saved.entries[..2]);
+        }
+    }
+
+    #[test]
+    fn version_of_a_known_schema_returns_only_if_the_backup_is_ahead() {
+        let entries = vec![entry(Key::Schema(1)), version("kept", 1), version("absent", 1)];
+        let saved = SchemasCheckpoint { applied: 5, entries };
+        let own = |applied| SchemasCheckpoint { applied, entries: saved.entries[..2].to_vec() };
+        assert_eq!(lost(saved.clone(), &own(4)), [version("absent", 1)]);
+        assert_eq!(lost(saved.clone(), &own(6)), [], "it was deleted after the backup");
+    }
+}

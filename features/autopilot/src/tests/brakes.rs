@@ -71,6 +71,18 @@ fn broker_in_maintenance_neither_loses_nor_gets_replicas() {
 }
 
 #[test]
+fn end_of_a_pause_is_followed_by_a_plan_before_the_next_report() {
+    let pause = |is_paused| MetadataCommand::Autopilot(AutopilotCommand::Pause { is_paused });
+    let mut world = World::of(4);
+    world.run(pause(true));
+    world.kill(3);
+    assert_eq!(world.pass(16), []);
+    world.run(pause(false));
+    let (usage, soon) = (world.usage(), world.now + Duration::from_secs(1));
+    assert_eq!(world.autopilot.step(&world.table, &usage, soon).len(), 1);
+}
+
+#[test]
 fn only_the_mode_on_acts_and_only_off_gives_no_advice() {
     let pause = |is_paused| MetadataCommand::Autopilot(AutopilotCommand::Pause { is_paused });
     let mut world = World::at_level(&[""; 4], 3);

@@ -55,6 +55,18 @@ fn disk_that_its_broker_calls_full_sheds_until_it_is_not() {
 }
 
 #[test]
+fn disk_that_is_called_full_below_the_limit_sheds_a_hundredth_of_its_size_at_a_time() {
+    let mut world = World::of(2);
+    world.create_on("t", &[&[1][..]; 3], 0, 0);
+    for (partition, gib) in [(0, 1), (1, 12), (2, 50)] {
+        world.truth_of("t", partition).bytes = gib * GIB;
+    }
+    world.full.insert(1);
+    let moved: Vec<_> = world.pass(1).iter().map(|action| (action.rule, action.tp.partition.get())).collect();
+    assert_eq!(moved, [(Rule::Disks, 1)]);
+}
+
+#[test]
 fn majority_in_one_rack_loses_a_follower_and_the_metadata_a_vote() {
     let mut world = World::of_racks(&["a", "a", "b", "c"]);
     world.create_on("t", &[&[2, 1, 3], &[1, 3, 4]], GIB, 0);

@@ -1,5 +1,6 @@
 use super::super::binary::put_size;
 use super::{encode, field, list, record, schema};
+use crate::typed::{Member, Scalar, Shape};
 use crate::wire::Payload;
 
 const DECIMAL: &str = "{'type':'bytes','logicalType':'decimal','precision':30,'scale':2}";
@@ -262,4 +263,41 @@ fn leap_second_is_refused_by_name() {
         let fault = encode(&schema(&MILLIS.replace("millis", unit)), "\"2016-12-31T23:59:60Z\"").unwrap_err();
         assert!(fault.contains("leap second"), "{fault}");
     }
+}
+
+/// Returns the members of the shape of a record's schema.
+fn members(text: &str) -> Vec<Member> {
+    match schema(text).shape(Payload::new(&[])).unwrap() {
+        Shape::Struct(members) => members,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn each_branch_of_a_union_at_the_top_has_its_own_variant_and_shape() {
+    let schema = schema("['long','string']");
+    let [long, string] = [Payload::new(b"\0\0"), Payload::new(b"\x02\0")];
+    assert_ne!(schema.variant(long).unwrap(), schema.variant(string).unwrap());
+    assert_eq!([long, string].map(|it| schema.shape(it).unwrap()), [Scalar::Long, Scalar::String].map(Shape::Scalar));
+    assert!(schema.variant(Payload::new(b"\x04")).is_err(), "there is no third branch");
+}
+
+#[test]
+fn member_has_the_default_of_its_field_or_else_null_if_it_may_be_null() {
+    let fields = "{'name':'a','type':'int','default':7},{'name':'b','type':['null','int']},{'name':'c','type':'int'}";
+    let members = members(&record(fields));
+    assert_eq!(Vec::from_iter(members.iter().map(|it| it.default.as_deref())), [Some("7"), Some("null"), None]);
+}
+
+#[test]
+fn part_of_a_shape_that_is_too_deep_or_too_wide_is_json() {
+    let (int, json) = (Shape::Scalar(Scalar::Int), Shape::Scalar(Scalar::Json));
+    let shape = |text: &str| schema(text).shape(Payload::new(&[])).unwrap();
+    let arrays = |depth| (0..depth).fold("'int'".to_owned(), |items, _| format!("{{'type':'array','items':{items}}}"));
+    let in_16_lists = |item: &Shape| (0..16).fold(item.clone(), |item, _| Shape::List(item.into()));
+    assert_eq!([shape(&arrays(16)), shape(&arrays(17))], [in_16_lists(&int), in_16_lists(&json)]);
+
+    let wide = |count| record(&list(count, |at| format!("{{'name':'f{at}','type':'int'}}")));
+    assert_eq!(members(&wide(2_000)).len(), 2_000);
+    assert_eq!(shape(&wide(2_001)), json);
 }

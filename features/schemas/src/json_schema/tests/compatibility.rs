@@ -150,3 +150,9 @@ fn exclusive_bound_of_integers_equals_the_next_inclusive_one() {
         assert!(!reads(&of("number", inclusive), &of("number", &exclusive)), "{keyword}");
     }
 }
+
+#[test]
+fn longer_enum_reads_shorter_one_beside_a_pattern_that_cannot_be_run() {
+    let [short, long] = ["'a'", "'a','b'"].map(|values| format!(r"{{'enum':[{values}],'pattern':'\\p{{InGreek}}'}}"));
+    assert!(reads(&long, &short) && !reads(&short, &long));
+}

@@ -75,6 +75,9 @@ fn deepest_record_fits_a_small_stack_with_any_chain() {
 fn work_on_a_record_is_bounded() {
     let doubling = schema(&chain(60, "{'allOf':[NEXT,NEXT]}", "{'type':'null'}"));
     assert!(fault(&doubling, "null").starts_with("the record needs more than 50256 steps"));
+    let searching = schema(&chain(11, "{'allOf':[NEXT,NEXT]}", "{'required':['last']}"));
+    let properties: String = (0..200).map(|it| format!("'{it}':0,")).collect();
+    assert!(fault(&searching, &format!("{{{properties}'last':0}}")).starts_with("the record needs more than"));
     let wide = schema("{'pattern':'(a{1,50}){1,100}b'}");
     assert!(fault(&wide, &format!("'{}'", "a".repeat(100_000))).starts_with("the record needs more than"));
     assert_eq!(fault(&schema("{'pattern':'^a{1,5000}$'}"), &format!("'{}'", "a".repeat(1_000))), "");

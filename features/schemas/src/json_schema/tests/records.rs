@@ -1,4 +1,5 @@
 use super::{fault, json, schema};
+use crate::typed::{Scalar, Shape};
 use crate::wire::Payload;
 
 /// Each row has a schema, records that pass, and records that fail. Spaces separate the records.
@@ -147,5 +148,15 @@ fn example_has_all_fields_in_their_order_and_is_valid() {
     ] {
         assert_eq!(schema(text).example(), json(expected));
         assert_eq!(fault(&schema(text), expected), "");
+    }
+}
+
+#[test]
+fn shape_is_that_of_the_only_type_besides_null() {
+    for (types, scalar) in
+        [("'integer'", Scalar::Long), ("['string','null']", Scalar::String), ("['string','integer']", Scalar::Json)]
+    {
+        let shape = schema(&format!("{{'type':{types}}}")).shape(Payload::new(b"1"));
+        assert_eq!(shape.unwrap(), Shape::Scalar(scalar), "{types}");
     }
 }

@@ -46,6 +46,13 @@ fn work_of_backtracking_is_bounded() {
 }
 
 #[test]
+fn large_count_needs_no_backtracking_beside_a_small_pattern() {
+    let schema = schema("{'allOf':[{'pattern':'a'},{'pattern':'^(?:a|aa){1,70}$'}]}");
+    let refusal = fault(&schema, &format!("'{}b'", "a".repeat(60)));
+    assert!(refusal.contains("does not satisfy"), "{refusal}");
+}
+
+#[test]
 fn both_engines_agree_on_random_patterns() {
     let parts = [
         "a", "é", ".", "[^a]", r"\b", r"\B", r"\d", "(", ")", "|", "^", "$", "a*", ".{0,70}", "){1,40}", "{", r"[\w-]",

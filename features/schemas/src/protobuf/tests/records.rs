@@ -2,6 +2,8 @@
 
 use super::{decode, delimited, encode, schema};
 use crate::Schema;
+use crate::typed::Token::{Group, Integer};
+use crate::typed::Tokens;
 use crate::wire::Payload;
 
 fn check(schema: &Schema, body: &[u8]) -> Result<(), String> {
@@ -176,4 +178,13 @@ fn fields_that_the_json_leaves_out_are_reported() {
     ] {
         assert_eq!(it.has_unknown_fields(Payload { indexes: Some(&[0]), body: &body }), expected, "{body:?}");
     }
+}
+
+#[test]
+fn repeated_field_is_read_as_a_list_even_if_it_is_absent() {
+    let schema = schema("message M { repeated int32 some = 1; repeated int32 none = 2; }");
+    let record = encode(&schema, r#"{"some":[7,8]}"#).unwrap();
+    let (payload, mut tokens) = (Payload::new(&record), Tokens::default());
+    schema.read(&schema.shape(payload).unwrap(), payload, &mut tokens).unwrap();
+    assert_eq!(tokens.list, [Group(2), Group(2), Integer(7), Integer(8), Group(0)]);
 }
