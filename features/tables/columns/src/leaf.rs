@@ -259,3 +259,16 @@ fn write<T: DataType>(
     let repetitions = (writer.get_descriptor().max_rep_level() > 0).then_some(repetitions);
     writer.write_batch(&values.collect::<Vec<_>>(), Some(definitions), repetitions).map(drop)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn decimal_of_more_than_16_bytes_is_refused_and_not_cut() {
+        let mut values = Values::Decimals(Vec::new());
+        assert!(values.push(Cell::Bytes(&[0xff; 16])));
+        assert!(!values.push(Cell::Bytes(&[1; 17])));
+        assert!(matches!(values, Values::Decimals(all) if all == [-1]));
+    }
+}
