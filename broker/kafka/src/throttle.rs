@@ -26,7 +26,7 @@ const URGENT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Longest time for which a fetch over its rate is held before it is answered without records. This paces the clients
 /// that ignore a throttle time, such as librdkafka, and the requests behind the fetch wait no longer than usual.
 pub(super) const FETCH_HOLD_MAX: Duration = Duration::from_millis(500);
-/// A fetch gets at most the bytes of so many seconds of its client's quota, as in Kafka.
+/// A fetch gets at most the bytes of so many seconds of its client's quota, as in Kafka, or of a space's rate.
 const FETCH_SECONDS_MAX: u64 = 10;
 /// Size below which a quota shortens no response.
 const FETCH_BYTES_MIN: usize = 256 << 10;
@@ -106,13 +106,6 @@ pub(super) fn produced(node: &Node, caller: &Caller, request: &ProduceRequest, b
     caller.load(&node.table, Usage::BytesIn, bytes, topics)
 }
 
-/// Returns the most bytes that a fetch may get if it asks for `asked`. The debt of a larger response would be forgiven.
-pub(super) fn fetch_bytes_max(caller: &Caller, asked: i32) -> usize {
-    let asked = usize::try_from(asked).unwrap_or_default();
-    let Some(rate) = caller.limit(Usage::BytesOut) else { return asked };
-    asked.min(usize::try_from(rate.saturating_mul(FETCH_SECONDS_MAX)).unwrap_or(usize::MAX).max(FETCH_BYTES_MIN))
-}
-
 /// Keeps the fetches of one connection within the client's quota and the rates of spaces.
 #[derive(Debug, Default)]
 pub(super) struct ReadPace {
@@ -126,6 +119,8 @@ struct ReadState {
     /// The topics for whose spaces the next fetch waits: those of the last response. `None` on a new connection, which
     /// waits for all that it asks for.
     unpaid: Option<Vec<TopicName>>,
+    /// The lowest rate among the spaces of the last response; before that, among those that the connection asks for.
+    space_rate: Option<u64>,
 }
 
 impl ReadPace {
@@ -140,11 +135,20 @@ impl ReadPace {
             }
             None => caller.load(&node.table, Usage::BytesOut, 0, asked.map(|topic| (topic, 0))),
         };
+        state.space_rate = load.lowest_space_rate().or(state.space_rate);
         let wait = state.turn.wait(caller.owed(&load), std::time::Instant::now());
         if wait.is_zero() {
             state.unpaid = Some(Vec::new());
         }
         wait
+    }
+
+    /// Returns the most bytes that a fetch may get if it asks for `asked`. The debt of a larger response would be
+    /// forgiven.
+    pub(super) fn bytes_max(&self, caller: &Caller, asked: i32) -> usize {
+        let (asked, space_rate) = (usize::try_from(asked).unwrap_or_default(), self.state.lock().space_rate);
+        let Some(rate) = caller.limit(Usage::BytesOut).into_iter().chain(space_rate).min() else { return asked };
+        asked.min(usize::try_from(rate.saturating_mul(FETCH_SECONDS_MAX)).unwrap_or(usize::MAX).max(FETCH_BYTES_MIN))
     }
 
     /// Charges a response, given the bytes of each of its topics. Returns how long the connection gets no records.
@@ -157,6 +161,7 @@ impl ReadPace {
         let load = caller.load(&node.table, Usage::BytesOut, sent.iter().map(|(_, bytes)| bytes).sum(), topics);
         let (pause, mut state) = (caller.charge(&load), self.state.lock());
         state.turn.pause(pause, std::time::Instant::now());
+        state.space_rate = load.lowest_space_rate();
         state.unpaid = Some(sent.into_iter().filter(|_| load.has_spaces()).map(|(topic, _)| topic).collect());
         pause
     }

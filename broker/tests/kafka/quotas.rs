@@ -180,6 +180,19 @@ async fn users_share_the_rates_of_a_space_and_strangers_take_nothing_of_them() {
 }
 
 #[tokio::test]
+async fn rate_of_a_space_shortens_a_fetch() {
+    let secured = started("connections", 10).await;
+    let mut ada = Client::certified(&secured, "ada").await;
+    for _ in 0..5 {
+        ada.call(9, &produce(100_000)).await;
+    }
+    create_space(&secured, pb::SpaceLimits { out_bytes_per_second: Some(1_000), ..Default::default() }).await;
+    let response = ada.call(12, &fetch_request("orders", Default::default())).await;
+    let bytes = response.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.len());
+    assert!((100_000..400_000).contains(&bytes), "{bytes}");
+}
+
+#[tokio::test]
 async fn mutations_over_the_quota_are_refused_or_paused_by_version() {
     let secured = started("controller_mutation_rate", 1).await;
     secured.add_acls(vec![allow("ada", AclOperation::All, ResourceType::Topic, "*")]).await;

@@ -29,7 +29,7 @@ use super::reading::{READ_COMMITTED, code, exceeds, known_epoch, partition_of};
 use crate::call::Call;
 use crate::cluster::current_leader;
 use crate::fetch_sessions::{Fetcher, partition_count};
-use crate::throttle::{FETCH_HOLD_MAX, fetch_bytes_max, throttle_ms, topic_ref};
+use crate::throttle::{FETCH_HOLD_MAX, throttle_ms, topic_ref};
 use crate::topic_names::TopicName;
 
 /// First `Fetch` version whose clients can read from followers (KIP-392).
@@ -143,7 +143,7 @@ fn check_again(call: &Call, tp: TopicPartition) -> Result<(), Error> {
 fn settings(call: &Call, request: &FetchRequest) -> PollSettings {
     PollSettings {
         bytes_min: usize::try_from(request.min_bytes).unwrap_or_default(),
-        bytes_max: fetch_bytes_max(&call.caller, request.max_bytes),
+        bytes_max: call.reads.bytes_max(&call.caller, request.max_bytes),
         wait_max: Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default()),
         committed: request.isolation_level == READ_COMMITTED,
         any_replica: call.version >= FOLLOWERS_SINCE,

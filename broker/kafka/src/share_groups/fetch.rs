@@ -26,7 +26,7 @@ use super::refusals::{Refused, check_group, session_key};
 use crate::call::Call;
 use crate::share::sessions::{CLOSES, OPENS, Refusal, Resumed, Session, SessionKey};
 use crate::share::worker::{Wanted, Worker};
-use crate::throttle::{FETCH_HOLD_MAX, fetch_bytes_max, throttle_ms};
+use crate::throttle::{FETCH_HOLD_MAX, throttle_ms};
 
 /// Maximum size of a response's records, unless a single record is larger.
 const BYTES_MAX: usize = 16 << 20;
@@ -75,7 +75,7 @@ async fn handled(call: &Call, request: &ShareFetchRequest) -> Result<ShareFetchR
             partitions,
             records,
             bytes_min: usize::try_from(request.min_bytes).unwrap_or_default(),
-            bytes_max: fetch_bytes_max(&call.caller, request.max_bytes).min(BYTES_MAX),
+            bytes_max: call.reads.bytes_max(&call.caller, request.max_bytes).min(BYTES_MAX),
             lock: queue.as_ref().map_or(Duration::ZERO, |queue| queue.settings.lock),
             until: Instant::now() + wait(request, session, &faults),
             stop: stop(call, interrupted),

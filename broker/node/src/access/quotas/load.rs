@@ -61,6 +61,11 @@ impl Load {
         !self.spaces.is_empty()
     }
 
+    /// Returns the lowest rate of the load's spaces, in bytes per second.
+    pub fn lowest_space_rate(&self) -> Option<u64> {
+        self.spaces.iter().map(|space| space.rate).min()
+    }
+
     /// Lets `bytes` of the load count against a space, which allows `rate` bytes per second.
     pub(in crate::access) fn add_space(&mut self, name: &str, rate: u64, bytes: usize) {
         match self.spaces.iter_mut().find(|space| space.name == name) {
