@@ -48,9 +48,10 @@ const REFUSAL: &str = "For more information, try '--help'";
 /// Makes one word of a documented command runnable: strips the brackets around optional arguments, and replaces a
 /// placeholder such as `ID` by `1`. Returns `None` if nothing is left of the word.
 fn filled_in(word: &str) -> Option<String> {
+    let is_quoted_nothing = word.is_empty();
     let word = word.trim_start_matches('[').trim_end_matches("...").trim_end_matches(']');
     let value = if is_placeholder(word) { "1" } else { word };
-    (!value.is_empty()).then(|| value.to_owned())
+    (is_quoted_nothing || !value.is_empty()).then(|| value.to_owned())
 }
 
 /// Returns the arguments of all `flowstone` commands in the documentation, each with the pages that contain it.
