@@ -169,6 +169,17 @@ async fn send(call: &Call, records: Vec<Parsed>) -> Result<(Results, Warning), F
         return Err(Failure::new(ErrorCode::UnknownPartition, message));
     }
     let producer = producer(&connected, call.shared.limits.request_bytes).await?;
+    let (results, warning) = send_with(producer, topic, &records).await;
+
+    // The producer outlives requests, so it may still have known a deleted topic of this name.
+    let is_unknown = |result: &Result<_, Error>| result.as_ref().is_err_and(|it| it.code() == ErrorCode::UnknownTopic);
+    if results.iter().all(is_unknown) && connected.client.partition_count(topic).await.is_ok() {
+        return Ok(send_with(producer, topic, &records).await);
+    }
+    Ok((results, warning))
+}
+
+async fn send_with(producer: &Producer, topic: &str, records: &[Parsed]) -> (Results, Warning) {
     let (total, mut acks, mut refusal) = (records.len(), Vec::with_capacity(records.len()), None);
     for record in records {
         match producer.send(to_record(topic, record)).await {
@@ -193,7 +204,7 @@ async fn send(call: &Call, records: Vec<Parsed>) -> Result<(Results, Warning), F
     if let Some(error) = refusal {
         results.resize(total, Err(error));
     }
-    Ok((results, acks.iter().find_map(|ack| ack.warning()).map(str::to_owned)))
+    (results, acks.iter().find_map(|ack| ack.warning()).map(str::to_owned))
 }
 
 async fn producer(connected: &Connected, request_bytes: usize) -> Result<&Producer, Error> {
@@ -211,15 +222,15 @@ async fn producer(connected: &Connected, request_bytes: usize) -> Result<&Produc
     connected.producer.0.get_or_try_init(build).await
 }
 
-fn to_record(topic: &str, parsed: Parsed) -> Record<'_> {
-    let mut record = Record::to(topic).key(parsed.key).value(parsed.value);
+fn to_record<'a>(topic: &'a str, parsed: &Parsed) -> Record<'a> {
+    let mut record = Record::to(topic).key(parsed.key.clone()).value(parsed.value.clone());
     if let Some(partition) = parsed.partition {
         record = record.partition(partition);
     }
     if let Some(ms) = parsed.timestamp {
         record = record.timestamp_millis(ms);
     }
-    parsed.headers.into_iter().fold(record, |record, (key, value)| record.header(key, value))
+    parsed.headers.iter().cloned().fold(record, |record, (key, value)| record.header(key, value))
 }
 
 impl From<&RecordMetadata> for Stored {
