@@ -141,8 +141,8 @@ pub(crate) fn parse_prefix(text: &str) -> Result<String, String> {
 
 /// Checks only the form of a rule. The brokers know the keys and their values.
 pub(crate) fn parse_rule(text: &str) -> Result<String, String> {
-    if text.contains('=') {
-        return Ok(text.to_owned());
+    if let Some((key, value)) = text.split_once('=') {
+        return Ok(format!("{}={value}", key.to_ascii_lowercase()));
     }
     // A shell takes `>` and `<` for a redirection, and passes on only the key.
     Err("write KEY=VALUE, KEY<=VALUE or KEY>=VALUE in quotes, as in 'replicas>=3'".to_owned())
