@@ -29,6 +29,16 @@ fn time_ms(object: &Value, field: &str) -> i64 {
 }
 
 #[tokio::test]
+async fn write_right_after_a_topic_is_created_again_reaches_the_new_one() {
+    let cluster = Cluster::start(&[]);
+    let api = cluster.api(1);
+    for _ in 0..20 {
+        create_orders(&api, "x").await;
+        api.delete("topics/orders?now=true").await.ok();
+    }
+}
+
+#[tokio::test]
 async fn deleted_topics_of_one_name_are_listed_and_chosen_by_id() {
     let cluster = keeping_cluster().await;
     let api = cluster.api(1);
