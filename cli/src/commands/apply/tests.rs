@@ -130,7 +130,7 @@ fn only_pruned_kinds_are_removed() {
             diff.deleted_spaces.len(),
         ]
     };
-    let (unpruned, all) = (compared(file, SAMPLE, &[]), [1, 2, 1, 3, 8, 4, 2, 2]);
+    let (unpruned, all) = (compared(file, SAMPLE, &[]), [1, 2, 1, 3, 8, 6, 2, 2]);
     assert_eq!(removed(&unpruned), [0; 8]);
     assert_eq!(Vec::from_iter(unpruned.kept.into_values()), all);
     for (at, kind) in Prune::value_variants().iter().enumerate() {
