@@ -23,7 +23,7 @@ pub use self::copy::CopyPlan;
 pub use self::fill::{Fill, Measured};
 pub use self::in_force::SpacesInForce;
 pub use self::rule::{Rule, TopicShape};
-pub use self::space::Space;
+pub use self::space::{Space, show_size};
 pub use self::table::{SPACES_MAX, Spaces, unknown_space};
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use flowstone_protocol::pb::AclOperation::Read;
 use flowstone_protocol::pb::admin_client::AdminClient;
 use flowstone_protocol::pb::mirrors_client::MirrorsClient;
+use flowstone_protocol::pb::queues_client::QueuesClient;
 use flowstone_protocol::pb::security_client::SecurityClient;
 use flowstone_protocol::pb::spaces_client::SpacesClient;
 use flowstone_protocol::{Error, ErrorCode, pb};
@@ -65,6 +66,53 @@ async fn owner_manages_its_space_and_reaches_no_other() {
     assert_eq!(listed.spaces[0].reached, [i32::from(pb::SpaceLimit::Partitions)]);
     let foreign = spaces.describe_space(pb::DescribeSpaceRequest { name: "pay".into() }).await;
     assert_refused(answer(foreign), ErrorCode::UnknownSpace, "`pay`");
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn owner_cannot_grow_a_mirror_topic_beyond_its_limit() {
+    let secured = Secured::start(&[]).await;
+    let limits = pb::SpaceLimits { partitions: Some(2), ..Default::default() };
+    create_space(secured.local.clone(), "ads", limits).await.expect("created");
+    let source = Some(pb::MirrorSource { cluster_id: "far".into(), topic: "t".into(), topic_id: vec![7; 16].into() });
+    let (mirror, name) = ("m".to_owned(), "ads.copy".to_owned());
+    let copy = pb::CreateMirrorTopicRequest { mirror, source, name, partitions: 1, ..Default::default() };
+    MirrorsClient::new(secured.local.clone()).create_mirror_topic(copy).await.expect("created");
+
+    let growth = |partitions| pb::AlterTopicRequest { name: "ads.copy".into(), partitions, ..Default::default() };
+    let mut owner = AdminClient::new(secured.channel(Some("ads")).await);
+    owner.alter_topic(growth(2)).await.expect("within the limit");
+    assert_refused(answer(owner.alter_topic(growth(3)).await), ErrorCode::PermissionDenied, "above its partitions");
+    AdminClient::new(secured.local.clone()).alter_topic(growth(3)).await.expect("an administrator may");
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_cannot_take_a_deleted_topic_or_queue_out_of_its_space() {
+    let secured = Secured::start(&[]).await;
+    let window = pb::AlterClusterConfigRequest { set: entries(&[("undelete.window", "1d")]), ..Default::default() };
+    AdminClient::new(secured.local.clone()).alter_cluster_config(window).await.expect("set");
+    let shared = [pb::ResourceType::Topic, pb::ResourceType::Group].map(|kind| allow("pay", Read, kind, "ads.clicks"));
+    secured.add_acls(shared.to_vec()).await;
+    let created = create_space(secured.local.clone(), "ads", pb::SpaceLimits::default()).await.expect("created");
+    assert!(created.warnings.iter().any(|warning| warning.contains("2 ACL(s) already apply")), "{created:?}");
+    create_space(secured.local.clone(), "pay", pb::SpaceLimits::default()).await.expect("created");
+    let (ads, pay) = (secured.channel(Some("ads")).await, secured.channel(Some("pay")).await);
+    create_topic(&ads, "ads.clicks").await.expect("created");
+    let mut owner = AdminClient::new(ads);
+    owner.delete_topic(pb::DeleteTopicRequest { name: "ads.clicks".into(), now: false }).await.expect("deleted");
+
+    let topic_as = |name: &str| pb::UndeleteTopicRequest {
+        name: "ads.clicks".into(),
+        new_name: name.into(),
+        ..Default::default()
+    };
+    let taken = AdminClient::new(pay.clone()).undelete_topic(topic_as("pay.mine")).await;
+    assert_refused(answer(taken), ErrorCode::PermissionDenied, "outside the space `ads`");
+    let queue = pb::UndeleteQueueRequest { name: "ads.clicks".into(), id: 0, new_name: "pay.mine".into() };
+    let taken = QueuesClient::new(pay).undelete_queue(queue).await;
+    assert_refused(answer(taken), ErrorCode::PermissionDenied, "outside the space `ads`");
+    owner.undelete_topic(topic_as("ads.old")).await.expect("back");
     secured.stop().await;
 }
 

@@ -52,6 +52,10 @@ fn owner_may_do_everything_in_its_space_that_is_not_denied() {
         ("oli", Resource::Topic("misc"), true),
         ("oli", Resource::Topic("ads.clicks"), false),
         ("oli", Resource::Topic("__audit"), false),
+        // The cluster has not created these two yet.
+        ("oli", Resource::Topic("__schemas"), false),
+        ("oli", Resource::Topic("__usage"), false),
+        ("oli", Resource::Topic("_schemas"), true),
         ("oli", Resource::Cluster, false),
         // This is the subject of the topic `pay`.
         ("oli", Resource::Subject("pay-value"), true),
@@ -78,7 +82,6 @@ fn owner_changes_only_the_acls_that_lie_wholly_in_its_space() {
         ("ada", acl(Topic, "*", false), DENIED),
         ("ada", acl(Topic, "pay-orders", false), DENIED),
         ("ada", acl(Whole, "", false), DENIED),
-        ("ada", pb::Acl { principal: "User:ANONYMOUS".into(), ..acl(Topic, "ads.clicks", false) }, DENIED),
         ("pam", acl(Topic, "pay-", true), None),
         ("pam", acl(Subject, "pay-", true), DENIED),
         ("oli", acl(Topic, "ads", false), None),
@@ -87,6 +90,10 @@ fn owner_changes_only_the_acls_that_lie_wholly_in_its_space() {
         ("oli", acl(Topic, "ads.", true), DENIED),
         ("oli", acl(Group, "*", false), DENIED),
         ("oli", acl(Topic, "__audit", false), DENIED),
+        ("oli", acl(Topic, "__schemas", false), DENIED),
+        ("oli", acl(Topic, "__usage", false), DENIED),
+        ("oli", acl(Topic, "__", true), DENIED),
+        ("oli", acl(Topic, "_confluent", true), None),
         ("oli", pb::Acl { denies: true, ..acl(Topic, "_", true) }, DENIED),
         ("oli", acl(Whole, "", false), DENIED),
         ("bob", acl(Topic, "misc", false), DENIED),
@@ -94,6 +101,11 @@ fn owner_changes_only_the_acls_that_lie_wholly_in_its_space() {
         assert_eq!(change(&mut cluster, user, vec![acl.clone()], Vec::new()), expected, "{user} {acl:?}");
         assert_eq!(change(&mut cluster, user, Vec::new(), vec![acl]), expected, "{user}");
     }
+    // An owner may close the door to clients without a login, but not open it.
+    let anonymous = || vec![pb::Acl { principal: "User:ANONYMOUS".into(), ..acl(Topic, "ads.clicks", false) }];
+    assert_eq!(change(&mut cluster, "ada", anonymous(), Vec::new()), DENIED);
+    cluster.acls(&anonymous(), &[]).expect("added");
+    assert_eq!(change(&mut cluster, "ada", Vec::new(), anonymous()), None);
     assert_eq!(cluster.rules().acls().count(), 0);
 }
 
@@ -110,6 +122,18 @@ fn owner_removes_its_own_denial_until_an_administrator_repeats_it() {
     assert_eq!(change(&mut cluster, "ada", denial(), Vec::new()), None);
     cluster.table = cluster.restored();
     assert_eq!(change(&mut cluster, "ada", Vec::new(), denial()), DENIED);
+}
+
+#[test]
+fn acls_that_a_new_space_inherits_are_found() {
+    let mut cluster = shared();
+    let denial = |name| pb::Acl { denies: true, ..acl(Topic, name, true) };
+    let left = vec![acl(Topic, "new.", true), acl(Topic, "ne", true), denial("n"), denial("news")];
+    assert_eq!(change(&mut cluster, "oli", left, Vec::new()), None);
+    let mut within: Vec<_> = cluster.rules().acls_within("new.").map(|acl| acl.name.as_str()).collect();
+    within.sort_unstable();
+    assert_eq!(within, ["n", "new."]);
+    assert_eq!(cluster.rules().acls_reaching_into("new.").map(|acl| acl.name.as_str()).collect::<Vec<_>>(), ["ne"]);
 }
 
 #[test]

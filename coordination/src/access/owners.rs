@@ -6,6 +6,7 @@ use super::acl::{Acl, WILDCARD};
 use super::names::{ANONYMOUS, ROLE};
 use super::resource::Resource;
 use super::rules::{AccessRules, Owner};
+use crate::internal_topics::{InternalTopic, USAGE_TOPIC};
 
 /// Number of ACLs in a space from which its owner can add no more. Without it, one owner could use up the cluster's.
 pub(super) const SPACE_ACLS_MAX: usize = 1_000;
@@ -92,6 +93,13 @@ impl AccessRules {
         self.acls().filter(move |acl| !acl.denies && is_wider(acl))
     }
 
+    /// Returns the other ACLs that apply to names with `prefix`: those that lie within it, and wider denials.
+    pub fn acls_within<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Acl> {
+        let is_wider =
+            move |acl: &Acl| if acl.is_prefix { prefix.starts_with(&acl.name) } else { acl.name == WILDCARD };
+        self.acls().filter(move |acl| acl.name.starts_with(prefix) || (acl.denies && is_wider(acl)))
+    }
+
     fn check_owns_acl(&self, principals: &[String], acl: &Acl) -> Result<(), Error> {
         match self.owns_acl(principals, acl) {
             true => Ok(()),
@@ -111,7 +119,8 @@ impl AccessRules {
     fn owner_of(&self, resource: Resource<'_>) -> Option<&Owner> {
         let resource = resource.topic_of_subject().map_or(resource, Resource::Topic);
         let name = resource.to_pb().1;
-        if name.is_empty() || self.is_internal(resource) {
+        let is_awaited = matches!(resource, Resource::Topic(_)) && awaited_topics().contains(&name);
+        if name.is_empty() || is_awaited || self.is_internal(resource) {
             return None;
         }
         self.owners.of(name).map(|(_, owner)| owner)
@@ -125,9 +134,10 @@ impl AccessRules {
         let (_, owner) = self.owners.of_all(name)?;
         let stays_inside = match acl.resource_type {
             // Only a prefix that denies applies to internal topics.
-            pb::ResourceType::Topic => {
-                !(acl.denies && (name.starts_with(INTERNAL_PREFIX) || INTERNAL_PREFIX.starts_with(name)))
+            pb::ResourceType::Topic if acl.denies => {
+                !(name.starts_with(INTERNAL_PREFIX) || INTERNAL_PREFIX.starts_with(name))
             }
+            pb::ResourceType::Topic => !awaited_topics().iter().any(|topic| topic.starts_with(name)),
             pb::ResourceType::Subject => {
                 subjects_of_shorter_topics(name).all(|it| self.owner_of(Resource::Subject(&it)) == Some(owner))
             }
@@ -136,6 +146,12 @@ impl AccessRules {
         };
         stays_inside.then_some(owner)
     }
+}
+
+/// Returns the names that are internal only once the cluster has created their topics. Nobody owns them before that
+/// either: an owner could take the name, or leave an ACL that opens the topic later.
+fn awaited_topics() -> [&'static str; 2] {
+    [InternalTopic::Schemas.name(), USAGE_TOPIC]
 }
 
 /// Returns the subjects that begin with `prefix` although their topics do not: `ads-` has `ads-key` of the topic `ads`.

@@ -97,13 +97,32 @@ fn demand(
         Some("id" | "full") => own,
         _ => (get(confluent) == Some("true")).then_some(confluent)?,
     };
-    let position = |key, names: [&str; 3]| names.iter().position(|name| get(key) == Some(name));
-    let subjects = match position(strategy, STRATEGIES).or_else(|| position(SUBJECTS, SUBJECTS_NAMES)) {
-        Some(1) => Subjects::Record,
-        Some(2) => Subjects::TopicRecord,
+    let subjects = match subjects_position(settings, strategy) {
+        1 => Subjects::Record,
+        2 => Subjects::TopicRecord,
         _ => Subjects::Topic,
     };
     Some(Demand { decodes: get(own) == Some("full"), checks_formats: get(FORMATS) == Some("check"), subjects, setting })
+}
+
+/// Returns the value that takes effect for `key`, which is one of the three settings of subjects. If keys and values
+/// differ, [`SUBJECTS`] has both, with a comma between them.
+pub(crate) fn subjects_in_effect(settings: &BTreeMap<String, String>, key: &str) -> String {
+    if key != SUBJECTS {
+        return STRATEGIES[subjects_position(settings, key)].to_owned();
+    }
+    let [of_keys, of_values] =
+        [CONFLUENT_KEY_SUBJECTS, CONFLUENT_VALUE_SUBJECTS].map(|it| SUBJECTS_NAMES[subjects_position(settings, it)]);
+    if of_keys == of_values { of_keys.to_owned() } else { format!("{of_keys},{of_values}") }
+}
+
+/// Returns a position in [`SUBJECTS_NAMES`] and [`STRATEGIES`]. Confluent's setting `strategy` replaces Flowstone's.
+fn subjects_position(settings: &BTreeMap<String, String>, strategy: &str) -> usize {
+    let position = |key: &str, names: [&str; 3]| {
+        let value = settings.get(key)?;
+        names.iter().position(|name| name == value)
+    };
+    position(strategy, STRATEGIES).or_else(|| position(SUBJECTS, SUBJECTS_NAMES)).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use flowstone_protocol::{Error, ErrorCode};
 
 use crate::config::archive::{AS_RETENTION, ENABLE, LOCAL_BYTES, LOCAL_MS};
 use crate::config::topic::{self, TopicOverrides};
+use crate::config::validation::{CONFLUENT_KEY_SUBJECTS, CONFLUENT_VALUE_SUBJECTS, SUBJECTS, subjects_in_effect};
 
 const REPLICAS: &str = "replicas";
 const PARTITIONS: &str = "partitions";
@@ -58,6 +59,7 @@ impl TopicShape<'_> {
             LOCAL_MS if value == AS_RETENTION => self.setting(RETENTION_MS),
             LOCAL_BYTES if value == AS_RETENTION => self.setting(RETENTION_BYTES),
             ENABLE => topic::is_archived(self.defaults, self.overrides).to_string(),
+            SUBJECTS | CONFLUENT_KEY_SUBJECTS | CONFLUENT_VALUE_SUBJECTS => subjects_in_effect(self.overrides, key),
             _ => value.to_owned(),
         }
     }

@@ -6,6 +6,7 @@ use flowstone_protocol::{Error, ErrorCode, pb};
 use super::fill::Fill;
 use super::rule::Rule;
 use crate::access::{ANONYMOUS, check_principal};
+use crate::config::units::show_bytes;
 
 /// Maximum length of a space's name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
@@ -122,7 +123,7 @@ impl Space {
         let text = format!(
             "space `{name}` is full: its topics have reached its limit of {} on the disks; trim or delete topics, or \
              ask an administrator for more: `flowstone space describe {name}`",
-            crate::config::units::show_bytes(limit)
+            show_size(limit)
         );
         Err(Error::new(ErrorCode::SpaceFull, text))
     }
@@ -148,6 +149,16 @@ impl Space {
             transactional_ids: record.has_all_transactional_ids,
         };
         Some(Self { name, prefix, owner, limits: limits.unwrap_or_default(), rules, fill, mirror: record.mirror })
+    }
+}
+
+/// Formats disk space for a message. It is rounded, unless it is a whole number of MiB.
+pub fn show_size(bytes: u64) -> String {
+    let units = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)];
+    match units.into_iter().find(|(_, factor)| bytes as f64 >= *factor) {
+        Some(_) if bytes.is_multiple_of(1 << 20) => show_bytes(bytes),
+        Some((unit, factor)) => format!("{:.1} {unit}", bytes as f64 / factor),
+        None => format!("{bytes} bytes"),
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flowstone_protocol::{ErrorCode, pb};
 
-use super::{CopyPlan, Fill, Measured, Rule, Space, Spaces, SpacesInForce, TopicShape};
+use super::{CopyPlan, Fill, Measured, Rule, Space, Spaces, SpacesInForce, TopicShape, show_size};
 use crate::config::topic::TopicOverrides;
 
 fn wanted(name: &str, prefix: &str) -> pb::Space {
@@ -62,6 +62,10 @@ fn rule_reads_the_value_in_effect() {
     let unarchived = [("remote.storage.enable", "true"), ("remote.log.copy.disable", "true")];
     assert_eq!(broken("remote.storage.enable=true", &unarchived), is("false"));
     assert_eq!(broken("flowstone.protected=true", &[]), is("false"));
+    let by_record =
+        [("confluent.value.subject.name.strategy", "io.confluent.kafka.serializers.subject.RecordNameStrategy")];
+    assert_eq!(broken("flowstone.schema.subjects=topic", &[]), None);
+    assert_eq!(broken("flowstone.schema.subjects=topic", &by_record), is("topic,record"));
     assert_eq!((broken("replicas>=3", &[]), broken("replicas<=2", &[])), (is("2"), is("3")));
     assert_eq!((broken("partitions<=4", &[]), broken("partitions<=3", &[])), (None, is("4")));
 }
@@ -80,6 +84,12 @@ fn topic_that_breaks_a_rule_may_stay_or_come_closer() {
         let broken = rule.broken_anew(Some(&shape(&none, &old)), &shape(&none, &new));
         assert_eq!(broken.is_some(), is_refused, "{before} to {after}");
     }
+}
+
+#[test]
+fn size_has_a_unit() {
+    let shown = [0, 20_000, 1 << 30, 2_100_001_000_000].map(show_size);
+    assert_eq!(shown, ["0 bytes", "20.0 kB", "1 GiB", "2.1 TB"]);
 }
 
 #[test]

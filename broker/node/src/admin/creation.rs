@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 
 use super::describe::{described, well_named};
 use super::odd_answer;
+use super::ownership::check_may_outgrow_space;
 use super::topics::{FOLLOW_UP_MAX, fresh_id, sent_id, served, warn_of_few_replicas};
 use crate::access::{Caller, Operation, Resource};
 use crate::cluster::broker_calls::{self as calls, Runs};
@@ -100,6 +101,7 @@ pub async fn add_partitions(
 ) -> Result<pb::TopicDescription, Error> {
     well_named(&request.name)?;
     caller.check_change(Operation::Alter, Resource::Topic(&request.name), &request)?;
+    check_may_outgrow_space(node, caller, &request.name, request.total)?;
     node.control.run(node, caller, calls::AddTopicPartitions(request)).await
 }
 

@@ -1,4 +1,5 @@
-//! The rights over ACLs of a caller who owns a space, and lacks the permission on the cluster.
+//! The rights over ACLs of a caller who owns a space, and lacks the permission on the cluster. Also the calls that need
+//! a further permission because of a space.
 
 use std::sync::Arc;
 
@@ -7,6 +8,43 @@ use flowstone_protocol::{Error, pb};
 
 use crate::access::{Caller, Operation, Resource};
 use crate::node::Node;
+
+/// Checks that the caller may bring back the deleted topic or queue `old` under `new_name`. If that lies outside its
+/// space, the space loses it for good. So the permission to read, which a team gives to others, is not enough.
+///
+/// # Errors
+/// `PERMISSION_DENIED`.
+pub fn check_may_leave_space(node: &Node, caller: &Caller, old: Resource<'_>, new_name: &str) -> Result<(), Error> {
+    let left = node.table.with(|table| {
+        let space = table.spaces().of(old.to_pb().1)?;
+        table.spaces().of(new_name).is_none_or(|new| new.name != space.name).then(|| space.name.clone())
+    });
+    let Some(space) = left else { return Ok(()) };
+    caller.check(Operation::Delete, old).map_err(|mut denial| {
+        denial.message = format!("the new name lies outside the space `{space}`, and {}", denial.message);
+        denial
+    })
+}
+
+/// Checks that the caller may give the topic `name` a `total` of partitions. The controller refuses no mirror topic, so
+/// it takes more than owning the space to let one grow beyond the space's limit.
+///
+/// # Errors
+/// `PERMISSION_DENIED`.
+pub(super) fn check_may_outgrow_space(node: &Node, caller: &Caller, name: &str, total: i32) -> Result<(), Error> {
+    let outgrown = node.table.with(|table| {
+        let topic = table.topic_named(name).filter(|topic| topic.live_mirror().is_some())?;
+        let added = u64::try_from(total).ok()?.saturating_sub(topic.partitions.len() as u64);
+        let space = table.space_of_topic(name).filter(|_| added > 0)?;
+        (table.partitions_in(space) + added > space.limits.partitions?).then(|| space.name.clone())
+    });
+    let Some(space) = outgrown else { return Ok(()) };
+    caller.check(Operation::Create, Resource::Cluster).map_err(|mut denial| {
+        denial.message =
+            format!("the mirror topic would bring space `{space}` above its partitions, and {}", denial.message);
+        denial
+    })
+}
 
 /// A caller who is confined to its spaces, with the rules of one moment. The controller checks each change again.
 #[derive(Debug)]

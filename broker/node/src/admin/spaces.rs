@@ -8,12 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flowstone_coordination::access::Mode;
-use flowstone_coordination::config::units::show_bytes;
 use flowstone_coordination::metadata::commands::{
     MetadataCommand, SpaceCommand, altered_space, copied_spaces, created_space,
 };
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_coordination::spaces::{Space, unknown_space};
+use flowstone_coordination::spaces::{Space, show_size, unknown_space};
 use flowstone_protocol::{Error, pb};
 use futures::future::BoxFuture;
 
@@ -214,6 +213,13 @@ async fn outcome(node: &Node, before: &MetadataTable, space: Space) -> (Option<p
         let number = wider.len();
         warnings.push(format!("{number} ACL(s) for wider names also allow access to the space, such as: {first}"));
     }
+    // The owner of the empty prefix may have left them for names that it has had until now.
+    let has_new_names = before.spaces().named(&space.name).is_none_or(|old| old.prefix != space.prefix);
+    let older: Vec<_> = table.access().acls_within(&space.prefix).collect();
+    if let Some(first) = older.first().filter(|_| has_new_names && !space.prefix.is_empty()) {
+        let number = older.len();
+        warnings.push(format!("{number} ACL(s) already apply to names of the space, and stay, such as: {first}"));
+    }
     (Some(described_whole(node, &table, &Arc::new(space), &count).await), warnings)
 }
 
@@ -268,7 +274,7 @@ fn beyond_disks(table: &MetadataTable, count: &Count) -> Option<String> {
     let disks = count.disks_bytes.filter(|disks| promised > *disks)?;
     Some(format!(
         "the spaces may take {} together, and the brokers' disks have {}; a disk can fill before any space does",
-        show_bytes(promised),
-        show_bytes(disks >> 20 << 20)
+        show_size(promised),
+        show_size(disks)
     ))
 }

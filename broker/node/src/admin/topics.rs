@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 
 use super::describe::{describe, described, named, well_named};
 use super::odd_answer;
+use super::ownership::check_may_outgrow_space;
 use super::protection::{check_copier, check_settings_change};
 use crate::access::{Caller, Operation, Resource};
 use crate::cluster::broker_calls::{self as calls, Runs, send_for};
@@ -146,6 +147,7 @@ pub fn alter<'a>(
         well_named(&request.name)?;
         if request.partitions != 0 {
             caller.check_change(Operation::Alter, Resource::Topic(&request.name), &request)?;
+            check_may_outgrow_space(node, caller, &request.name, request.partitions)?;
         }
         if !request.set.is_empty() || !request.unset.is_empty() {
             check_settings_change(caller, &request, &request)?;

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::deleted::{Survey, find, listed, show_id};
 use super::describe::well_named;
+use super::ownership::check_may_leave_space;
 use super::partitions::EMPTY_LOG;
 use super::recovery::BEST_SURVIVOR;
 use super::topics::{refuse_internal_look, sent_id};
@@ -40,6 +41,7 @@ pub fn undelete<'a>(
         }
         check_request(caller, &request)?;
         node.control.caught_up().await?;
+        check_may_leave_space(node, caller, Resource::Topic(&request.name), &request.new_name)?;
         let mut incomplete = Vec::new();
         let mut at_deletion = None;
         if let Some(topic) = returned(node, &request) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::admin::ownership::check_may_leave_space;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::commands::unknown_deleted_queue;
 use flowstone_coordination::metadata::queues::DeletedQueue;
@@ -42,6 +43,7 @@ pub fn undelete<'a>(
         caller.check(Operation::Read, Resource::Group(&request.name))?;
         caller.check_change(Operation::AlterConfigs, Resource::Group(name), &request)?;
         prepare(node).await?;
+        check_may_leave_space(node, caller, Resource::Group(&request.name), name)?;
         let is_repeated = controller::find(node, name).is_ok_and(|queue| queue.id.0 == request.id);
         if !is_repeated {
             let deleted = find(node, &request.name, request.id)?.swap_remove(0);
