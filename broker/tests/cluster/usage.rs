@@ -110,17 +110,13 @@ async fn bytes_of_a_space_stay_in_the_metrics_after_its_topic_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn figures_stay_in_memory_below_level_6_and_if_a_user_has_the_name() {
-    let mut taken = single::World::new().await;
-    taken.create("__usage", 1).await;
-    let older = single::World::of_release(5).await;
-    for (mut world, code) in [(taken, ErrorCode::TopicAlreadyExists), (older, ErrorCode::Unsupported)] {
-        let (topic, written) = (world.create("orders", 1).await, batch(&["x"]));
-        world.produce(&topic, 0, written.clone()).await.expect("stored");
-        assert_eq!(world.broker.store_usage().await.map_err(|error| error.code), Err(code));
-        assert_eq!(bytes_of(&world.broker, "orders").await, written.len() as u64);
-        world.stop().await;
-    }
+async fn figures_stay_in_memory_below_level_6() {
+    let mut world = single::World::of_release(5).await;
+    let (topic, written) = (world.create("orders", 1).await, batch(&["x"]));
+    world.produce(&topic, 0, written.clone()).await.expect("stored");
+    assert_eq!(world.broker.store_usage().await.map_err(|error| error.code), Err(ErrorCode::Unsupported));
+    assert_eq!(bytes_of(&world.broker, "orders").await, written.len() as u64);
+    world.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

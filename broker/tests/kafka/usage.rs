@@ -1,5 +1,6 @@
 //! Tests that Kafka's clients are counted under their user and client id, and that their connections are listed.
 
+use flowstone_protocol::ErrorCode;
 use flowstone_protocol::pb::usage_client::UsageClient;
 use flowstone_protocol::pb::{self, AclOperation, ClientActivity, ResourceType};
 
@@ -7,6 +8,7 @@ use crate::kafka::client::{Client, produce_request};
 use crate::kafka::membership::{started, subscribing};
 use crate::kafka::secured::allow;
 use crate::kafka::secured_client::{create_topic, fetch_request, start_secured};
+use crate::kafka::topics::{counted, create};
 use crate::kafka::world::{batch, channel, until};
 
 #[tokio::test]
@@ -57,4 +59,16 @@ async fn member_of_a_group_uses_its_topic_without_fetching() {
         if answer.topics[0].verdict() == pb::TopicUseVerdict::Used { Ok(()) } else { Err(format!("{answer:?}")) }
     })
     .await;
+}
+
+/// Only Kafka's port lets a user create a topic with this name.
+#[tokio::test]
+async fn figures_stay_in_memory_if_a_user_has_the_name() {
+    let (mut world, topic, mut client) = started(&[]).await;
+    create(&mut client, counted("__usage", 1, 1)).await;
+    world.produce(&topic, 0, batch(&["x"])).await.expect("stored");
+    assert_eq!(world.broker.store_usage().await.map_err(|error| error.code), Err(ErrorCode::TopicAlreadyExists));
+    let request = pb::ListTopicClientsRequest { topics: vec![topic.name], window_ms: 0 };
+    let listed = UsageClient::new(channel(&world.broker).await).list_topic_clients(request).await.expect("listed");
+    assert_eq!(listed.into_inner().clients.len(), 1);
 }
