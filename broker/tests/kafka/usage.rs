@@ -26,8 +26,12 @@ async fn clients_are_counted_and_their_connections_are_listed_until_they_close()
     let mut seen =
         Vec::from_iter(clients.iter().map(|it| (&*it.principal, &*it.client_id, it.activity(), it.bytes > 0)));
     seen.sort_unstable();
-    let expected =
-        [("User:ada", "test", ClientActivity::Writes, true), ("User:bob", "test", ClientActivity::Reads, true)];
+    // `create_topic` has waited for a leader by fetching.
+    let expected = [
+        ("User:ada", "test", ClientActivity::Writes, true),
+        ("User:bob", "test", ClientActivity::Reads, true),
+        ("User:root", "test", ClientActivity::Reads, false),
+    ];
     assert_eq!(seen, expected);
 
     let mut as_bob = UsageClient::new(secured.channel(Some("bob")).await);
