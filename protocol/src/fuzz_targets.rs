@@ -171,6 +171,11 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         DescribeCopiesRequest, RegisterMirrorRequest, ForgetMirrorRequest, ReadErasuresRequest, RepeatErasuresRequest,
         GetErasureProgressRequest, MarkDeletedTopicsRequest, ListGoneTopicsRequest, OrderErasureRequest,
         ReadErasureOrderRequest,
+        // Spaces
+        CreateSpaceRequest, AlterSpaceRequest, DeleteSpaceRequest, ListSpacesRequest, DescribeSpaceRequest,
+        CopySpacesRequest,
+        // Usage
+        ListTopicClientsRequest, ListTopicUseRequest, SumSpaceUsageRequest, ListConnectionsRequest,
     }
     peer {
         HelloRequest, StreamMessage, PullRequest, RegisterRequest, BrokerHeartbeatRequest, ForwardRequest, ReportRequest,
