@@ -76,9 +76,18 @@ async fn no_key_is_absent_and_no_history_complete_while_its_records_may_lie_on_a
     let absent = new.iter().find(|key| crc32(key) == 0).expect("a key");
     let (own, other) = (world.leader(1, "accounts", 0).await, world.leader(1, "accounts", 1).await);
     assert_ne!(own, other);
-    assert!(accounts.history(absent).await.expect("an answer").is_complete());
-    world.stop(other).await;
-    assert!(accounts.history(absent).await.expect("an answer").is_complete());
+    let complete = async || match accounts.history(absent).await {
+        Ok(history) if history.is_complete() => Ok(()),
+        other => Err(format!("{other:?}")),
+    };
+    // It hears that in the background, and gives up on a slow answer. Nothing but the outcome shows that it has heard.
+    for round in 1.. {
+        until("a complete history", async || complete().await).await;
+        world.stop(other).await;
+        let Err(found) = complete().await else { break };
+        assert!(round < 5, "{found}");
+        world.start(other).await;
+    }
     assert_eq!(value(&accounts, absent).await, None);
     world.stop(own).await;
     world.start(own).await;

@@ -123,7 +123,7 @@ async fn produce_one(channel: &Channel, topic: &Topic) -> u32 {
 
 /// Reads the first records of `topic` on a stream of its own. Returns the reported throttle time.
 async fn fetch_one(channel: &Channel, topic: &Topic, client_id: &'static str) -> u32 {
-    let request = pb::FetchRequest { set: vec![position(0, topic, 0, 1)], remove: vec![], credit_bytes: 1 };
+    let request = pb::FetchRequest { set: vec![position(0, topic, 0, 0)], remove: vec![], credit_bytes: 1 };
     let mut request = tonic::Request::new(stream::iter([request]).chain(stream::pending()));
     request.metadata_mut().insert("client-id", tonic::metadata::MetadataValue::from_static(client_id));
     let responses = LogClient::new(channel.clone()).fetch(request).await.expect("a stream");
