@@ -183,7 +183,7 @@ struct Limits {
 
 impl Row for Limits {
     const HEADINGS: &'static [&'static str] =
-        &["WHO", "IN/S", "OUT/S", "REQUESTS/S", "CONNECTIONS", "CONNECTIONS/S", "MUTATIONS/S", "TIME-%"];
+        &["WHO", "IN/S", "OUT/S", "REQUESTS/S", "CONNECTIONS", "CONNECTIONS/S", "MUTATIONS/S", "TIME-PERCENT"];
     const NARROW: usize = 8;
 
     fn cells(&self) -> Vec<String> {
