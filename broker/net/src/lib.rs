@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "only the broker's other crates use this one")]
 
+pub mod beat;
 pub mod peer;
 pub mod sockets;
 pub mod tls;
