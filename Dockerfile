@@ -6,9 +6,12 @@
 # docs/start/install.md shows a broker that keeps its data, with TLS and logins. docker-compose.yml runs three as a cluster.
 
 FROM rust:1.95-slim-trixie AS build
+# For the training of the profile-guided optimization.
+COPY --from=golang:1.26-trixie /usr/local/go /usr/local/go
+RUN rustup component add llvm-tools
 WORKDIR /src
 COPY . .
-RUN cargo build --profile dist --locked
+RUN PATH=$PATH:/usr/local/go/bin packaging/build-optimized
 
 # The Helm chart's scripts need sh, coreutils, grep, sed, getent and openssl of this image.
 FROM debian:trixie-slim

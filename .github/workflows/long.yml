@@ -12,7 +12,7 @@ permissions:
 jobs:
   dist:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 150
     outputs:
       parts: ${{ steps.list.outputs.parts }}
     steps:

@@ -64,7 +64,7 @@ def build(workspace: Workspace, used: tuple[str, str]) -> Images:
 
 
 def _clone_with(workspace: Workspace, stand_ins: tuple[str, str]) -> Path:
-    """Copies what a build needs apart from the sources. Only the names after `FROM` change."""
+    """Copies what a build needs apart from the sources. The names after `FROM` change, and nothing is compiled."""
     clone = workspace.folder / "clone"
     shutil.copytree(REPOSITORY / "packaging", clone / "packaging")
     for file in (".dockerignore", "docker-compose.yml"):
@@ -72,5 +72,6 @@ def _clone_with(workspace: Workspace, stand_ins: tuple[str, str]) -> Path:
     dockerfile = (REPOSITORY / "Dockerfile").read_text()
     for base, stand_in in zip(bases(), stand_ins):
         dockerfile = dockerfile.replace(f"FROM {base}", f"FROM {stand_in}")
-    (clone / "Dockerfile").write_text(dockerfile)
+    without_compiling = re.sub(r"(?<= AS build\n).*?(?=^FROM )", "", dockerfile, flags=re.MULTILINE | re.DOTALL)
+    (clone / "Dockerfile").write_text(without_compiling)
     return clone

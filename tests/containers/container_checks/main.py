@@ -93,7 +93,7 @@ def _prepare(cleanup: contextlib.ExitStack, program: Path, wants_stand_ins: bool
         print(f"Base images: {rust} and {debian}. The image's program is built from the sources.", flush=True)
         return images.build(workspace, (rust, debian))
     print(f"Base images: STAND-INS from debootstrap, with the program {program}.")
-    print(f"Not checked: {rust}, {debian}, the Dockerfile's `cargo build` and its downloads.", flush=True)
+    print(f"Not checked: {rust}, {debian}, the Dockerfile's build of the program and its downloads.", flush=True)
     return images.build(workspace, stand_ins.create(workspace, archive, program))
 
 

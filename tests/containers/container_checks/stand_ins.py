@@ -7,12 +7,6 @@ from .workspace import CACHE, CONFINED, INSTALL_TIMEOUT, Skipped, Workspace
 
 # With these, the builds' `apt-get install` has nothing to download.
 PACKAGES = ["ca-certificates", "kcat"]
-# Takes the place of `cargo build --profile NAME`.
-CARGO = """#!/bin/sh
-set -eu
-while [ "$1" != --profile ]; do shift; done
-install -D /stand-in/flowstone "target/$2/flowstone"
-"""
 
 
 def root_archive(workspace: Workspace, suite: str) -> Path:
@@ -41,15 +35,13 @@ def root_archive(workspace: Workspace, suite: str) -> Path:
 
 
 def create(workspace: Workspace, archive: Path, program: Path) -> tuple[str, str]:
-    """Returns the names of two new images: one whose `cargo` only copies `program`, and Debian."""
+    """Returns the names of two new images: one that has `program` where the build would leave it, and Debian."""
     rust, debian = f"{workspace.name}-rust", f"{workspace.name}-debian"
     # The label marks the unnamed images that builds leave.
     workspace.run("docker", "import", "--change", f"LABEL {workspace.name}=1", str(archive), debian)
     context = workspace.folder / "rust"
     context.mkdir()
     shutil.copy(program, context / "flowstone")
-    (context / "cargo").write_text(CARGO)
-    (context / "cargo").chmod(0o755)
-    (context / "Dockerfile").write_text(f"FROM {debian}\nCOPY . /stand-in/\nENV PATH=/stand-in:/usr/bin\n")
+    (context / "Dockerfile").write_text(f"FROM {debian}\nCOPY flowstone /src/target/dist/\n")
     workspace.run("docker", "build", "--tag", rust, str(context))
     return rust, debian
