@@ -232,3 +232,7 @@ pub const MIXED_GROUPS: FeatureGate = FeatureGate::at(6);
 /// From this level on, brokers store who uses which topic in `__usage`. Older brokers would take that topic for a
 /// user's.
 pub const USAGE_HISTORY: FeatureGate = FeatureGate::at(6);
+
+/// From this level on, brokers send Raft's messages in plain frames, over several links. Older brokers would close
+/// such a connection, because it does not speak HTTP/2.
+pub const PEER_FRAMES: FeatureGate = FeatureGate::at(6);
