@@ -4,6 +4,7 @@
 //! All code in this crate uses an `Arc<dyn Disk>`, so that tests can substitute [`SimDisk`](crate::sim_disk::SimDisk).
 //! `SimDisk` simulates torn writes, lost writes and I/O errors.
 
+pub(crate) mod blocks;
 pub(crate) mod disk_space;
 pub(crate) mod file_system;
 pub mod flush;
@@ -33,6 +34,7 @@ use flowstone_platform::files;
 use flowstone_protocol::Timestamp;
 use rustix::io::Errno;
 
+use self::blocks::DIRECT_BLOCK_BYTES;
 use self::locked_dirs::LockedDirs;
 pub use self::locked_dirs::Whereabouts;
 use self::open_files::{OpenFiles, RealFile};
@@ -159,6 +161,15 @@ pub trait DiskFile: Send + Sync + Debug {
         self.write_vectored_at(&[IoSlice::new(bytes)], position)
     }
 
+    /// Makes later writes go to the device at once, past the page cache, and returns the size of a block. Each write
+    /// must then be whole blocks at a multiple of that size, from memory that is aligned to 4096. It still needs its
+    /// flush, and a crash before that may destroy its blocks. Read such a file through another handle.
+    ///
+    /// After an error, the file is written as before.
+    fn write_directly(&self) -> io::Result<u64> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Reads up to `buffer.len()` bytes from `position` on. Returns the number of bytes read, which is less than
     /// `buffer.len()` only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize>;
@@ -283,6 +294,10 @@ impl DiskFile for RealFile {
     fn write_vectored_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         self.unflushed.note_write(position, parts.iter().map(|part| part.len() as u64).sum());
         self.change(|file| write_parts(file, parts, position))
+    }
+
+    fn write_directly(&self) -> io::Result<u64> {
+        self.make_direct().map(|()| DIRECT_BLOCK_BYTES as u64)
     }
 
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
