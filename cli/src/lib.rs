@@ -92,8 +92,11 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
         Command::Doctor(args) => ask(doctor::run(args, common)),
         Command::Docs(args) => docs::run(&args, common),
         Command::Completion(args) => completion::run(&args),
-        Command::Dev(args) => serving()?.block_on(dev::run(args, common)),
-        Command::Broker(args) => serving()?.block_on(broker::run(args, common)),
+        Command::Dev(args) => serving(0)?.block_on(dev::run(args, common)),
+        Command::Broker(args) => {
+            let (config, warnings) = args.configuration()?;
+            serving(config.node.socket_threads)?.block_on(broker::run(args, config, warnings, common))
+        }
         Command::Topic(command) => ask(topic::run(command, common)),
         Command::Cluster(command) => ask(cluster::run(command, common)),
         Command::BrokerAdmin(command) => ask(broker_admin::run(command, common)),
@@ -126,10 +129,10 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
     }
 }
 
-/// Creates the Tokio runtime for a broker's network I/O. It gets half of the cores; the threads that run the partitions
-/// get the rest.
-fn serving() -> Outcome<tokio::runtime::Runtime> {
-    let runtime = build((cores() / 2).max(1))?;
+/// Creates the Tokio runtime for a broker's network I/O. If `threads` is 0, it gets half of the cores; the threads
+/// that run the partitions get the rest.
+fn serving(threads: usize) -> Outcome<tokio::runtime::Runtime> {
+    let runtime = build(if threads == 0 { (cores() / 2).max(1) } else { threads })?;
     runtime.spawn(memory::return_unused());
     Ok(runtime)
 }

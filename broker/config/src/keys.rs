@@ -13,7 +13,7 @@ use super::values::{
     host_patterns, journal_size, local_socket, log_format, log_level, optional_path, parsed, path, positive,
     positive_duration, positive32, shown, shown_choice, shown_connections, shown_duration, shown_format, shown_list,
     shown_path, shown_socket, shown_tls_mode, size, size_or_zero, size_u32, size_u64, size_usize, size32, size64, text,
-    tls_mode, url_or_path, window,
+    threads, tls_mode, url_or_path, window,
 };
 
 const FIRST_VERSION: &str = "0.1.0";
@@ -82,6 +82,15 @@ pub const KEYS: &[Key] = &[
     ),
     key!("node.data_dir", "data", node.data_dir, path, shown_path, "Directory for all data of this broker."),
     key!("node.rack", "", node.rack, text, shown, "Rack or other failure domain of this broker."),
+    key!(
+        "node.socket_threads",
+        since = "0.5.0",
+        "0",
+        node.socket_threads,
+        threads,
+        shown,
+        "Threads of `flowstone broker` that serve connections; 0: half of the machine's cores."
+    ),
     key!("listen.client", "127.0.0.1:7070", listen.client, address, shown, "Where clients connect (gRPC)."),
     key!("listen.peer", "127.0.0.1:7071", listen.peer, address, shown, "Where other brokers connect (gRPC)."),
     key!("listen.admin", "127.0.0.1:7072", listen.admin, address, shown, "`/livez`, `/readyz`, `/metrics` (HTTP)."),

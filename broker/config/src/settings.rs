@@ -73,7 +73,7 @@ pub struct Config {
     pub(super) machine: Machine,
 }
 
-/// Section `[node]` of the configuration: identity and data directory of a broker.
+/// Section `[node]` of the configuration: identity, data directory and threads of a broker.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeConfig {
     /// Id of the broker, unique in the cluster.
@@ -82,6 +82,9 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     /// Rack or other failure domain of the broker; may be empty.
     pub rack: String,
+    /// Number of threads that serve connections; 0 stands for half of the machine's cores. Whoever creates the broker's
+    /// runtime applies it.
+    pub socket_threads: usize,
 }
 
 /// Sections `[listen]` and `[advertise]` of the configuration. Addresses have the form `host:port`, with IPv6 addresses

@@ -97,6 +97,7 @@ fn key_sets_its_field_and_no_other() {
     check("advertise.admin", "b1.test:9", |it| it.advertise.admin = "b1.test:9".into());
     check("http.registry_token_file", "/a/token", |it| it.http.registry_token_file = "/a/token".into());
     check("http.registry_ca", "/a/ca.crt", |it| it.http.registry_ca = "/a/ca.crt".into());
+    check("node.socket_threads", "3", |it| it.node.socket_threads = 3);
     check("storage.read_threads", "1", |it| it.storage.read_threads = 1);
     check("limits.http_searches", "1", |it| it.http.searches = 1);
     check("limits.archive_upload_bytes", "32 MiB", |it| it.archive.upload_bytes = 32 << 20);
@@ -119,6 +120,7 @@ fn value_at_bound_is_accepted_and_the_next_is_refused() {
     let load = |key: &str, value: &str| Config::load(None, [], &[format!("{key}={value}")]);
     for (key, accepted, refused, part) in [
         ("advertise.admin", "b1.test:1", "b1.test:0", "port 0"),
+        ("node.socket_threads", "1024", "1025", "at most 1024"),
         ("storage.read_threads", "1", "0", "above 0"),
         ("limits.http_searches", "1", "0", "above 0"),
         ("limits.archive_upload_bytes", "33554432", "33554431", "at least 32 MiB"),

@@ -168,6 +168,11 @@ pub(super) fn shown_connections(limit: &usize) -> String {
     if *limit == AUTO { "auto".to_owned() } else { limit.to_string() }
 }
 
+/// Parses a number of threads that all start at once. The limit turns a slip of the finger into a message.
+pub(super) fn threads(text: &str) -> Result<usize, String> {
+    Some(parsed(text)?).filter(|threads| *threads <= 1024).ok_or_else(|| "must be at most 1024".to_owned())
+}
+
 pub(super) fn positive32(text: &str) -> Result<u32, String> {
     u32::try_from(positive(text)?).map_err(|_| "too large".to_owned())
 }

@@ -91,12 +91,21 @@ impl Shown for Checked {
     }
 }
 
-pub(crate) async fn run(args: BrokerArgs, common: &Common) -> Outcome {
-    if args.check_health {
+impl BrokerArgs {
+    /// Loads the configuration, and returns it with warnings about it. The runtime's size depends on it.
+    pub(crate) fn configuration(&self) -> Outcome<(Config, Vec<String>)> {
+        if !self.check_health {
+            return load(Some(&self.config), &self.set);
+        }
         // A broker keeps its certificate if the files become invalid. So the check does not read them.
         let without_tls = ["tls.certificate=", "tls.key=", "tls.ca=", "tls.client_ca=", "security.insecure=true"];
-        let set = [&args.set[..], &without_tls.map(str::to_owned)].concat();
-        return check_health(&load(Some(&args.config), &set)?.0, common).await;
+        load(Some(&self.config), &[&self.set[..], &without_tls.map(str::to_owned)].concat())
+    }
+}
+
+pub(crate) async fn run(args: BrokerArgs, config: Config, warnings: Vec<String>, common: &Common) -> Outcome {
+    if args.check_health {
+        return check_health(&config, common).await;
     }
     if let Some(parent) = args.end_with_parent {
         end_with_parent(parent)?;
@@ -104,7 +113,6 @@ pub(crate) async fn run(args: BrokerArgs, common: &Common) -> Outcome {
     // Install the handlers before the first file is written, so that an early signal also stops the broker in order.
     let mut signals = StopSignals::of_daemon()?;
     let reloads = signals::reloads()?;
-    let (config, warnings) = load(Some(&args.config), &args.set)?;
     let mirrors = mirror::run::read_files(&args.mirrors)?;
     let level = init_log(&config)?;
     for warning in warnings {
