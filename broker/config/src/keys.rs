@@ -587,6 +587,16 @@ pub const KEYS: &[Key] = &[
         "Maximum number of concurrent disk reads."
     ),
     key!(
+        "storage.direct_reads",
+        since = "0.5.0",
+        "true",
+        storage.direct_reads,
+        parsed,
+        shown,
+        "Beside frequent small writes, old records are read past the page cache, in pieces that delay those writes \
+         less. Turn it off for spinning disks."
+    ),
+    key!(
         "storage.free_bytes_min",
         "16 MiB",
         storage.free_bytes_min,

@@ -298,6 +298,8 @@ pub struct StorageConfig {
     pub flush_threads: usize,
     /// Number of threads that read data which is not in the page cache.
     pub read_threads: usize,
+    /// Whether old records are read past the page cache while small flushes are frequent.
+    pub direct_reads: bool,
     /// Minimum free disk space of the data directory's file system, in bytes. Below it, produce requests are refused.
     pub free_bytes_min: u64,
     /// Maximum total size of the produced batches that await acknowledgement. At the limit, producers have to wait.

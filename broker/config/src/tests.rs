@@ -99,6 +99,7 @@ fn key_sets_its_field_and_no_other() {
     check("http.registry_ca", "/a/ca.crt", |it| it.http.registry_ca = "/a/ca.crt".into());
     check("node.socket_threads", "3", |it| it.node.socket_threads = 3);
     check("storage.read_threads", "1", |it| it.storage.read_threads = 1);
+    check("storage.direct_reads", "false", |it| it.storage.direct_reads = false);
     check("limits.http_searches", "1", |it| it.http.searches = 1);
     check("limits.archive_upload_bytes", "32 MiB", |it| it.archive.upload_bytes = 32 << 20);
     check("limits.archive_bytes_per_second", "5 GiB", |it| it.archive.bytes_per_second = 5 << 30);
