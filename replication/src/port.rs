@@ -105,7 +105,8 @@ pub(crate) enum Message<M: Machine> {
         /// Number of the flushed file. A shard stores the Raft hard states (terms and votes) of its replicas in
         /// numbered files.
         file: u32,
-        done: HardStateFlushDone,
+        /// `None` if it was another shard's flush, for whose end this shard waits.
+        done: Option<HardStateFlushDone>,
     },
     /// A replica's log has been closed. The field `says` is the replica's final Raft hard state, if any. `is_clean` is
     /// false if closing failed, or if acknowledged data may not have reached the disk.

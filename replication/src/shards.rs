@@ -13,6 +13,7 @@ use tokio::sync::{oneshot, watch};
 use crate::archive::KeptLocal;
 use crate::handle::ReplicaHandle;
 use crate::hard_state_writer::HardStateWriter;
+use crate::hard_state_writer::shared_file::SharedFile;
 use crate::metrics::ShardMetrics;
 use crate::opening::{mark_running, mark_stopped};
 use crate::port::inbox::Refused;
@@ -81,11 +82,8 @@ impl<M: Machine> Shards<M> {
             StartError::Io { action: "record in the data directory that a broker is running", source }
         })?;
         let shards = config.shards.max(1);
-        let mut hard_states: Vec<BTreeMap<u32, HardStateWriter>> = (0..shards).map(|_| BTreeMap::new()).collect();
-        for number in 0..data_dir.hard_state_files() {
-            let writer = HardStateWriter::start(&data_dir, number)?;
-            hard_states[number as usize % shards].insert(number, writer);
-        }
+        let files = (0..data_dir.hard_state_files()).map(|number| SharedFile::start(&data_dir, number));
+        let files = files.collect::<Result<Vec<_>, _>>()?;
         // Later starts get larger numbers, as far as the clock is right. Otherwise a new session takes a moment to
         // replace an old one.
         let start = u64::try_from(clock().get()).unwrap_or_default();
@@ -103,13 +101,13 @@ impl<M: Machine> Shards<M> {
             changes: Arc::default(),
         };
         let (mut ports, mut cores) = (Vec::with_capacity(shards), Vec::with_capacity(shards));
-        for (number, hard_states) in hard_states.into_iter().enumerate() {
+        for number in 0..shards {
             let port = Arc::new(Port::new(config.inbox_requests_max, config.inbox_bytes_max));
             cores.push(Shard::new(
                 context.clone(),
                 Arc::clone(&port),
                 Arc::clone(&journal),
-                hard_states,
+                hard_state_writers(&files, number, shards, &port),
                 HeartbeatSessions::new(number, start),
             ));
             ports.push(port);
@@ -126,8 +124,14 @@ impl<M: Machine> Shards<M> {
         Ok((all, cores))
     }
 
+    /// Returns a function that tells which shard runs a partition. It does not keep the shards alive.
+    pub fn shard_of(&self) -> impl Fn(TopicPartition) -> usize + Send + Sync + use<M> {
+        let shards = self.ports.len();
+        move |tp| shard_of(tp, shards)
+    }
+
     fn port(&self, tp: TopicPartition) -> &Arc<Port<M>> {
-        &self.ports[self.data_dir.hard_state_file_of(tp) as usize % self.ports.len()]
+        &self.ports[shard_of(tp, self.ports.len())]
     }
 
     /// Opens a replica, creating it if necessary. Sends its handle to `opened` once the log has been loaded from the
@@ -175,7 +179,7 @@ impl<M: Machine> Shards<M> {
     pub fn deliver(&self, from: BrokerId, messages: Vec<GroupMessage>) {
         let mut by_shard: Vec<Vec<GroupMessage>> = self.ports.iter().map(|_| Vec::new()).collect();
         for message in messages {
-            by_shard[self.data_dir.hard_state_file_of(message.tp) as usize % self.ports.len()].push(message);
+            by_shard[shard_of(message.tp, self.ports.len())].push(message);
         }
         for (port, messages) in self.ports.iter().zip(by_shard).filter(|(_, messages)| !messages.is_empty()) {
             let bytes: usize = messages.iter().map(|message| message.message.bytes()).sum();
@@ -276,6 +280,28 @@ impl<M: Machine> Shards<M> {
     pub fn shutdown(self) {
         drop(self);
     }
+}
+
+/// Returns which of `shards` runs a partition. With as many shards as hard-state files, each has one file to itself.
+fn shard_of(tp: TopicPartition, shards: usize) -> usize {
+    DataDir::place_among(tp, u32::try_from(shards).expect("fewer shards than 2^32")) as usize
+}
+
+/// Returns a writer of each file in which the shard `number` can have partitions.
+fn hard_state_writers<M: Machine>(
+    files: &[Arc<SharedFile>],
+    number: usize,
+    shards: usize,
+    port: &Arc<Port<M>>,
+) -> BTreeMap<u32, HardStateWriter> {
+    let writer = |shared: &Arc<SharedFile>| {
+        let (port, file) = (Arc::clone(port), shared.number());
+        let wake = move || drop(port.inbox.report(Message::HardStatesFlushed { file, done: None }));
+        (file, HardStateWriter::new(Arc::clone(shared), Arc::new(wake)))
+    };
+    // A partition's shard and its file are remainders of one hash. These are the hashes of this shard, as far as their
+    // files differ.
+    (number..).step_by(shards).take(files.len()).map(|hash| writer(&files[hash % files.len()])).collect()
 }
 
 impl<M: Machine> Drop for Shards<M> {

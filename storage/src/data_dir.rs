@@ -345,11 +345,19 @@ impl DataDir {
 
     /// Returns which hard-state file stores the term and vote for this partition. The mapping never changes.
     pub fn hard_state_file_of(&self, topic_partition: TopicPartition) -> u32 {
+        Self::place_among(topic_partition, self.manifest.hard_state_files)
+    }
+
+    /// Spreads partitions evenly over `places`, as over the hard-state files. Returns the place of this one.
+    pub fn place_among(topic_partition: TopicPartition, places: u32) -> u32 {
+        if places == 1 {
+            return 0;
+        }
         // Use CRC-32: unlike the hashers of the standard library it never changes.
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&topic_partition.topic.to_bytes());
         hasher.update(&topic_partition.partition.get().to_le_bytes());
-        hasher.finalize() % self.manifest.hard_state_files
+        hasher.finalize() % places
     }
 
     /// Returns the path of the data directory.

@@ -58,6 +58,9 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 /// hard states that are written before the replacement starts.
 const SPARE_PART: u64 = 4;
 
+/// Number of unchanged sectors between two changed ones up to which one write of all costs less than two writes.
+const GAP_SECTORS_MAX: usize = 32;
+
 /// Special hard state, with term 0, that is written to mark a replica as removed. No live replica has term 0, since a
 /// Raft group begins with term 1.
 const FORGOTTEN: HardState = HardState { term: Term::new(0), vote: None, flushed: RaftIndex::new(0) };
@@ -96,7 +99,7 @@ pub struct HardStateDamage {
 
 /// A hard-state file: the hard states of many replicas.
 ///
-/// One thread owns the file. Flushes are jobs for other threads.
+/// One thread at a time uses the file. Flushes are jobs for other threads.
 #[derive(Debug)]
 pub struct HardStateFile {
     disk: Arc<dyn Disk>,
@@ -112,6 +115,8 @@ pub struct HardStateFile {
     /// Hard states written since the last flush began, grouped by file sector. These sectors may still be rewritten to
     /// add more hard states.
     open: Vec<Vec<(ReplicaId, HardState)>>,
+    /// The bytes that were written for the sectors of `open`, so that an append encodes only those that it changes.
+    open_bytes: Vec<[u8; SECTOR_BYTES]>,
     /// Location of each replica's newest unflushed hard state: the sector, and the position within that sector. Both
     /// are indexes into the field `open`, which holds the unflushed sectors.
     open_at: HashMap<ReplicaId, (usize, usize)>,
@@ -243,6 +248,7 @@ impl HardStateFile {
             sectors_max: found.sectors_max,
             closed: found.written.next_multiple_of(BLOCK_SECTORS),
             open: Vec::new(),
+            open_bytes: Vec::new(),
             open_at: HashMap::new(),
             durable: found.durable,
             flush_in_flight: false,
@@ -312,7 +318,7 @@ impl HardStateFile {
     /// arrive while the new file is being created are written to it afterwards.
     pub fn append(&mut self, states: &[(ReplicaId, HardState)]) -> Result<(), StorageError> {
         let file = self.writable()?;
-        let mut first_changed = usize::MAX;
+        let mut changed = Vec::with_capacity(states.len());
         let forgotten = std::mem::take(&mut self.forgotten);
         let forgotten = forgotten.into_iter().map(|replica| (replica, FORGOTTEN));
         for (replica, state) in forgotten.chain(states.iter().copied()) {
@@ -322,37 +328,32 @@ impl HardStateFile {
             if let Some(late) = &mut self.late {
                 late.insert(replica, state);
             }
-            let (sector, place) = match self.open_at.get(&replica) {
-                Some(&(sector, place)) => {
-                    self.open[sector][place].1 = state;
-                    (sector, place)
+            let &mut (sector, place) = self.open_at.entry(replica).or_insert_with(|| {
+                if self.open.last().is_none_or(|entries| entries.len() == SECTOR_ENTRIES) {
+                    self.open.push(Vec::with_capacity(SECTOR_ENTRIES));
                 }
-                None => {
-                    if self.open.last().is_none_or(|entries| entries.len() == SECTOR_ENTRIES) {
-                        self.open.push(Vec::with_capacity(SECTOR_ENTRIES));
-                    }
-                    let sector = self.open.len() - 1;
-                    self.open[sector].push((replica, state));
-                    (sector, self.open[sector].len() - 1)
-                }
-            };
-            self.open_at.insert(replica, (sector, place));
-            first_changed = first_changed.min(sector);
+                let sector = self.open.len() - 1;
+                self.open[sector].push((replica, state));
+                (sector, self.open[sector].len() - 1)
+            });
+            self.open[sector][place].1 = state;
+            changed.push(sector);
         }
         // A new file is being created, or is needed. It gets these entries when it is ready.
         if self.late.is_some() || self.closed + self.open.len() as u64 > self.sectors_max {
             return Ok(());
         }
-        let mut sectors = Vec::new();
-        for (at, entries) in self.open.iter().enumerate().skip(first_changed) {
-            sectors.extend_from_slice(&encode_sector(self.closed + at as u64, self.durable, entries));
+        changed.sort_unstable();
+        changed.dedup();
+        self.open_bytes.resize(self.open.len(), [0; SECTOR_BYTES]);
+        for &at in &changed {
+            self.open_bytes[at] = encode_sector(self.closed + at as u64, self.durable, &self.open[at]);
         }
-        if sectors.is_empty() {
-            return Ok(());
-        }
-        let at = sector_position(self.closed + first_changed as u64);
-        let written = file.write_at(&sectors, at).map_err(StorageError::io("write", &self.path));
-        written.map_err(|error| self.poisoned_by(error))
+        let written = changed.chunk_by(|left, right| right - left <= GAP_SECTORS_MAX).try_for_each(|near| {
+            let (first, last) = (near[0], near[near.len() - 1]);
+            file.write_at(self.open_bytes[first..=last].as_flattened(), sector_position(self.closed + first as u64))
+        });
+        written.map_err(StorageError::io("write", &self.path)).map_err(|error| self.poisoned_by(error))
     }
 
     /// Returns the newest hard state of a replica.
@@ -419,8 +420,7 @@ impl HardStateFile {
             return None;
         }
         self.closed = closed;
-        self.open.clear();
-        self.open_at.clear();
+        self.forget_open_sectors();
         self.flush_in_flight = true;
         self.in_flight_to = closed;
         Some(HardStateFlushJob { path: self.path.clone(), what: FlushWhat::Sync { file } })
@@ -441,8 +441,7 @@ impl HardStateFile {
         self.sectors_max = sectors_max;
         self.closed = used;
         self.durable = used;
-        self.open.clear();
-        self.open_at.clear();
+        self.forget_open_sectors();
         let late: Vec<_> = late.unwrap_or_default().into_iter().collect();
         self.append(&late)
     }
@@ -455,6 +454,12 @@ impl HardStateFile {
             Some(job) => self.flush_done(job.run()),
             None => Ok(()),
         }
+    }
+
+    fn forget_open_sectors(&mut self) {
+        self.open.clear();
+        self.open_bytes.clear();
+        self.open_at.clear();
     }
 
     fn writable(&self) -> Result<Arc<dyn DiskFile>, StorageError> {

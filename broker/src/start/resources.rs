@@ -21,10 +21,6 @@ use super::error::StartError;
 
 /// Pause between two looks for vanished files. A kill within that time loses the files that were just deleted.
 const WATCH_FILES_EVERY: Duration = Duration::from_millis(500);
-/// Number of files in which a new data directory stores the Raft hard state (term, vote and flushed index) of its
-/// replicas. There are several files so that they can be flushed in parallel. An existing directory keeps its number of
-/// files.
-const HARD_STATE_FILES: u32 = 8;
 /// Capacity for requests other than appends in the request queue of each shard thread. It is added to the capacity that
 /// appends need.
 const OTHER_REQUESTS_MAX: usize = 1 << 16;
@@ -38,10 +34,13 @@ const PARKED_READS_MAX: usize = 1 << 16;
 /// has none. The id is saved at once, so the broker reuses it if this start is interrupted.
 pub(super) async fn open_data_dir(disk: Arc<dyn Disk>, config: &Config, alone: bool) -> Result<DataDir, StartError> {
     let (path, location) = (config.node.data_dir.clone(), journal_location(config)?);
+    // With a file for each shard, a round writes its flushed indexes once, and no shard waits for another. An existing
+    // directory keeps its number of files, which the shards then share.
+    let hard_state_files = u32::try_from(shard_count(config)).unwrap_or(u32::MAX);
     let opening = tokio::task::spawn_blocking(move || {
         let refused = |reason: String| StartError::DataDir { path: path.clone(), reason };
         let new_id = DirectoryId::new(uuid::Uuid::new_v4().as_u128());
-        let mut data_dir = DataDir::open_with_journal(disk, &path, new_id, HARD_STATE_FILES, &location)
+        let mut data_dir = DataDir::open_with_journal(disk, &path, new_id, hard_state_files, &location)
             .map_err(|error| refused(error.to_string()))?;
         if alone && data_dir.cluster().is_none() {
             let cluster = ClusterId::new(uuid::Uuid::new_v4().as_u128());
@@ -112,7 +111,11 @@ pub(super) async fn start_shards(
         shards,
         flush_threads: config.storage.flush_threads,
         read_threads: config.storage.read_threads,
-        journal: JournalConfig { bytes_max: config.storage.journal_bytes, seed: rand::random() },
+        journal: JournalConfig {
+            bytes_max: config.storage.journal_bytes,
+            seed: rand::random(),
+            writes_directly: config.storage.journal_direct,
+        },
         busy_poll,
         inbox_bytes_max: in_flight_bytes_max,
         parked_reads_max: PARKED_READS_MAX,

@@ -40,7 +40,8 @@ impl<M: Machine> Shard<M> {
                         self.shared.workers.submit(
                             JobKind::HardState,
                             Box::new(move || {
-                                drop(port.inbox.report(Message::HardStatesFlushed { file: number, done: job.run() }));
+                                let done = Some(job.run());
+                                drop(port.inbox.report(Message::HardStatesFlushed { file: number, done }));
                             }),
                         );
                     }
@@ -54,8 +55,9 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    pub(super) fn on_hard_states_flushed(&mut self, number: u32, done: HardStateFlushDone) {
-        let Some(writer) = self.hard_states.get_mut(&number) else { return };
+    pub(super) fn on_hard_states_flushed(&mut self, number: u32, done: Option<HardStateFlushDone>) {
+        // After another shard's flush, `write_hard_states` goes on in this round.
+        let (Some(writer), Some(done)) = (self.hard_states.get_mut(&number), done) else { return };
         let (waited, flushed) = writer.flushed(done);
         match flushed {
             Ok(()) => self.notify_durable(waited),
@@ -100,7 +102,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Handles the failure of the hard-state file `number`. All replicas with states in that file stop. They are
+    /// Handles the failure of the hard-state file `number`. The shard's replicas with states in it stop. They are
     /// reopened once the file has been reopened.
     fn fail_hard_states(&mut self, number: u32, why: &str) {
         tracing::error!(stripe = number, why, "a hard-state file failed: its replicas are reopened");
@@ -129,9 +131,6 @@ impl<M: Machine> Shard<M> {
         let Some(writer) = self.hard_states.get_mut(&number) else { return Ok(()) };
         if writer.failed().is_none() {
             return Ok(());
-        }
-        if writer.has_flush_in_flight() {
-            return Err("a flush of the hard states is still in flight".to_owned());
         }
         writer.reopen(&self.disk, &self.hard_state_dir)
     }

@@ -48,15 +48,14 @@ impl<M: Machine> Shard<M> {
         if closing {
             return false;
         }
+        let finished: Vec<_> = self.hard_states.values_mut().map(HardStateWriter::finish).collect();
+        if finished.contains(&Ok(false)) {
+            return false;
+        }
         let mut clean = !self.unclean && !self.slots.iter().any(|slot| is_in_doubt(&slot.state));
-        for writer in self.hard_states.values_mut() {
-            if let Some(error) = writer.failed() {
-                tracing::error!(error, "cannot write the hard states at shutdown");
-                clean = false;
-            } else if let Err(error) = writer.finish() {
-                tracing::error!(%error, "cannot flush the hard states at shutdown");
-                clean = false;
-            }
+        for error in finished.into_iter().filter_map(Result::err) {
+            tracing::error!(error, "cannot write the hard states at shutdown");
+            clean = false;
         }
         for message in self.port.inbox.close() {
             message.refuse(&Error::shutting_down());

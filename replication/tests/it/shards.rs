@@ -144,6 +144,29 @@ fn acknowledged_records_survive_clean_and_unclean_stops() {
     }
 }
 
+#[test]
+fn any_number_of_shards_shares_the_partitions_and_keeps_their_hard_states() {
+    let temporary = tempfile::tempdir().unwrap();
+    // The directory has four hard-state files.
+    for (round, shards) in (0..).zip([16, 6, 3, 4]) {
+        let broker = start(temporary.path(), ShardsConfig { shards, ..ShardsConfig::default() });
+        let shard_of = broker.shards.shard_of();
+        let counts = (0..shards).map(|shard| (0..1_024).filter(|&it| shard_of(tp(it)) == shard).count());
+        assert!(counts.max().unwrap() * shards <= 1_024 * 5 / 4, "{shards} shards");
+        let open = |it| ask(|opened| broker.shards.open(spec(&broker.data_dir, it), Ledger::default(), opened));
+        let opening: Vec<_> = (0..48).map(open).collect();
+        for handle in opening.into_iter().map(|opened| wait(opened).unwrap()) {
+            ready(&handle);
+            assert_eq!(handle.status().term.get(), 2 + round, "each start has one election");
+            wait(produce(&handle, round as i64, 0, Acks::Quorum)).unwrap();
+        }
+        assert!(broker.shards.metrics().iter().all(|shard| shard.steps > 0), "{shards} shards");
+        drop(broker);
+        assert_eq!(std::fs::read_to_string(temporary.path().join("running")).unwrap().trim_end(), "stopped");
+        assert_eq!(flushed(temporary.path(), 47), Some(1 + (round + 1) * 2));
+    }
+}
+
 /// Returns the flushed index of a partition's log from its hard-state file.
 fn flushed(path: &Path, partition: i32) -> Option<u64> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::with_process_limit());

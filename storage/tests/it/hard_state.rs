@@ -36,6 +36,23 @@ fn open(disk: &Arc<dyn Disk>) -> (HardStateFile, HashMap<ReplicaId, HardState>) 
 }
 
 #[test]
+fn near_states_share_a_write_and_far_ones_spare_the_sectors_between() {
+    let (sim, disk) = disk_with_file(1);
+    let mut file = open(&disk).0;
+    let mut expected = HashMap::new();
+    let all: Vec<_> = (1..=2_000).collect();
+    for (flushed, (replicas, writes)) in (1..).zip([(&all[..], 1), (&[300, 1, 20], 1), (&[2_000, 1, 1_990], 2)]) {
+        let states: Vec<_> = replicas.iter().map(|&id| (ReplicaId::new(id), state(2, 0, flushed))).collect();
+        let before = sim.counts().operations;
+        file.append(&states).expect("written");
+        assert_eq!(sim.counts().operations - before, writes);
+        expected.extend(states);
+    }
+    sim.restart(Crash::Process);
+    assert_eq!(open(&disk).1, expected);
+}
+
+#[test]
 fn flushed_hard_state_survives_crashes() {
     let (mut crashes, mut compactions) = (0, 0);
     for seed in 0..40 {

@@ -197,7 +197,7 @@ fn replica_with_rotten_hard_state_is_replaced() {
     killed_and_damaged(|data_dir| {
         let states = files(data_dir, &|name| name.starts_with("hard-state-"));
         let flipped = states.iter().filter(|path| flip_byte(path).is_ok()).count();
-        assert!(flipped >= 3, "{states:?}");
+        assert!(flipped > 0 && flipped == states.len(), "{states:?}");
     });
 }
 
