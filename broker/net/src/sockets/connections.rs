@@ -24,7 +24,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
@@ -476,6 +476,8 @@ pub struct GuardedSocket {
     /// Number of bytes received on this connection. Counting stops once the listener has the first bytes that it
     /// expects, such as the HTTP/2 preface.
     handshake_bytes: usize,
+    /// The byte that [`Self::peek`] has taken from the stream. The next read returns it.
+    peeked: Option<u8>,
     /// Timer that closes the connection: first the handshake timeout, and after the handshake the idle timeout.
     deadline: Pin<Box<Sleep>>,
     cut: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -532,6 +534,7 @@ impl GuardedSocket {
             calls: ConnectionCalls { state: Arc::new(state) },
             handshake,
             handshake_bytes: 0,
+            peeked: None,
             deadline,
             cut,
         }
@@ -599,6 +602,10 @@ impl GuardedSocket {
 impl AsyncRead for GuardedSocket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let guarded = &mut *self;
+        if let Some(byte) = guarded.peeked.take_if(|_| buf.remaining() > 0) {
+            buf.put_slice(&[byte]);
+            return Poll::Ready(Ok(()));
+        }
         let before = buf.filled().len();
         match ready!(guarded.poll_open(cx))?.poll_read(cx, buf) {
             Poll::Ready(Ok(())) => {
@@ -654,5 +661,12 @@ impl GuardedSocket {
     /// Returns a handle that gives information about this connection and counts its requests in progress.
     pub fn calls(&self) -> ConnectionCalls {
         self.calls.clone()
+    }
+
+    /// Waits for the next byte, after any TLS handshake, and leaves it to be read.
+    pub(crate) async fn peek(&mut self) -> io::Result<u8> {
+        let byte = self.read_u8().await?;
+        self.peeked = Some(byte);
+        Ok(byte)
     }
 }
