@@ -5,6 +5,7 @@
 //! `SimDisk` simulates torn writes, lost writes and I/O errors.
 
 pub(crate) mod blocks;
+mod direct_reads;
 pub(crate) mod disk_space;
 pub(crate) mod file_system;
 pub mod flush;
@@ -191,6 +192,13 @@ pub trait DiskFile: Send + Sync + Debug {
         self.read_exact_at(buffer, position)
     }
 
+    /// Reads `len` bytes from `position` on past the page cache, if that delays small flushes less. Returns `None` if it
+    /// does not, and after any failure. The caller then uses [`DiskFile::read_exact_yielding`].
+    fn read_directly(&self, position: u64, len: usize) -> Option<Bytes> {
+        let _ = (position, len);
+        None
+    }
+
     /// Returns whether a read of `bytes` belongs on a thread pool even if they are cached, because small writes need
     /// the caller's thread.
     fn must_yield(&self, bytes: usize) -> bool {
@@ -275,6 +283,11 @@ impl RealDisk {
         Self::new(usize::try_from(limit / 2).unwrap_or(1 << 19).min(1 << 19))
     }
 
+    /// Makes all reads of this disk and its clones go through the page cache.
+    pub fn turn_off_direct_reads(&self) {
+        self.open_files.direct_reads.turn_off();
+    }
+
     /// Returns the number of open files.
     pub fn open_files(&self) -> usize {
         self.open_files.count()
@@ -330,6 +343,10 @@ impl DiskFile for RealFile {
             read += bytes;
         }
         if read == buffer.len() { Ok(()) } else { self.read_exact_at(&mut buffer[read..], position + read as u64) }
+    }
+
+    fn read_directly(&self, position: u64, len: usize) -> Option<Bytes> {
+        self.try_direct_read(position, len)
     }
 
     fn must_yield(&self, bytes: usize) -> bool {

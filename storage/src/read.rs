@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_protocol::batch::verify_crc;
+use flowstone_protocol::batch::{split_batches, verify_crc};
 use flowstone_protocol::record::records;
 use flowstone_protocol::{BatchError, BatchHeader, HEADER_BYTES, LeaderEpoch, Offset, RaftIndex, Timestamp};
 
@@ -76,6 +76,8 @@ pub struct ReadBytes {
     /// Offset after the last record batch that the log read returned. The next read continues at this offset.
     pub next: Offset,
     place: FilePosition,
+    /// Whether the thread that read the batches has found all their CRCs right. The next verification relies on it.
+    has_right_crcs: bool,
 }
 
 /// Position of bytes in a segment's file.
@@ -87,7 +89,7 @@ pub(crate) struct FilePosition {
 
 impl ReadBytes {
     pub(crate) fn new(chunks: Vec<Bytes>, first: Offset, next: Offset, place: FilePosition) -> Self {
-        Self { chunks, first, next, place }
+        Self { chunks, first, next, place, has_right_crcs: false }
     }
 
     /// Wraps batches that were loaded from the archive. A [`ReadError::Corrupt`] of their [`Self::verify`] names no
@@ -129,18 +131,22 @@ impl ReadBytes {
         let mut position = self.place.position;
         let mut offset = self.first;
         let mut hidden = Hidden::default();
+        let has_right_crcs = std::mem::take(&mut self.has_right_crcs);
         for (number, chunk) in self.chunks.iter().enumerate() {
             let mut rest = &chunk[..];
             while !rest.is_empty() {
                 let checked = BatchHeader::parse(rest)
-                    .and_then(|header| verify_crc(rest).map(|()| header))
+                    .and_then(|header| match has_right_crcs && header.total_bytes() <= rest.len() {
+                        true => Ok(header),
+                        false => verify_crc(rest).map(|()| header),
+                    })
                     .map_err(|error| error.to_string())
                     .and_then(|header| match header.base_offset {
                         found if found == offset => Ok(header),
                         found => Err(format!("a batch with base offset {found}")),
                     });
                 let header = checked.map_err(|detail| self.corrupt(position, offset, detail))?;
-                // `verify_crc` has checked that the batch is complete.
+                // The batch is complete, or the check above has failed.
                 let (batch, later) = rest.split_at(header.total_bytes());
                 if (!header.takes_offsets() || is_hidden(&header, batch)) && !is_injected(Bug::GiveControlBatches) {
                     hidden.add(number, chunk.len() - rest.len(), &header);
@@ -257,8 +263,15 @@ impl ReadTicket {
                 (Source::Sealed(files), extent)
             }
         };
+        let file = source.file()?;
+        if let Some(bytes) = file.read_directly(extent.position, extent.bytes) {
+            // Small writes need the caller's thread, so this one checks the CRCs. The caller finds any damage again.
+            let is_right = |(_, batch): (BatchHeader, Bytes)| verify_crc(&batch).is_ok();
+            let has_right_crcs = split_batches(bytes.clone()).all(|split| split.is_ok_and(is_right));
+            return Ok(ReadBytes { has_right_crcs, ..ReadBytes::of_extent(source.name(), extent, bytes) });
+        }
         let mut buffer = vec![0; extent.bytes];
-        source.read(&*source.file()?, &mut buffer, extent.position, extent.first)?;
+        source.read(&*file, &mut buffer, extent.position, extent.first)?;
         Ok(ReadBytes::of_extent(source.name(), extent, Bytes::from(buffer)))
     }
 }

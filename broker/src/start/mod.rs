@@ -142,7 +142,11 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
         peer: advertised(&config.advertise.peer, &config.listen.peer, peer_addr),
         kafka: kafka_advertised(&config.kafka, &kafka_addrs),
     };
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(config.connection_limits().log_files));
+    let disk = RealDisk::new(config.connection_limits().log_files);
+    if !config.storage.direct_reads {
+        disk.turn_off_direct_reads();
+    }
+    let disk: Arc<dyn Disk> = Arc::new(disk);
     let has_others = config.has_other_seeds(&addresses.peer);
     let data_dir = open_data_dir(Arc::clone(&disk), &config, !has_others).await?;
     if let Some(contradiction) = config.contradicting_windows() {

@@ -1,4 +1,6 @@
-//! [`Blocks`]: memory from which a file can be [written directly](super::DiskFile::write_directly).
+//! [`Blocks`]: memory with which a file can be read or [written directly](super::DiskFile::write_directly).
+
+use bytes::Bytes;
 
 /// Size of a block of the real disk, and alignment of the memory for any disk. A disk that accepts 512 bytes usually
 /// has sectors of this size, and would rewrite the neighbours of a smaller write.
@@ -25,5 +27,9 @@ impl Blocks {
 
     pub(crate) fn bytes(&mut self) -> &mut [u8] {
         &mut self.buffer[self.start..]
+    }
+
+    pub(super) fn into_bytes(self) -> Bytes {
+        Bytes::from(self.buffer).slice(self.start..)
     }
 }

@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -44,20 +45,33 @@ pub(crate) fn map_file(file: &Arc<File>, len: u64) -> io::Result<Bytes> {
 /// Returns whether all pages of `mapped` are in memory, so that reading them needs no disk. Touches none of them.
 /// Returns false if the system refuses to tell. The kernel may drop a page at any time after this call.
 pub(crate) fn is_in_memory(mapped: &[u8]) -> bool {
+    are_pages_in_memory(mapped.as_ptr(), mapped.len())
+}
+
+/// Returns whether all of `range` in `file` is in the page cache. Unlike a read that does not wait, this never makes
+/// the system read ahead.
+pub(super) fn is_cached(file: &File, range: &Range<u64>) -> io::Result<bool> {
+    let len = (range.end - range.start) as usize;
+    let map = memmap2::MmapOptions::new().offset(range.start).len(len).map_raw_read_only(file)?;
+    Ok(are_pages_in_memory(map.as_ptr(), len))
+}
+
+fn are_pages_in_memory(start: *const u8, len: usize) -> bool {
     let page_bytes = rustix::param::page_size();
     let mut states = [0_u8; PAGES_PER_CALL];
-    let mut rest = mapped;
-    while !rest.is_empty() {
-        let in_page = rest.as_ptr().addr() % page_bytes;
-        let bytes = (in_page + rest.len()).min(PAGES_PER_CALL * page_bytes);
-        let first_page = rest.as_ptr().wrapping_sub(in_page).cast_mut();
+    let mut checked = 0;
+    while checked < len {
+        let next = start.wrapping_add(checked);
+        let in_page = next.addr() % page_bytes;
+        let bytes = (in_page + len - checked).min(PAGES_PER_CALL * page_bytes);
+        let first_page = next.wrapping_sub(in_page).cast_mut();
         // SAFETY: `mincore` does not access the memory that it checks. It writes one byte for each page of `bytes`,
         // which are at most as many as `states` holds.
         let has_failed = unsafe { libc::mincore(first_page.cast(), bytes, states.as_mut_ptr().cast()) } != 0;
         if has_failed || states[..bytes.div_ceil(page_bytes)].iter().any(|state| state & 1 == 0) {
             return false;
         }
-        rest = &rest[bytes - in_page..];
+        checked += bytes - in_page;
     }
     true
 }
@@ -89,6 +103,7 @@ mod tests {
             (0..3 * part, false),
         ] {
             assert_eq!(is_in_memory(&map[range.clone()]), expected, "{range:?}");
+            assert_eq!(is_cached(&file, &(range.start as u64..range.end as u64)).ok(), Some(expected), "{range:?}");
         }
     }
 }

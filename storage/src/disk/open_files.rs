@@ -13,9 +13,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use rustix::io::Errno;
 
 use super::blocks::{Blocks, DIRECT_BLOCK_BYTES};
+use super::direct_reads::{DIRECT_BYTES_MIN, DirectReads, Front, Target};
 use super::large_flush::flush_in_pieces;
 use super::locked_dirs::is_at;
 use super::priority::Priority;
@@ -35,13 +37,15 @@ pub(super) struct OpenFiles {
     /// Number of open files that triggers closing the least recently used files. It normally equals `open_files_max`.
     /// It is raised if too few files could be closed last time, so that not every opening repeats the futile search.
     close_files_at: AtomicUsize,
-    /// Logical clock for LRU eviction, incremented at each use of a file.
+    /// Logical clock for LRU eviction. Only an opening advances it, and only an opening evicts. So the threads that use
+    /// open files share no counter that they write.
     clock: AtomicU64,
     /// All live file handles, with or without an open descriptor. Locked only while files are registered or closed, and
     /// never while waiting for the disk.
     files: Mutex<Vec<Weak<RealFile>>>,
     /// The order of the work at each device, by its number. The journal and an archive may have their own.
     priorities: Mutex<BTreeMap<u64, Arc<Priority>>>,
+    pub(super) direct_reads: DirectReads,
 }
 
 impl OpenFiles {
@@ -53,6 +57,7 @@ impl OpenFiles {
             clock: AtomicU64::new(0),
             files: Mutex::default(),
             priorities: Mutex::default(),
+            direct_reads: DirectReads::default(),
         }
     }
 
@@ -85,6 +90,7 @@ impl OpenFiles {
             unflushed: Unflushed::default(),
             priority,
             missed_at: AtomicU64::new(u64::MAX),
+            front: Front::default(),
             descriptor: Mutex::new(Descriptor { file: Some(Arc::new(file)), closing_flush: None }),
         });
         self.open.fetch_add(1, Ordering::Relaxed);
@@ -176,6 +182,7 @@ pub(super) struct RealFile {
     pub(super) priority: Arc<Priority>,
     /// Position of the latest large read that missed the page cache; `u64::MAX` if there was none.
     missed_at: AtomicU64,
+    front: Front,
     /// Not locked during reads, writes and the user's flushes.
     descriptor: Mutex<Descriptor>,
 }
@@ -203,7 +210,7 @@ impl RealFile {
     }
 
     pub(super) fn file(&self) -> io::Result<Arc<File>> {
-        self.last_use.store(self.open_files.clock.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
+        self.last_use.store(self.open_files.clock.load(Ordering::Relaxed), Ordering::Relaxed);
         if let Some(file) = &lock(&self.descriptor).file {
             return Ok(Arc::clone(file));
         }
@@ -218,6 +225,7 @@ impl RealFile {
         }
         let file = Arc::new(opened);
         self.open_files.open.fetch_add(1, Ordering::Relaxed);
+        self.open_files.clock.fetch_add(1, Ordering::Relaxed);
         descriptor.file = Some(Arc::clone(&file));
         Ok(file)
     }
@@ -244,6 +252,17 @@ impl RealFile {
 
     pub(super) fn note_miss_at(&self, position: u64) {
         self.missed_at.store(position, Ordering::Relaxed);
+    }
+
+    /// See [`DiskFile::read_directly`](super::DiskFile::read_directly).
+    pub(super) fn try_direct_read(&self, position: u64, len: usize) -> Option<Bytes> {
+        let reads = &self.open_files.direct_reads;
+        if len < DIRECT_BYTES_MIN || !reads.are_on() || !self.priority.is_in_force() {
+            return None;
+        }
+        let file = self.file().ok()?;
+        let target = Target { file: &file, path: &self.path, front: &self.front, priority: &self.priority };
+        reads.read(&target, position, len)
     }
 
     /// Returns whether small flushes come first at any device of the file's disk.
@@ -418,6 +437,20 @@ mod tests {
     }
 
     #[test]
+    fn file_that_is_used_between_openings_stays_open() {
+        let (disk, dir) = (RealDisk::new(OPEN_MAX), tempfile::tempdir().expect("a folder"));
+        let path = dir.path().join("used");
+        let used = disk.open_files.add(File::create_new(&path).expect("created"), &path, true);
+        let create = |number: u8| {
+            used.len().expect("a length");
+            let other = disk.open(&dir.path().join(number.to_string()), OpenMode::CreateNew).expect("created");
+            assert!(lock(&used.descriptor).file.is_some(), "closed for file {number}");
+            other
+        };
+        let _others: Vec<_> = (0..30).map(create).collect();
+    }
+
+    #[test]
     fn flushed_files_are_closed_first() {
         let (disk, dir) = (RealDisk::new(OPEN_MAX), tempfile::tempdir().expect("a folder"));
         let oldest = disk.open_files.add(tempfile::tempfile().expect("a file"), Path::new(""), true);
@@ -440,5 +473,112 @@ mod tests {
         assert!(file.sync_data().is_err());
         file.write_at(b"later", 4).expect("written");
         assert!(file.sync_data().is_err());
+    }
+}
+
+#[cfg(test)]
+mod direct_read_tests {
+    use std::time::SystemTime;
+
+    use rustix::fs::{Advice, fadvise};
+
+    use super::*;
+    use crate::disk::mmap::is_cached;
+    use crate::disk::{DiskFile, RealDisk};
+
+    const MIB: usize = 1 << 20;
+
+    /// A file that was written long ago and has left the page cache, beside frequent small flushes.
+    struct Old {
+        disk: RealDisk,
+        file: Arc<RealFile>,
+        written: Vec<u8>,
+        _dir: tempfile::TempDir,
+    }
+
+    impl Old {
+        /// Returns `None` where temporary files have no direct reads, or stay in memory.
+        fn new(bytes: usize) -> Option<Self> {
+            let (disk, dir) = (RealDisk::new(8), tempfile::tempdir().expect("a folder"));
+            let path = dir.path().join("segment");
+            let file = disk.open_files.add(File::create_new(&path).expect("created"), &path, true);
+            let written: Vec<u8> = (0..bytes).map(|number| (number % 251) as u8).collect();
+            file.write_at(&written, 0).and_then(|()| file.sync_data()).expect("written");
+            file.priority.keep_in_force();
+            let old = Self { disk, file, written, _dir: dir };
+            old.set_modified(SystemTime::UNIX_EPOCH);
+            old.evict_from(0);
+            (flowstone_platform::files::open_for_direct_reads(&path).is_ok() && !old.is_cached(0)).then_some(old)
+        }
+
+        fn set_modified(&self, time: SystemTime) {
+            self.file.file().and_then(|file| file.set_modified(time)).expect("set");
+        }
+
+        fn evict_from(&self, position: usize) {
+            fadvise(&*self.file.file().expect("open"), position as u64, None, Advice::DontNeed).expect("evicted");
+        }
+
+        fn is_cached(&self, position: u64) -> bool {
+            is_cached(&self.file.file().expect("open"), &(position..position + 1)).expect("mapped")
+        }
+
+        fn truncate(&self) {
+            self.file.set_len(5).expect("truncated");
+            self.set_modified(SystemTime::UNIX_EPOCH);
+        }
+
+        fn replace(&self) {
+            std::fs::remove_file(&self.file.path).expect("removed");
+            std::fs::write(&self.file.path, vec![0; self.written.len()]).expect("written");
+        }
+
+        /// Returns whether the read is direct. If so, checks its bytes.
+        fn reads_directly(&self, position: usize, len: usize) -> bool {
+            self.file.priority.flush_first(|| ());
+            let read = self.file.read_directly(position as u64, len);
+            read.inspect(|read| assert!(read[..] == self.written[position..position + len])).is_some()
+        }
+    }
+
+    #[test]
+    fn direct_reads_return_any_range_and_leave_the_page_cache_alone() {
+        let lens = [MIB, MIB + 1, DIRECT_BYTES_MIN, 320 << 10, 700_001, 3 * MIB - 5];
+        let Some(old) = Old::new(lens.iter().sum()) else { return };
+        let mut position = 0;
+        for len in lens {
+            assert!(old.reads_directly(position, len), "{len} bytes at {position}");
+            assert!(!old.is_cached(position as u64));
+            position += len;
+        }
+        assert_eq!(old.disk.open_files(), 1);
+    }
+
+    #[test]
+    fn read_is_not_direct_if_it_is_small_turned_off_or_its_file_is_in_use_or_gone() {
+        type Change = fn(&Old);
+        let cases: [(&str, Change, usize); 7] = [
+            ("small", |_| (), DIRECT_BYTES_MIN - 1),
+            ("turned off", |old| old.disk.turn_off_direct_reads(), MIB),
+            ("cached", |old| drop(std::fs::read(&old.file.path)), MIB),
+            ("written", |old| old.set_modified(SystemTime::now() + Duration::from_secs(600)), MIB),
+            ("truncated", Old::truncate, MIB),
+            ("deleted", |old| std::fs::remove_file(&old.file.path).expect("removed"), MIB),
+            ("replaced", Old::replace, MIB),
+        ];
+        for (name, change, len) in cases {
+            let Some(old) = Old::new(MIB) else { return };
+            change(&old);
+            assert!(!old.reads_directly(0, len), "{name}");
+        }
+    }
+
+    #[test]
+    fn bytes_that_the_system_has_read_ahead_are_read_directly() {
+        let Some(old) = Old::new(20 * MIB) else { return };
+        old.file.read_exact_at(&mut vec![0; 20 * MIB], 0).expect("read");
+        assert!(!old.reads_directly(0, MIB));
+        old.evict_from(4 * MIB);
+        assert!(old.reads_directly(0, MIB));
     }
 }

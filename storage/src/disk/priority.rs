@@ -1,20 +1,28 @@
 //! Lets small flushes come first at a device, by limiting what bulk work has in its queue.
 //!
 //! A small flush never waits here. While small flushes follow each other closely, large flushes take
-//! [turns](flush_turns), and large reads need [credit](read_credit). Both limits adapt to the device. At other times
-//! nothing waits. Every wait is limited in time, so a call that hangs in the device holds up no other for long.
+//! [turns](flush_turns), direct reads share a [window](read_window), and other large reads need [credit](read_credit).
+//! These limits adapt to the device. At other times nothing waits. Every wait is limited in time, so a call that hangs
+//! in the device holds up no other for long.
 
 mod flush_turns;
 mod read_credit;
+mod read_window;
 mod small_flushes;
 
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 pub(super) use self::flush_turns::Rest;
 use self::flush_turns::{FlushTurns, Share};
 use self::read_credit::ReadCredit;
+pub(super) use self::read_window::PIECE_BYTES;
+use self::read_window::ReadWindow;
 use self::small_flushes::{PAUSE_MAX, SmallFlushes};
 
 /// Size up to which a flush is small, and from which a read is large.
@@ -49,6 +57,12 @@ struct State {
     turns: FlushTurns,
     credit: ReadCredit,
     waiting_reads: usize,
+    window: ReadWindow,
+    /// Number of direct reads that have begun.
+    direct_reads: u64,
+    /// The threads that wait for the window, by the number of their read. The oldest read goes first, and only its thread
+    /// is woken.
+    at_window: BTreeMap<u64, Thread>,
     /// Sum of all waits.
     yielded: Duration,
 }
@@ -79,9 +93,14 @@ impl Priority {
             let until = now.saturating_duration_since(*STARTED) + PAUSE_MAX;
             FIRST_UNTIL.store(until.as_micros() as u64, Ordering::Relaxed);
         }
-        let wakes_reads = state.credit.flush_ended(began, now) && state.waiting_reads > 0;
+        let ends_round = state.credit.flush_ended(began, now);
+        if ends_round {
+            let unloaded = state.credit.unloaded_time();
+            state.window.flush_ended(now - began, unloaded);
+        }
+        let wakes_reads = ends_round && state.waiting_reads > 0;
         let ends_gap = state.turns.small_flush_ended(now - began);
-        drop(state);
+        unlock_and_wake_next_read(state, now);
         if ends_gap {
             self.turn_changed.notify_all();
         }
@@ -142,6 +161,55 @@ impl Priority {
         allowed
     }
 
+    /// Calls `read` with the numbers of the pieces that may go to the device together, in order, until all `pieces` are
+    /// read or a call fails.
+    pub(super) fn read_in_pieces(
+        &self,
+        pieces: usize,
+        mut read: impl FnMut(Range<usize>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        // The lock is kept from the end of one part to the start of the next, so that no later read gets in between.
+        let mut state = self.lock();
+        let (number, mut done, mut result) = (state.direct_reads, 0, Ok(()));
+        state.direct_reads += 1;
+        while done < pieces && result.is_ok() {
+            let count = self.enter_window(state, number, pieces - done);
+            result = read(done..done + count);
+            done += count;
+            state = self.lock();
+            state.window.end(count);
+        }
+        unlock_and_wake_next_read(state, Instant::now());
+        result
+    }
+
+    /// Waits until the direct read `number` may go on. Returns how many of its `pieces` it may read now; at least one.
+    fn enter_window<'a>(&'a self, mut state: MutexGuard<'a, State>, number: u64, pieces: usize) -> usize {
+        let began = Instant::now();
+        let mut now = began;
+        let count = loop {
+            let is_first = state.at_window.range(..number).next().is_none();
+            if !state.small.are_frequent(now) {
+                break pieces;
+            } else if is_first && state.is_window_open(now) {
+                break pieces.min(state.window.room());
+            } else if now - began >= READ_WAIT_MAX {
+                break 1;
+            }
+            state.at_window.insert(number, thread::current());
+            drop(state);
+            // Nobody tells when the small flushes have stopped.
+            thread::park_timeout(PAUSE_MAX.min(READ_WAIT_MAX - (now - began)));
+            (state, now) = (self.lock(), Instant::now());
+        };
+        state.at_window.remove(&number);
+        state.window.begin(count);
+        state.credit.note_read();
+        state.yielded += now - began;
+        unlock_and_wake_next_read(state, now);
+        count
+    }
+
     /// Returns the sum of all waits that have ended.
     pub(super) fn yielded(&self) -> Duration {
         self.lock().yielded
@@ -149,6 +217,12 @@ impl Priority {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn is_window_open(&self, now: Instant) -> bool {
+        self.window.room() > 0 && !self.credit.is_measuring(now)
     }
 }
 
@@ -166,6 +240,14 @@ impl Drop for FlushPermit<'_> {
         if is_next_due {
             self.priority.turn_changed.notify_all();
         }
+    }
+}
+
+fn unlock_and_wake_next_read(state: MutexGuard<'_, State>, now: Instant) {
+    let next = state.at_window.values().next().filter(|_| state.is_window_open(now)).cloned();
+    drop(state);
+    if let Some(next) = next {
+        next.unpark();
     }
 }
 
@@ -214,11 +296,74 @@ mod tests {
         priority.flush_first(|| (0..100).for_each(|_| assert!(priority.wait_to_read(GIB as usize) > 0)));
     }
 
+    /// Returns the parts in which a direct read of `pieces` goes to the device.
+    fn parts(priority: &Priority, pieces: usize) -> Vec<Range<usize>> {
+        let mut parts = Vec::new();
+        let read = |part| {
+            parts.push(part);
+            Ok(())
+        };
+        priority.read_in_pieces(pieces, read).expect("read");
+        parts
+    }
+
+    #[test]
+    fn direct_read_is_cut_only_while_small_flushes_are_frequent() {
+        let priority = Priority::default();
+        assert_eq!(parts(&priority, 3).len(), 1);
+        priority.keep_in_force();
+        priority.flush_first(|| ());
+        assert_eq!(parts(&priority, 3), [0..1, 1..2, 2..3]);
+    }
+
+    #[test]
+    fn hanging_direct_read_delays_the_next_but_does_not_stop_it() {
+        let priority = Priority::default();
+        priority.keep_in_force();
+        priority.flush_first(|| ());
+        let hang = |_| {
+            assert_eq!(parts(&priority, 2), [0..1, 1..2]);
+            Ok(())
+        };
+        priority.read_in_pieces(1, hang).expect("read");
+        assert!(priority.yielded() >= 2 * READ_WAIT_MAX);
+    }
+
+    #[test]
+    fn failed_direct_read_ends_and_leaves_the_window() {
+        let (priority, mut calls) = (Priority::default(), 0);
+        priority.keep_in_force();
+        let fail = |_| {
+            calls += 1;
+            Err(io::ErrorKind::Other.into())
+        };
+        assert!(priority.read_in_pieces(3, fail).is_err());
+        assert_eq!((calls, priority.lock().window.room()), (1, 1));
+    }
+
+    #[test]
+    fn all_direct_reads_of_many_threads_end() {
+        let priority = Priority::default();
+        priority.keep_in_force();
+        thread::scope(|scope| {
+            for pieces in 1..=4 {
+                let priority = &priority;
+                scope.spawn(move || {
+                    for _ in 0..200 {
+                        priority.flush_first(|| ());
+                        assert!(parts(priority, pieces).into_iter().flatten().eq(0..pieces));
+                    }
+                });
+            }
+        });
+        assert!(priority.lock().at_window.is_empty());
+    }
+
     #[test]
     fn all_flushes_of_many_threads_get_their_turns() {
         let priority = Priority::default();
         priority.keep_in_force();
-        std::thread::scope(|scope| {
+        thread::scope(|scope| {
             for bytes in [100_000, 300_000, 1_000_000, GIB] {
                 let priority = &priority;
                 scope.spawn(move || (0..200).for_each(|_| drop(priority.wait_to_flush(&|| Rest { bytes, ..LARGE }))));

@@ -137,9 +137,16 @@ impl RangeTicket {
                 (Source::Sealed(files), extent)
             }
         };
-        let mut buffer = vec![0; extent.bytes];
-        source.read(&*source.file()?, &mut buffer, extent.position, extent.first_offset)?;
-        let range = Range { first, bytes: Bytes::from(buffer), next: first.plus(extent.batches as u64) };
+        let file = source.file()?;
+        let bytes = match file.read_directly(extent.position, extent.bytes) {
+            Some(bytes) => bytes,
+            None => {
+                let mut buffer = vec![0; extent.bytes];
+                source.read(&*file, &mut buffer, extent.position, extent.first_offset)?;
+                Bytes::from(buffer)
+            }
+        };
+        let range = Range { first, bytes, next: first.plus(extent.batches as u64) };
         range
             .check(&epochs, extent.first_offset)
             .map_err(|(at, offset, detail)| source.corrupt(extent.position + at as u64, offset, detail))?;

@@ -971,6 +971,15 @@ impl DiskFile for SimFile {
         Ok(count)
     }
 
+    /// Serves every other position, so that tests reach both ways. It leaves planned faults to the read that reports them.
+    fn read_directly(&self, position: u64, len: usize) -> Option<Bytes> {
+        if !position.is_multiple_of(2) || self.state().ok()?.faults.iter().any(|(kind, _)| *kind == Operation::Read) {
+            return None;
+        }
+        let mut buffer = vec![0; len];
+        self.read_exact_at(&mut buffer, position).ok().map(|()| Bytes::from(buffer))
+    }
+
     fn read_at_nowait(&self, buffer: &mut [u8], position: u64) -> io::Result<Option<usize>> {
         if self.state()?.cold {
             return Ok(None);

@@ -1285,3 +1285,21 @@ fn evicted_records_are_read_by_ticket_and_a_bad_sector_is_an_error() {
         assert!(matches!(log.read(fresh, 1), Ok(Read::Bytes(_))), "new records come from the map");
     }
 }
+
+#[test]
+fn flipped_bit_is_found_in_a_direct_read() {
+    let sim = SimDisk::new(7);
+    let disk = sim.shared();
+    let mut log = filled(&disk, 7);
+    sim.set_cold(true);
+    // The simulated disk reads the start of a file directly.
+    let mut verify = || match log.read(Offset::ZERO, 1 << 20) {
+        Ok(Read::Ticket(ticket)) => ticket.run().expect("read").verify(),
+        other => panic!("{other:?}"),
+    };
+    verify().expect("intact");
+    let segment = disk.open(&files(&disk, ".log")[0], flowstone_storage::OpenMode::ReadWrite).expect("opened");
+    let (mut byte, position) = ([0], flowstone_protocol::HEADER_BYTES as u64);
+    segment.read_exact_at(&mut byte, position).and_then(|()| segment.write_at(&[byte[0] ^ 1], position)).expect("set");
+    assert!(matches!(verify(), Err(ReadError::Corrupt { position: 0, .. })));
+}

@@ -1,7 +1,9 @@
 //! Files and file systems.
 
-use std::fs::File;
+use std::fs::{File, OpenOptions};
 use std::io::{self, IoSliceMut};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 
 use rustix::fs::{Advice, FallocateFlags, MemfdFlags, OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
@@ -30,6 +32,12 @@ pub fn read_cached(file: &File, buffer: &mut [u8], position: u64) -> io::Result<
         }
     }
     Ok(Some(read))
+}
+
+/// Opens a file for reads that go past the page cache. Their position, length and memory must be aligned to the device's
+/// blocks. This call or the first read fails with [`io::ErrorKind::InvalidInput`] if the file system refuses.
+pub fn open_for_direct_reads(path: &Path) -> io::Result<File> {
+    OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path).inspect(skip_access_times)
 }
 
 /// Allocates disk space without changing the file's length. Returns false if the file system cannot do that.

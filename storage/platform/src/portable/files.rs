@@ -2,10 +2,16 @@
 
 use std::fs::File;
 use std::io;
+use std::path::Path;
 
 /// Returns `None`: any read might have to wait for the disk, so the caller passes it to a thread that may wait.
 pub fn read_cached(_file: &File, _buffer: &mut [u8], _position: u64) -> io::Result<Option<usize>> {
     Ok(None)
+}
+
+/// Fails, so the caller reads through the page cache.
+pub fn open_for_direct_reads(_path: &Path) -> io::Result<File> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, "only Linux has direct reads"))
 }
 
 /// Returns false: disk space is not allocated ahead, so the caller checks the free space instead.

@@ -85,7 +85,7 @@ impl ReadCredit {
             None if is_past(self.given_at, self.round_time(), now) => self.give(now),
             _ => {}
         }
-        if is_past(self.measured_at, MEASURE_EVERY, now) {
+        if self.is_measuring(now) {
             return Err(PAUSE_MAX);
         }
         if self.credit <= 0 {
@@ -94,8 +94,24 @@ impl ReadCredit {
         }
         let bytes = bytes.min(self.bytes_per_round as usize);
         self.credit -= bytes as i64;
-        self.rounds_since_read = 0;
+        self.note_read();
         Ok(bytes)
+    }
+
+    /// Notes that a read goes to the device. A direct read needs no credit, but must not be taken for a pause.
+    pub(super) fn note_read(&mut self) {
+        self.rounds_since_read = 0;
+    }
+
+    /// Returns whether all reads must pause, so that a round without them can be measured.
+    pub(super) fn is_measuring(&self, now: Instant) -> bool {
+        let hangs = self.round.is_some() && is_past(self.round, ROUND_TIME_MAX, now);
+        !hangs && is_past(self.measured_at, MEASURE_EVERY, now)
+    }
+
+    /// Returns the time of a round without reads.
+    pub(super) fn unloaded_time(&self) -> Duration {
+        self.unloaded[0].min(self.unloaded[1])
     }
 
     fn give(&mut self, now: Instant) {
@@ -105,7 +121,7 @@ impl ReadCredit {
 
     /// Returns the time that a round should take.
     fn round_time(&self) -> Duration {
-        (self.unloaded[0].min(self.unloaded[1]) * SLOWDOWN).max(ROUND_TIME_MIN)
+        (self.unloaded_time() * SLOWDOWN).max(ROUND_TIME_MIN)
     }
 }
 
