@@ -126,6 +126,7 @@ impl Starting {
         let shards =
             start_shards(config, busy_poll, Arc::clone(&data_dir), transport, &soft_state, is_outdated, &clock).await?;
         self.life.shards = Some(Arc::clone(&shards));
+        network.set_shards(shards.shard_of());
         network.attach(Arc::downgrade(&shards));
         let (recover, mut recoveries) = mpsc::channel(1);
         self.gate.serve_recovery(&joining.joined);
@@ -165,6 +166,9 @@ impl Starting {
             cluster: me.cluster,
         };
         let config = PeerConfig::new(&self.config.limits).with_tls(&self.config, self.admission.certificates());
+        // A link gets its appends from whole shards, and one thread for sockets runs it at a time.
+        let parallelism = shard_count(&self.config).min(Handle::current().metrics().num_workers());
+        let config = PeerConfig { parallelism, ..config };
         let network = PeerNetwork::start(config, identity, book, Handle::current());
         self.life.network = Some(Arc::clone(&network));
         network

@@ -12,7 +12,7 @@ use crate::cluster::world::*;
 const GROUP: &str = "readers";
 const PARTITIONS: i32 = 6;
 
-async fn metrics(admin: SocketAddr) -> String {
+pub(super) async fn metrics(admin: SocketAddr) -> String {
     let mut socket = soon("the admin listener", tokio::net::TcpStream::connect(admin)).await.expect("connected");
     socket.write_all(b"GET /metrics HTTP/1.1\r\nhost: broker\r\nconnection: close\r\n\r\n").await.expect("sent");
     let mut text = String::new();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use flowstone_protocol::pb;
 use flowstone_storage::{Disk, RealDisk, ReplicaIdentity};
 
+use super::lag::metrics;
 use super::transactor::{Transactor, at_coordinator};
 use super::world::{World, error_of, soon, until};
 
@@ -170,6 +171,63 @@ async fn upgraded_cluster_waits_and_names_the_command_that_finishes_it() {
         assert_eq!(finished.expect("possible").into_inner().upgrade.expect("described").feature_level, level);
     }
     world.any().admin.alter_cluster_config(name).await.expect("set");
+}
+
+/// Waits until the metric `name` of broker `id` is at least `least`, and returns it.
+async fn metric_reaches(world: &World, id: i32, name: &str, least: f64) -> f64 {
+    until(name, async || {
+        let text = metrics(world.running[&id].admin_addr).await;
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<f64>().ok());
+        value.filter(|value| *value >= least).ok_or_else(|| format!("broker {id} has {value:?}"))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn links_switch_to_frames_at_level_6_without_an_election() {
+    const OPENED: &str = "flowstone_peer_streams_opened_total";
+    let mut world = World::places(3).await;
+    for id in 1..=3 {
+        world.install(id, if id == 3 { 5 } else { 6 });
+        world.set(id, "cluster.upgrade_wait", "1d");
+        world.set(id, "storage.shards", "2");
+    }
+    world.start_all(&[1, 2, 3]).await;
+    restart_as(&mut world, 3, 6).await;
+    state_is(&world, pb::UpgradeState::Waiting).await;
+    let topic = world.any().create("orders", 6, 3).await.expect("created");
+    let write = async |world: &World, value: &str| {
+        for partition in 0..6 {
+            world.produce(&topic, partition, value).await;
+        }
+    };
+    let epochs = async |world: &World| -> Vec<i32> {
+        world.described(1, "orders").await.partitions.iter().map(|partition| partition.leader_epoch).collect()
+    };
+    write(&world, "before").await;
+    world.healthy().await;
+    let mut opened = Vec::new();
+    for id in 1..=3 {
+        metric_reaches(&world, id, "flowstone_peers_connected", 2.0).await;
+        opened.push(metric_reaches(&world, id, OPENED, 0.0).await);
+    }
+    let before = epochs(&world).await;
+
+    let finish = pb::FinishUpgradeRequest { validate_only: false };
+    soon("finish", world.any().admin.finish_upgrade(finish)).await.expect("possible");
+    write(&world, "during").await;
+    for (id, opened) in (1..=3).zip(opened) {
+        metric_reaches(&world, id, OPENED, opened + 4.0).await;
+    }
+    write(&world, "after").await;
+    assert_eq!(epochs(&world).await, before);
+
+    // A restarted broker and a new one learn the level only from the others.
+    restart_as(&mut world, 2, 6).await;
+    world.add_place(4).await;
+    world.start(4).await;
+    world.healthy().await;
+    assert_eq!(world.values(&topic, 5).await, ["before", "during", "after"]);
 }
 
 /// Waits until the note about the upgrade gives `advice`, or until there is none.

@@ -152,6 +152,11 @@ impl PeerBook {
         all
     }
 
+    /// Returns the number of brokers in this address book.
+    pub fn count(&self) -> usize {
+        self.inner.entries.lock().len()
+    }
+
     /// Returns the generations of the brokers' data directories.
     pub fn generations(&self) -> &Generations {
         &self.inner.generations

@@ -15,17 +15,19 @@ pub struct PeerConfig {
     pub limits: LimitsConfig,
     /// Limits of the queue for votes, heartbeats and their answers. There is one such queue for each other broker.
     pub votes_queue: QueueLimits,
-    /// Limits of the queue for appends and their answers. There is one such queue for each other broker.
+    /// Limits of the queues for appends and their answers. Those to one broker share the limit on bytes.
     pub appends_queue: QueueLimits,
-    /// Maximum size of one gRPC message on a Raft stream. It must be enough for one record batch of the maximum size.
+    /// Number of links for appends that this broker can keep busy at the same time.
+    pub parallelism: usize,
+    /// Maximum size of one frame or gRPC message of a link. It must be enough for the largest record batch.
     pub message_bytes_max: usize,
     /// Time limit for the TCP handshake with one IP address. Resolving the name does not count.
     pub connect_timeout: Duration,
     /// Timeout of the handshake on a new Raft stream, in which both brokers identify themselves.
     pub hello_timeout: Duration,
-    /// Interval between HTTP/2 pings on a connection.
+    /// Interval between HTTP/2 pings on a connection, and between signs of life on a link with frames.
     pub keepalive_interval: Duration,
-    /// How long an HTTP/2 ping may go unanswered before the connection is closed. Without this timeout, TCP would back
+    /// How long an answer or a sign of life may be overdue before the connection is closed. Without this, TCP would back
     /// off for minutes during a network outage, and resume long after the network has recovered.
     pub keepalive_timeout: Duration,
     /// Pause after the first failed attempt to connect. It doubles with each further failure.
@@ -57,8 +59,10 @@ pub struct QueueLimits {
 /// log range with one very large batch, or the status of very many replicas.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of connections from other brokers. If `limits.connections` is set higher, that applies instead.
-/// Each other broker opens up to five connections, two of them for Raft streams, and those for relays.
+/// Each other broker opens up to five connections, two of them for Raft, and those for relays and further appends.
 const CONNECTIONS_MAX: usize = 4096;
+/// Maximum number of links for appends to one other broker. A broker refuses a link with a higher number.
+pub(super) const APPEND_LINKS_MAX: u8 = 8;
 /// Maximum number of concurrent gRPC calls on one connection between brokers.
 pub(super) const STREAMS_PER_CONNECTION: u32 = 64;
 /// Maximum number of connections for relays to one other broker. The next is opened when all others are full.
@@ -86,6 +90,7 @@ impl PeerConfig {
             limits,
             votes_queue: QueueLimits { messages_max: 1 << 16, bytes_max: 16 << 20 },
             appends_queue: QueueLimits { messages_max: 1 << 16, bytes_max: 64 << 20 },
+            parallelism: 1,
             message_bytes_max,
             connect_timeout: Duration::from_secs(2),
             hello_timeout: Duration::from_secs(3),
@@ -102,7 +107,14 @@ impl PeerConfig {
 
     /// Returns the limits on the connections of other brokers.
     pub(crate) fn connection_limits(&self) -> ListenerLimits {
-        ListenerLimits::of_peers(&self.limits, CONNECTIONS_MAX, RELAY_CONNECTIONS_MAX)
+        ListenerLimits::of_peers(&self.limits, CONNECTIONS_MAX, RELAY_CONNECTIONS_MAX + usize::from(APPEND_LINKS_MAX))
+    }
+
+    /// Returns how many links for appends to each of `peers` other brokers this broker can make use of. In a large
+    /// cluster one link to each keeps all threads busy, and further ones would only cost connections.
+    pub(super) fn append_links(&self, peers: usize) -> u8 {
+        let links = (2 * self.parallelism).div_ceil(peers.max(2));
+        links.clamp(1, APPEND_LINKS_MAX.into()) as u8
     }
 
     /// Turns mutual TLS on if the broker has `certificates`.

@@ -25,7 +25,7 @@ pub struct PeerStats {
     pub pulled_bytes: u64,
     /// Number of bytes that this broker has sent in snapshot transfers.
     pub served_bytes: u64,
-    /// Number of other brokers to which both Raft streams are open: the one for votes and the one for appends.
+    /// Number of other brokers to which the link for votes and a link for appends are open.
     pub brokers_connected: u64,
     /// Number of open connections from other brokers.
     pub connections: u64,

@@ -1,5 +1,4 @@
-//! Handle of an outgoing stream to another broker. Raft messages are queued here, and the task in [`super::sending`]
-//! sends them.
+//! Handle of a link to another broker. Raft messages are queued here, and the link's task sends them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,41 +8,42 @@ use flowstone_replication::GroupMessage;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::config::QueueLimits;
 use super::counters::Counters;
+use super::frames::outlet::Outlet;
 use super::queue::Queue;
 use super::reach::Reachability;
 use super::stream_kind::StreamKind;
 
-/// Outgoing stream of Raft messages to another broker. It is either the vote stream (votes, heartbeats and other small
-/// messages) or the append stream. It exists even while no connection is open.
+/// Way of Raft messages to another broker, either for votes (and heartbeats and other small messages) or for appends. It
+/// exists even while no connection is open.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(super) to: BrokerId,
     pub(super) kind: StreamKind,
+    /// 0 for votes. The links for appends count from 1.
+    pub(super) number: u8,
     pub(super) queue: Queue,
+    /// The socket, while the link is open with frames. Whoever holds the lock only writes what the socket takes at once.
+    /// The task holds it from taking messages off the queue until they are in the outlet, so none overtakes another.
+    pub(super) outlet: Mutex<Option<Outlet>>,
     pub(super) connected: AtomicBool,
     /// Notified when the other broker is known to be running again, to cut the reconnect backoff short.
     pub(super) retry: Notify,
     /// Notified when the other broker has left the cluster.
     pub(super) over: Notify,
-    /// Decides when to log that the other broker is unreachable. The vote stream and the append stream to that broker
-    /// share this state. Locked only briefly.
+    /// Decides when to log that the other broker is unreachable. All links to that broker share
+    /// this state. Locked only briefly.
     pub(super) reach: Arc<Mutex<Reachability>>,
 }
 
 impl Link {
-    pub(crate) fn new(
-        to: BrokerId,
-        kind: StreamKind,
-        reach: &Arc<Mutex<Reachability>>,
-        limits: QueueLimits,
-    ) -> Arc<Self> {
-        let queue = Queue::new(limits);
+    pub(crate) fn new(to: BrokerId, number: u8, reach: &Arc<Mutex<Reachability>>, queue: Queue) -> Arc<Self> {
         Arc::new(Self {
             to,
-            kind,
+            kind: if number == 0 { StreamKind::Votes } else { StreamKind::Appends },
+            number,
             queue,
+            outlet: Mutex::new(None),
             connected: AtomicBool::new(false),
             retry: Notify::new(),
             over: Notify::new(),
@@ -51,9 +51,17 @@ impl Link {
         })
     }
 
-    pub(crate) fn push(&self, counters: &Counters, messages: Vec<GroupMessage>) {
-        let dropped = self.queue.push(messages);
-        counters.dropped(dropped);
+    /// Writes small messages at once if the link has nothing else to do. Otherwise queues them. Never waits for the
+    /// socket or the task.
+    pub(crate) fn send(&self, counters: &Counters, messages: Vec<GroupMessage>) {
+        if let Some(mut outlet) = self.outlet.try_lock()
+            && let Some(outlet) = outlet.as_mut()
+            && outlet.takes_at_once(&messages)
+            && self.queue.is_empty()
+        {
+            return outlet.send_at_once(counters, &messages);
+        }
+        counters.dropped(self.queue.push(messages));
     }
 
     pub(crate) fn is_connected(&self) -> bool {

@@ -1,4 +1,4 @@
-//! The network between brokers. Each broker has two streams to each other broker, which carry the messages of all Raft
+//! The network between brokers. Each broker has links to each other broker, which carry the messages of all Raft
 //! groups. The network also carries snapshot transfers and gRPC calls. See `docs/internals/network.md`.
 //!
 //! What the network guarantees:
@@ -6,20 +6,21 @@
 //! - Sending never blocks.
 //! - Every queue has a maximum size. Messages that do not fit are dropped, and the shards (the threads that run the
 //!   replicas) are notified.
-//! - Messages of one Raft group on one stream arrive in order, but any of them may be lost.
+//! - Messages of one Raft group and kind arrive in order, but any of them may be lost.
 //! - A slow or silent broker does not delay messages to other brokers.
-//! - The sender does not copy a record batch between the log and the socket. The receiver does not copy it between the
-//!   socket and the replica either, provided that the batch arrived in one piece.
+//! - The sender does not copy a large record batch between the log and the socket, nor the receiver between the socket
+//!   and the replica.
 //! - Received bytes can neither cause a panic nor take unlimited memory.
-//! - A stream is accepted only if the sender's data directory id matches the sender's registration.
-//! - With TLS, a call or stream is accepted only if the sender's certificate is valid for the host of the broker that
+//! - A link is accepted only if the sender's data directory id matches the sender's registration.
+//! - With TLS, a call or link is accepted only if the sender's certificate is valid for the host of the broker that
 //!   the sender claims to be.
 //!
 //! This module does not depend on what messages mean to Raft, or what calls mean to the controller.
 //!
-//! Reading order: [`PeerNetwork`] (the connections of one broker), `link` and `sending` (streams to other brokers),
-//! `streams` (streams from other brokers), `wire` (encoding), `identity` and `tls` (checks of other brokers), `server`
-//! and `client` (calls), `pull` (snapshot transfers), `relay` (connections of HTTP users).
+//! Reading order: [`PeerNetwork`] (the connections of one broker), `peer_links`, `link` and `sending` (links to other
+//! brokers), `inbound` (links from other brokers), `frames` and `streams` (the two protocols of links), `wire`
+//! (encoding), `identity` and `tls` (checks of other brokers), `server` and `client` (calls), `pull` (snapshot
+//! transfers), `relay` (connections of HTTP users).
 
 mod book;
 mod calls;
@@ -29,10 +30,17 @@ mod client;
 pub mod clock;
 mod config;
 mod counters;
+mod end;
+mod frames;
+#[doc(hidden)]
+pub mod fuzz_targets;
 mod generations;
 mod identity;
+mod inbound;
 pub mod link;
 mod network;
+mod packer;
+mod peer_links;
 pub mod pull;
 mod queue;
 mod reach;
@@ -41,6 +49,7 @@ mod sending;
 mod server;
 mod shared;
 mod slowness;
+mod sorting;
 mod stream_kind;
 mod streams;
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Network of one broker: its connections to and from the other brokers.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use flowstone_protocol::{BrokerId, ClusterId, Error};
+use flowstone_protocol::{BrokerId, ClusterId, Error, TopicPartition};
 use flowstone_replication::{GroupMessage, PeerTransport, PullAnswer, PullRequest, Reply};
 use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpListener;
@@ -18,12 +18,11 @@ use super::client::PeerClient;
 use super::config::PeerConfig;
 use super::counters::{Counters, PeerStats};
 use super::identity::PeerIdentity;
-use super::link::Link;
+use super::peer_links::PeerLinks;
 use super::pull::limits::{ReceiveLimits, ServeLimits};
 use super::pull::{self, PendingReply};
 use super::relay::lanes::RelayLanes;
-use super::shared::{NetworkState, Peer};
-use super::stream_kind::StreamKind;
+use super::shared::NetworkState;
 use super::{sending, server};
 
 /// All connections between this broker and the others: Raft streams, snapshot transfers, and gRPC calls. The network
@@ -48,7 +47,9 @@ impl PeerNetwork {
             book,
             runtime,
             events: OnceLock::new(),
-            peers: RwLock::new(HashMap::new()),
+            shard_of: OnceLock::new(),
+            uses_frames: watch::Sender::new(false),
+            peers: RwLock::new(BTreeMap::new()),
             accepted: Mutex::new(HashMap::new()),
             lost: watch::Sender::default(),
             stop: watch::Sender::new(false),
@@ -64,6 +65,17 @@ impl PeerNetwork {
         if self.shared.events.set(Arc::new(events)).is_err() {
             tracing::error!("the peer network already has an event handler; ignoring the second one");
         }
+    }
+
+    /// Tells which shard runs each partition, so that the appends of different shards can take different links. Call
+    /// this once, before the first message is sent.
+    pub fn set_shards(&self, shard_of: impl Fn(TopicPartition) -> usize + Send + Sync + 'static) {
+        self.shared.shard_of.get_or_init(|| Box::new(shard_of));
+    }
+
+    /// Switches the links from gRPC streams to frames, for good. All brokers of the cluster must support them.
+    pub fn use_frames(&self) {
+        self.shared.uses_frames.send_if_modified(|uses_frames| !std::mem::replace(uses_frames, true));
     }
 
     /// Sets this broker's cluster id, which is then sent with every call and at the start of every Raft stream.
@@ -119,8 +131,7 @@ impl PeerNetwork {
     pub fn forget(&self, broker: BrokerId) {
         self.shared.book.remove(broker);
         if let Some(peer) = self.shared.peers.write().remove(&broker) {
-            peer.votes.end();
-            peer.appends.end();
+            peer.all().iter().for_each(|link| link.end());
         }
         self.shared.channels.forget(broker);
         self.shared.accepted.lock().retain(|(from, _), _| *from != broker);
@@ -134,12 +145,11 @@ impl PeerNetwork {
 
     /// Returns a snapshot of this network's metrics.
     pub fn figures(&self) -> PeerStats {
-        let connected = |peer: &&Arc<Peer>| peer.votes.is_connected() && peer.appends.is_connected();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let counters = &self.shared.counters;
         let (mut messages_waiting, mut bytes_waiting) = (0, 0);
         for peer in self.shared.peers.read().values() {
-            for link in [&peer.votes, &peer.appends] {
+            for link in peer.all() {
                 let (messages, bytes) = link.waiting();
                 messages_waiting += messages as u64;
                 bytes_waiting += bytes as u64;
@@ -155,7 +165,7 @@ impl PeerNetwork {
             refused: read(&counters.refused),
             pulled_bytes: read(&counters.pulled_bytes),
             served_bytes: read(&counters.served_bytes),
-            brokers_connected: self.shared.peers.read().values().filter(connected).count() as u64,
+            brokers_connected: self.shared.peers.read().values().filter(|peer| peer.is_connected()).count() as u64,
             connections: u64::try_from(counters.connections.open.get()).unwrap_or(0),
             messages_waiting,
             bytes_waiting,
@@ -181,44 +191,23 @@ impl Drop for PeerNetwork {
 
 impl PeerTransport for PeerNetwork {
     fn send(&self, to: BrokerId, messages: Vec<GroupMessage>) {
-        let peer = peer(&self.shared, to);
-        let appends = messages.iter().filter(|m| StreamKind::of(&m.message.body) == StreamKind::Appends).count();
-        if appends == messages.len() {
-            peer.appends.push(&self.shared.counters, messages);
-        } else if appends == 0 {
-            peer.votes.push(&self.shared.counters, messages);
-        } else {
-            let (appends, votes) =
-                messages.into_iter().partition(|m| StreamKind::of(&m.message.body) == StreamKind::Appends);
-            peer.votes.push(&self.shared.counters, votes);
-            peer.appends.push(&self.shared.counters, appends);
+        let shared = &self.shared;
+        if let Some(peer) = shared.peers.read().get(&to) {
+            return peer.send(&shared.counters, shared.shard_of(), messages);
         }
+        let mut peers = shared.peers.write();
+        let peer = peers.entry(to).or_insert_with(|| {
+            let peer = PeerLinks::new(to, &shared.config, shared.append_links_wanted());
+            for link in peer.all() {
+                shared.runtime.spawn(sending::run(Arc::clone(link), Arc::clone(shared)));
+            }
+            peer
+        });
+        peer.send(&shared.counters, shared.shard_of(), messages);
     }
 
     fn pull(&self, from: BrokerId, request: PullRequest, reply: Reply<Result<PullAnswer, Error>>) {
         let asked = PendingReply::new(reply);
         self.shared.runtime.spawn(pull::run(Arc::clone(&self.shared), from, request, asked));
     }
-}
-
-/// Returns the vote and append streams to a broker. Creates them on first use.
-fn peer(shared: &Arc<NetworkState>, broker: BrokerId) -> Arc<Peer> {
-    if let Some(peer) = shared.peers.read().get(&broker) {
-        return Arc::clone(peer);
-    }
-    let mut peers = shared.peers.write();
-    let peer = peers.entry(broker).or_insert_with(|| {
-        let reach = Arc::default();
-        let open = |kind| {
-            let limits = match kind {
-                StreamKind::Votes => shared.config.votes_queue,
-                StreamKind::Appends => shared.config.appends_queue,
-            };
-            let link = Link::new(broker, kind, &reach, limits);
-            shared.runtime.spawn(sending::run(Arc::clone(&link), Arc::clone(shared)));
-            link
-        };
-        Arc::new(Peer { votes: open(StreamKind::Votes), appends: open(StreamKind::Appends) })
-    });
-    Arc::clone(peer)
 }

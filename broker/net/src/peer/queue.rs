@@ -1,6 +1,8 @@
-//! Send queue for the Raft messages of one stream to another broker.
+//! Send queue for the Raft messages of one link to another broker.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use flowstone_replication::GroupMessage;
@@ -20,6 +22,8 @@ pub(crate) struct Queue {
     limits: QueueLimits,
     /// Messages in the queue. Locked only to add or remove messages, never while waiting.
     waiting: Mutex<Waiting>,
+    /// Size of the messages in this queue and its siblings.
+    shared_bytes: Arc<AtomicUsize>,
     /// Waker of the task that sends the queued messages.
     task: AtomicWaker,
 }
@@ -34,7 +38,12 @@ struct Waiting {
 
 impl Queue {
     pub(crate) fn new(limits: QueueLimits) -> Self {
-        Self { limits, waiting: Mutex::new(Waiting::default()), task: AtomicWaker::new() }
+        Self { limits, waiting: Mutex::default(), shared_bytes: Arc::default(), task: AtomicWaker::new() }
+    }
+
+    /// Returns an empty queue that shares the limit on bytes with this one.
+    pub(crate) fn sibling(&self) -> Self {
+        Self { shared_bytes: Arc::clone(&self.shared_bytes), ..Self::new(self.limits) }
     }
 
     /// Adds messages in their order. If one does not fit, drops it and all messages after it. Returns the number of
@@ -43,17 +52,20 @@ impl Queue {
         let mut left = messages.len();
         let mut waiting = self.waiting.lock();
         let was_empty = waiting.messages.is_empty();
+        let (shared_bytes, mut added) = (self.shared_bytes.load(Ordering::Relaxed), 0);
         for message in messages {
             let bytes = bytes_of(&message);
-            let is_full =
-                waiting.messages.len() >= self.limits.messages_max || waiting.bytes + bytes > self.limits.bytes_max;
+            let is_full = waiting.messages.len() >= self.limits.messages_max
+                || shared_bytes + added + bytes > self.limits.bytes_max;
             if is_full && !waiting.messages.is_empty() {
                 break;
             }
-            waiting.bytes += bytes;
+            added += bytes;
             waiting.messages.push_back(message);
             left -= 1;
         }
+        waiting.bytes += added;
+        self.shared_bytes.fetch_add(added, Ordering::Relaxed);
         let first_dropped = left > 0 && !waiting.overflowed;
         waiting.overflowed |= left > 0;
         drop(waiting);
@@ -79,6 +91,7 @@ impl Queue {
             waiting.bytes -= next_bytes;
             into.extend(waiting.messages.pop_front());
         }
+        self.shared_bytes.fetch_sub(bytes, Ordering::Relaxed);
         if waiting.messages.is_empty() {
             waiting.messages.shrink_to(MESSAGES_KEPT);
         }
@@ -110,14 +123,13 @@ impl Queue {
     /// Drops all messages in the queue and returns their number.
     pub(crate) fn clear(&self) -> usize {
         let waiting = std::mem::take(&mut *self.waiting.lock());
+        self.shared_bytes.fetch_sub(waiting.bytes, Ordering::Relaxed);
         waiting.messages.len()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::{Wake, Waker};
 
     use super::super::tests::{append, heartbeat};
@@ -155,6 +167,16 @@ mod tests {
         assert_eq!(queue.push(vec![append(3, &[6_000]), append(4, &[6_000])]), 1);
         assert_eq!(queue.clear(), 1);
         assert_eq!(queue.push(vec![append(5, &[6_000])]), 0, "cleared messages take no buffer space");
+    }
+
+    #[test]
+    fn siblings_share_the_limit_on_bytes() {
+        let one = queue(100, 10_000);
+        let other = one.sibling();
+        assert_eq!(one.push(vec![append(1, &[6_000])]), 0);
+        assert_eq!(other.push(vec![append(2, &[2_000]), append(3, &[2_000])]), 1);
+        assert_eq!(taken(&one, 100, usize::MAX), 1);
+        assert_eq!(other.push(vec![append(3, &[2_000])]), 0);
     }
 
     #[test]

@@ -5,12 +5,12 @@ use std::future::{Future, ready};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use flowstone_protocol::Error;
 use flowstone_protocol::peer as pb;
-use flowstone_protocol::{Error, ErrorCode};
 use futures::stream::{self, BoxStream};
 use pb::peer_server::{Peer, PeerServer};
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::server::NamedService;
@@ -21,11 +21,11 @@ use tonic::{Request, Response, Status, Streaming};
 use super::calls::PeerCalls;
 use super::config::RESPONSE_BYTES_MAX;
 use super::identity::{PeerIdentity, Trust, check_caller};
-use super::sending::MESSAGE_BYTES_AIM;
+use super::packer::MESSAGE_BYTES_AIM;
 use super::shared::NetworkState;
 use super::stream_kind::StreamKind;
 use super::wrong_port::{OnlyOn, Port};
-use super::{pull, relay, streams};
+use super::{pull, relay, sorting, streams};
 use crate::sockets::buffer_space::BufferSpace;
 use crate::sockets::connections::{ConnectionCalls, Connections, Incoming};
 use crate::sockets::guarded_calls::{CALL_ERRORS_MAX, GuardedCalls, HTTP2};
@@ -54,7 +54,7 @@ pub(crate) fn serve(
     listener: TcpListener,
     calls: Arc<dyn PeerCalls>,
     client_address: String,
-    mut drain: watch::Receiver<bool>,
+    drain: watch::Receiver<bool>,
     cut: watch::Receiver<bool>,
 ) -> futures::future::BoxFuture<'static, Result<(), tonic::transport::Error>> {
     Box::pin(async move {
@@ -62,18 +62,23 @@ pub(crate) fn serve(
         let tls = shared.config.tls.as_ref().map(|tls| tls.acceptor.clone());
         let allowed = shared.config.connection_limits();
         let connections = Connections::for_peers(&limits, allowed, &shared.counters.connections, tls);
-        let receiving = Receiving::new(BufferSpace::new(limits.receiving_bytes), limits.message_timeout);
+        let space = BufferSpace::new(limits.receiving_bytes);
+        let receiving = Receiving::new(space.clone(), limits.message_timeout);
         let (keepalive_interval, keepalive_timeout) =
             (shared.config.keepalive_interval, shared.config.keepalive_timeout);
         let service = PeerService { shared: Arc::clone(&shared), calls };
         let generated = PeerServer::new(service)
             .max_decoding_message_size(limits.admin_request_bytes.max(REQUEST_BYTES_MIN))
             .max_encoding_message_size(RESPONSE_BYTES_MAX);
-        let dispatch = Dispatch { shared, drain: drain.clone(), generated };
+        let dispatch = Dispatch { shared: Arc::clone(&shared), drain: drain.clone(), generated };
         let routes = OnlyOn::new(Port::Peer, &client_address, Routes::new(dispatch).prepare());
         let routes = GuardedCalls { inner: routes, receiving };
-        let incoming = Incoming::new(listener, connections, HTTP2, cut);
-        Server::builder()
+        // The preface and hello of a link with frames are longer than HTTP/2's handshake, so its deadline fits both.
+        let accepted = Incoming::new(listener, connections, HTTP2, cut);
+        let (to_grpc, mut for_grpc) = mpsc::unbounded_channel();
+        let sorting = sorting::sort(shared, accepted, space, to_grpc, drain.clone());
+        let incoming = stream::poll_fn(move |cx| for_grpc.poll_recv(cx).map(|socket| socket.map(Ok::<_, Infallible>)));
+        let grpc = Server::builder()
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_concurrent_streams(limits.streams_per_connection)
@@ -85,11 +90,12 @@ pub(crate) fn serve(
             .http2_max_local_error_reset_streams(Some(CALL_ERRORS_MAX))
             .http2_adaptive_window(Some(false))
             .accept_http1(false)
-            .serve_with_incoming_shutdown(routes, incoming, async move {
-                // An error means that the broker has shut down completely.
-                drop(drain.wait_for(|drains| *drains).await);
-            })
-            .await
+            .serve_with_incoming_shutdown(routes, incoming, sorting::drained(drain));
+        let sorting = async {
+            sorting.await;
+            Ok(())
+        };
+        tokio::try_join!(grpc, sorting).map(drop)
     })
 }
 
@@ -100,24 +106,6 @@ struct Dispatch {
     shared: Arc<NetworkState>,
     drain: watch::Receiver<bool>,
     generated: PeerServer<PeerService>,
-}
-
-impl Dispatch {
-    /// Checks that the TLS connection on which `request` arrived belongs to a broker, without checking which one.
-    /// Always succeeds if this broker does not use TLS.
-    fn check_connection(&self, request: &http::Request<Body>) -> Result<(), Error> {
-        let (Some(tls), Some(connection)) = (&self.shared.config.tls, request.extensions().get::<ConnectionCalls>())
-        else {
-            return Ok(());
-        };
-        tls.check_connection(&self.shared.book, connection).map_err(|error| {
-            // A starting broker has not filled its address book yet, so the caller may be a registered broker.
-            let may_be_known = connection.certificate().is_some_and(|certificate| certificate.has_server_usage)
-                && self.shared.book.all().is_empty()
-                && !JOINING_PATHS.contains(&request.uri().path());
-            if may_be_known { Error::new(ErrorCode::LeaderNotReady, error.message) } else { error }
-        })
-    }
 }
 
 impl NamedService for Dispatch {
@@ -134,14 +122,16 @@ impl Service<http::Request<Body>> for Dispatch {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        if let Err(error) = self.check_connection(&request) {
+        let path = request.uri().path();
+        if let Some(connection) = request.extensions().get::<ConnectionCalls>()
+            && let Err(error) = self.shared.check_connection(connection, JOINING_PATHS.contains(&path))
+        {
             self.shared.refused("a connection to the peer listener", None, &error);
             return Box::pin(ready(Ok(error.to_status().into_http())));
         }
-        let path = request.uri().path();
         match [StreamKind::Votes, StreamKind::Appends].into_iter().find(|kind| kind.path() == path) {
             Some(kind) => {
-                let response = streams::serve(Arc::clone(&self.shared), kind, self.drain.clone(), request);
+                let response = streams::incoming::serve(Arc::clone(&self.shared), kind, self.drain.clone(), request);
                 Box::pin(ready(Ok(response)))
             }
             None => self.generated.call(request),

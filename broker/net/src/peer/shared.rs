@@ -1,11 +1,12 @@
 //! State that all tasks of the peer network use.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use flowstone_protocol::peer as pb;
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
@@ -16,14 +17,17 @@ use super::calls::PeerEvents;
 use super::channels::Channels;
 use super::config::PeerConfig;
 use super::counters::Counters;
-use super::identity::PeerIdentity;
-use super::link::Link;
+use super::end::End;
+use super::identity::{PeerIdentity, check_answerer};
+use super::peer_links::{PeerLinks, ShardOf};
 use super::pull::limits::{ReceiveLimits, ServeLimits};
 use super::reach::Refusals;
 use super::relay::lanes::RelayLanes;
 use super::slowness::Slowness;
 use super::stream_kind::StreamKind;
+use super::tls;
 use crate::sockets::connections::ConnectionCalls;
+use crate::sockets::stream::ByteStream;
 
 /// State of the peer network that all of its tasks use.
 pub struct NetworkState {
@@ -35,10 +39,14 @@ pub struct NetworkState {
     pub book: PeerBook,
     pub(super) runtime: Handle,
     pub(super) events: OnceLock<Arc<dyn PeerEvents>>,
-    /// Outgoing Raft streams, keyed by the receiving broker. They are created when the first message is sent.
-    pub(super) peers: RwLock<HashMap<BrokerId, Arc<Peer>>>,
-    /// Incoming Raft streams, keyed by sending broker and kind. A newer stream replaces the older one, which then ends.
-    pub(super) accepted: Mutex<HashMap<(BrokerId, StreamKind), Accepted>>,
+    pub(super) shard_of: OnceLock<Box<ShardOf>>,
+    /// True once this broker knows that the cluster's feature level allows frames. It accepts them at any time.
+    pub(super) uses_frames: watch::Sender<bool>,
+    /// Links to other brokers. They are created when the first message is sent. A sender holds the lock until its
+    /// messages are written or queued, so that their links do not change meanwhile.
+    pub(super) peers: RwLock<BTreeMap<BrokerId, PeerLinks>>,
+    /// Links from other brokers. A newer one replaces the older one, which then ends.
+    pub(super) accepted: Mutex<HashMap<(BrokerId, Inlet), Accepted>>,
     pub(crate) receive_limits: ReceiveLimits,
     pub(crate) serve_limits: ServeLimits,
     pub(crate) channels: Channels,
@@ -61,11 +69,12 @@ impl fmt::Debug for NetworkState {
     }
 }
 
-/// The vote stream and the append stream to another broker.
-#[derive(Debug)]
-pub(crate) struct Peer {
-    pub(super) votes: Arc<Link>,
-    pub(super) appends: Arc<Link>,
+/// Tells the links from one broker apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Inlet {
+    Stream(StreamKind),
+    /// A link with frames, by its number.
+    Frames(u8),
 }
 
 /// An open stream from another broker.
@@ -114,7 +123,62 @@ impl NetworkState {
     /// Returns the number of streams to other brokers, including those that are not open.
     #[cfg(test)]
     pub(super) fn links(&self) -> usize {
-        2 * self.peers.read().len()
+        self.peers.read().values().map(|peer| peer.all().len()).sum()
+    }
+
+    /// Returns the open links from other brokers.
+    #[cfg(test)]
+    pub(super) fn open_inlets(&self) -> Vec<Inlet> {
+        self.accepted.lock().iter().filter(|(_, link)| !link.until.is_closed()).map(|((_, inlet), _)| *inlet).collect()
+    }
+
+    /// Returns how many links for appends to or from each other broker this one can make use of.
+    pub(super) fn append_links_wanted(&self) -> u8 {
+        self.config.append_links(self.book.count())
+    }
+
+    pub(super) fn shard_of(&self) -> &ShardOf {
+        match self.shard_of.get() {
+            Some(shard_of) => shard_of.as_ref(),
+            None => &|_| 0,
+        }
+    }
+
+    /// See [`PeerLinks::spread`].
+    pub(super) fn spread(&self, to: BrokerId, links: usize) {
+        if let Some(peer) = self.peers.write().get_mut(&to) {
+            peer.spread(&self.counters, self.shard_of(), links);
+        }
+    }
+
+    /// Opens the connection of a link.
+    pub(super) async fn connect(&self, address: &str) -> Result<ByteStream, End> {
+        let socket = tls::connect(self.config.tls.as_deref(), address, self.config.connect_timeout).await;
+        socket.map_err(|error| End::Broken(format!("cannot connect to {address}: {error}")))
+    }
+
+    /// Returns the identity with which this broker begins a link.
+    pub(super) fn hello_to(&self, to: BrokerId) -> pb::Caller {
+        pb::Caller { known_generation: self.book.generations().of(to), ..self.identity().to_caller(Some(to)) }
+    }
+
+    /// Checks that it is broker `to` that has accepted a link at `address`.
+    pub(super) fn check_answer(&self, to: BrokerId, address: &str, answer: &pb::StreamAnswer) -> Result<(), End> {
+        let checked = check_answerer(&self.identity(), &self.book, to, address, answer.hello.as_ref());
+        checked.map(drop).map_err(End::Refused)
+    }
+
+    /// Checks that a TLS connection belongs to a broker, without checking which one. Always succeeds if this broker does
+    /// not use TLS. `is_joining` says that the caller makes a call with which new brokers join the cluster.
+    pub(super) fn check_connection(&self, connection: &ConnectionCalls, is_joining: bool) -> Result<(), Error> {
+        let Some(tls) = &self.config.tls else { return Ok(()) };
+        tls.check_connection(&self.book, connection).map_err(|error| {
+            // A starting broker has not filled its address book yet, so the caller may be a registered broker.
+            let may_be_known = connection.certificate().is_some_and(|certificate| certificate.has_server_usage)
+                && self.book.count() == 0
+                && !is_joining;
+            if may_be_known { Error::new(ErrorCode::LeaderNotReady, error.message) } else { error }
+        })
     }
 
     /// Checks that the TLS certificate presented on `connection` is valid for the host of `broker`. `announced` is the
@@ -138,10 +202,8 @@ impl NetworkState {
         let Some(registered) = self.book.incarnation_of(from.broker).filter(|start| *start != from.incarnation) else {
             return Ok(());
         };
-        let accepted = self.accepted.lock();
-        let speaks = [StreamKind::Votes, StreamKind::Appends].iter().any(|kind| {
-            let stream = accepted.get(&(from.broker, *kind));
-            stream.is_some_and(|stream| stream.incarnation == registered && !stream.until.is_closed())
+        let speaks = self.accepted.lock().iter().any(|((broker, _), stream)| {
+            *broker == from.broker && stream.incarnation == registered && !stream.until.is_closed()
         });
         if !speaks {
             // The registered process has ended. A broker that returns must be able to vote before it is registered
@@ -158,19 +220,20 @@ impl NetworkState {
         ))
     }
 
-    /// Registers an incoming Raft stream. It replaces any older stream of the same kind (votes or appends) from the
-    /// same broker, and the older stream ends.
+    /// Registers an incoming link. It ends an older link in the same place, and all links of the broker's other processes.
     ///
     /// Returns a oneshot receiver. When the receiver completes, the caller must end the stream that it has registered.
-    pub fn accept(&self, from: BrokerId, incarnation: u64, kind: StreamKind) -> oneshot::Receiver<()> {
+    pub(super) fn accept(&self, from: BrokerId, incarnation: u64, inlet: Inlet) -> oneshot::Receiver<()> {
         let (until, superseded) = oneshot::channel();
-        self.accepted.lock().insert((from, kind), Accepted { incarnation, until });
+        let mut accepted = self.accepted.lock();
+        accepted.retain(|(broker, _), stream| *broker != from || stream.incarnation == incarnation);
+        accepted.insert((from, inlet), Accepted { incarnation, until });
+        drop(accepted);
         self.book.heard(from, incarnation);
         // The other broker is running. So streams to it that wait before their next attempt to connect try again at
         // once.
         if let Some(peer) = self.peers.read().get(&from) {
-            peer.votes.retry_now();
-            peer.appends.retry_now();
+            peer.all().iter().for_each(|link| link.retry_now());
         }
         superseded
     }

@@ -1,10 +1,10 @@
-//! The two kinds of streams that a broker opens to each other broker.
+//! The two kinds of links that a broker opens to each other broker.
 
 use flowstone_replication::PeerBody;
 
-/// Kind of a stream between brokers. Each broker has one stream of each kind to each other broker.
+/// Kind of a link between brokers. With frames, a broker may have several links for appends to each other broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum StreamKind {
+pub(crate) enum StreamKind {
     /// For votes, heartbeats, and other small messages, which must never wait behind a batch.
     Votes,
     /// The stream for Raft appends and offers of snapshot transfers, and for the responses to both.
@@ -12,14 +12,14 @@ pub enum StreamKind {
 }
 
 impl StreamKind {
-    pub const fn path(self) -> &'static str {
+    pub(crate) const fn path(self) -> &'static str {
         match self {
             Self::Votes => "/flowstone.peer.v1.Peer/Votes",
             Self::Appends => "/flowstone.peer.v1.Peer/Appends",
         }
     }
 
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Votes => "votes",
             Self::Appends => "appends",
@@ -28,7 +28,7 @@ impl StreamKind {
 
     /// Returns the kind of stream on which a Raft message is sent. Messages that must arrive in order use the same
     /// stream.
-    pub const fn of(body: &PeerBody) -> Self {
+    pub(crate) const fn of(body: &PeerBody) -> Self {
         match body {
             PeerBody::Append { .. }
             | PeerBody::AppendResponse { .. }

@@ -1,13 +1,13 @@
 //! Converts between Raft messages and the `StreamMessage`s in which brokers send them. Record batches are not copied,
 //! and no generated protobuf types are built for them.
 //!
-//! The diagram shows one encoded `StreamMessage`. It begins with gRPC's prefix: a compression flag of 0, and a 4-byte
-//! length field. The protobuf content follows. The data of a log entry is the entry's last field, so that the existing
+//! The diagram shows one encoded `StreamMessage`. It begins with a 0 and a 4-byte length, as gRPC and frames
+//! both expect. The protobuf content follows. The data of a log entry is the entry's last field, so that the existing
 //! buffer can be sent "by reference", without a copy.
 //!
 //! ```text
 //!   | 0 | length, 4 | messages, heartbeats, ... with each entry's data as its last field, by reference |
-//!   |--- gRPC ------|--- protobuf ---------------------------------------------------------------------|
+//!   |--- prefix ----|--- protobuf ---------------------------------------------------------------------|
 //! ```
 //!
 //! The decoder limits the memory that a sender can make it use:
@@ -20,7 +20,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flowstone_protocol::batch::verify_crc;
 pub(crate) use flowstone_protocol::frames::PREFIX_BYTES;
 use flowstone_protocol::peer as pb;
-use flowstone_protocol::{ControlType, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition};
+use flowstone_protocol::{
+    ControlType, Error, ErrorCode, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition,
+};
 use flowstone_replication::{
     GroupHeartbeat, GroupHeartbeatAnswer, GroupMessage, HeartbeatEntry, PeerBody, PeerMessage,
 };
@@ -38,6 +40,8 @@ pub(crate) const ITEMS_MAX: usize = 1 << 16;
 const COPY_BYTES_MAX: usize = 2 << 10;
 /// Buffer space reserved for encoding one Raft message, not counting the data of its log entries.
 const HEAD_BYTES: usize = 256;
+/// Size of a message up to which an [`Encoder`] keeps its buffer for the next one.
+const KEPT_BYTES_MAX: usize = 16 << 10;
 
 /// Field numbers in `peer.proto`.
 mod field {
@@ -152,11 +156,19 @@ pub(crate) fn encode_hello(caller: pb::Caller) -> Chunks {
 
 /// Encodes messages of any number of Raft groups as one `StreamMessage`.
 pub(crate) fn encode(messages: &[GroupMessage]) -> Chunks {
-    let mut out = Out { head: BytesMut::with_capacity(HEAD_BYTES * messages.len().min(64)), chunks: Chunks::default() };
-    for message in messages {
-        out.message(message);
+    let mut encoder = Encoder::default();
+    encoder.encode(messages);
+    encoder.chunks.push(encoder.tail.freeze());
+    encoder.chunks
+}
+
+/// Checks the size that the prefix of a received message announces.
+pub(crate) fn check_size(bytes: usize, bytes_max: usize) -> Result<(), Error> {
+    if bytes <= bytes_max {
+        return Ok(());
     }
-    framed(out.finish())
+    let why = format!("a message of {bytes} bytes exceeds the limit of {bytes_max}; this is a bug in the sender");
+    Err(Error::new(ErrorCode::MessageTooLarge, why))
 }
 
 /// Prepends gRPC's message prefix (compression flag and length) to the encoded message in `chunks`.
@@ -170,14 +182,35 @@ pub(crate) fn framed(mut chunks: Chunks) -> Chunks {
     chunks
 }
 
-struct Out {
-    /// Buffer into which fields are encoded. Its content is later moved to `chunks`, the finished pieces of the
-    /// message.
-    head: BytesMut,
-    chunks: Chunks,
+/// Encoded bytes: those of `chunks`, and then those of `tail`. Once they are consumed, the next small message needs no
+/// allocation.
+#[derive(Debug, Default)]
+pub(crate) struct Encoder {
+    pub(crate) chunks: Chunks,
+    /// Buffer into which fields are encoded. Its content moves to `chunks` before data that is sent by reference.
+    pub(crate) tail: BytesMut,
 }
 
-impl Out {
+impl Encoder {
+    /// Encodes one `StreamMessage` with its prefix, and returns the size of both. The encoder must be empty.
+    pub(crate) fn encode(&mut self, messages: &[GroupMessage]) -> usize {
+        assert!(self.tail.is_empty() && !self.chunks.has_remaining(), "the previous message is not sent yet");
+        self.tail.reserve(HEAD_BYTES * messages.len().min(64));
+        self.tail.put_slice(&[0; PREFIX_BYTES]);
+        for message in messages {
+            self.message(message);
+        }
+        let bytes = self.chunks.remaining() + self.tail.len();
+        if bytes == self.tail.len() && bytes <= KEPT_BYTES_MAX {
+            self.tail[1..PREFIX_BYTES].copy_from_slice(&((bytes - PREFIX_BYTES) as u32).to_be_bytes());
+        } else {
+            self.chunks.push(std::mem::take(&mut self.tail).freeze());
+            self.chunks.advance(PREFIX_BYTES);
+            self.chunks = framed(std::mem::take(&mut self.chunks));
+        }
+        bytes
+    }
+
     fn message(&mut self, message: &GroupMessage) {
         let GroupMessage { tp, message: PeerMessage { from, to, term, body } } = message;
         let row = |commit: &RaftIndex, lane: u32| pb::HeartbeatRow {
@@ -286,23 +319,23 @@ impl Out {
             fields.encoded_len() + data
         };
         let append_bytes = fields.encoded_len() + entries.iter().map(|entry| len_of(entry_bytes(entry))).sum::<usize>();
-        self.head.reserve(HEAD_BYTES);
+        self.tail.reserve(HEAD_BYTES);
         self.key(field::stream::MESSAGES, message.encoded_len() + len_of(append_bytes));
-        message.encode_raw(&mut self.head);
+        message.encode_raw(&mut self.tail);
         self.key(field::message::APPEND, append_bytes);
-        fields.encode_raw(&mut self.head);
+        fields.encode_raw(&mut self.tail);
         for entry in entries {
             self.key(field::append::ENTRIES, entry_bytes(entry));
             let (fields, data) = entry_parts(entry);
-            fields.encode_raw(&mut self.head);
+            fields.encode_raw(&mut self.tail);
             if data.is_empty() {
                 continue;
             }
             self.key(field::entry::DATA, data.len());
             if data.len() <= COPY_BYTES_MAX {
-                self.head.put_slice(data);
+                self.tail.put_slice(data);
             } else {
-                self.chunks.push(self.head.split().freeze());
+                self.chunks.push(self.tail.split().freeze());
                 self.chunks.push(data.clone());
             }
         }
@@ -310,17 +343,12 @@ impl Out {
 
     fn nested(&mut self, tag: u32, message: &impl Message) {
         self.key(tag, message.encoded_len());
-        message.encode_raw(&mut self.head);
+        message.encode_raw(&mut self.tail);
     }
 
     fn key(&mut self, tag: u32, bytes: usize) {
-        encode_key(tag, WireType::LengthDelimited, &mut self.head);
-        encode_varint(bytes as u64, &mut self.head);
-    }
-
-    fn finish(mut self) -> Chunks {
-        self.chunks.push(self.head.freeze());
-        self.chunks
+        encode_key(tag, WireType::LengthDelimited, &mut self.tail);
+        encode_varint(bytes as u64, &mut self.tail);
     }
 }
 
@@ -348,7 +376,7 @@ fn entry_parts(entry: &LogEntry) -> (pb::Entry, &Bytes) {
     (pb::Entry { index: entry.index.get(), term: entry.term.get(), control_type, data: Bytes::new() }, data)
 }
 
-/// Decoded content of one gRPC message from the stream on which another broker sends its Raft messages.
+/// Decoded content of one frame or gRPC message of the link on which another broker sends its Raft messages.
 #[derive(Debug, Default)]
 pub(crate) struct Received {
     /// Identity of the sender. Present only in the first message of a stream.

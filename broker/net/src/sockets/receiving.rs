@@ -31,7 +31,7 @@ use super::buffer_space::{BufferSpace, FREE_BYTES_MAX, Reserved};
 
 /// Number of bytes of an unfinished message that a client must send per `limits.message_timeout`. Without this minimum,
 /// a client could hold buffer space indefinitely by trickling bytes.
-const PROGRESS_BYTES_MIN: usize = 1 << 20;
+pub(crate) const PROGRESS_BYTES_MIN: usize = 1 << 20;
 /// Paths of the client-streaming gRPC calls, in which a client may pause indefinitely between messages.
 const STREAMS: &[&str] = &[
     "/flowstone.v1.Log/Produce",

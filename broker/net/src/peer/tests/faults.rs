@@ -96,7 +96,7 @@ fn is_unreachable(told: &NetworkEvent, broker: i32) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ended_broker_is_reported_and_reached_after_restart() {
+pub(super) async fn ended_broker_is_reported_and_reached_after_restart() {
     let mut nodes = cluster(3, config()).await;
     let mut third = nodes.pop().expect("three");
     let mut second = nodes.pop().expect("three");
@@ -123,7 +123,7 @@ async fn ended_broker_is_reported_and_reached_after_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_connection_is_detected_and_replaced() {
+pub(super) async fn silent_connection_is_detected_and_replaced() {
     for silence in [Way::LostThere, Way::LostBoth] {
         let mut first = Node::start(identity(1), impatient()).await;
         let mut second = Node::start(identity(2), impatient()).await;
@@ -146,7 +146,7 @@ async fn silent_connection_is_detected_and_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heartbeat_passes_appends_that_are_held_up() {
+pub(super) async fn heartbeat_passes_appends_that_are_held_up() {
     let config = PeerConfig { keepalive_timeout: 10 * LONG, ..config() };
     let first = Node::start(identity(1), config.clone()).await;
     let mut second = Node::start(identity(2), config).await;
@@ -164,7 +164,7 @@ async fn heartbeat_passes_appends_that_are_held_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_broker_does_not_delay_others() {
+pub(super) async fn slow_broker_does_not_delay_others() {
     const BYTES_MAX: usize = 1 << 20;
     // The keepalive timeout is too long to matter here, so only the full queue reveals the slow broker.
     let config = PeerConfig {
@@ -227,7 +227,7 @@ impl Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn broker_with_wrong_identity_is_refused() {
+pub(super) async fn broker_with_wrong_identity_is_refused() {
     let other_cluster = PeerIdentity { cluster: Some(ClusterId::new(0xbad)), ..identity(2) };
     let other_directory = PeerIdentity { directory: DirectoryId::new(0xbad), ..identity(2) };
     for liar in [other_cluster, other_directory, identity(4), PeerIdentity { cluster: None, ..identity(2) }] {
@@ -243,7 +243,7 @@ async fn broker_with_wrong_identity_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_registered_directory_may_send() {
+pub(super) async fn only_registered_directory_may_send() {
     let mut nodes = cluster(2, config()).await;
     let [first, second] = &mut nodes[..] else { unreachable!("two") };
     second.network.book().remove(id(1));
@@ -265,7 +265,7 @@ async fn only_registered_directory_may_send() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_broker_at_address_gets_no_messages() {
+pub(super) async fn wrong_broker_at_address_gets_no_messages() {
     let mut first = Node::start(identity(1), config()).await;
     let mut third = Node::start(identity(3), config()).await;
     third.knows(&first);
@@ -330,7 +330,7 @@ async fn call_after_wrong_broker_uses_new_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unreachable_broker_is_reported_each_time() {
+pub(super) async fn unreachable_broker_is_reported_each_time() {
     let mut first = Node::start(identity(1), config()).await;
     // A port on which nothing listens.
     let nowhere = TcpListener::bind("127.0.0.1:0").await.expect("a port").local_addr().expect("bound");
@@ -345,7 +345,7 @@ async fn unreachable_broker_is_reported_each_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn returning_broker_is_reached_without_pause() {
+pub(super) async fn returning_broker_is_reached_without_pause() {
     let patient = PeerConfig { backoff_min: 10 * LONG, backoff_max: 10 * LONG, ..config() };
     let mut first = Node::start(identity(1), patient).await;
     let address = TcpListener::bind("127.0.0.1:0").await.expect("a port").local_addr().expect("bound");

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_between_three_brokers_arrive_in_order() {
+pub(super) async fn messages_between_three_brokers_arrive_in_order() {
     const ROUNDS: u64 = 500;
     let mut nodes = cluster(3, config()).await;
     for group in 1..=ROUNDS {
@@ -47,7 +47,7 @@ async fn messages_between_three_brokers_arrive_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiting_messages_are_sent_together() {
+pub(super) async fn waiting_messages_are_sent_together() {
     let mut nodes = cluster(2, config()).await;
     let (one, two) = pair(&mut nodes);
     // There is no stream yet. Messages that are queued before it opens are sent together.
@@ -57,7 +57,7 @@ async fn waiting_messages_are_sent_together() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn batch_larger_than_frame_and_window_arrives() {
+pub(super) async fn batch_larger_than_frame_and_window_arrives() {
     let mut config = config();
     config.limits.receiving_bytes = 100 << 20;
     let mut nodes = cluster(2, config).await;
@@ -79,7 +79,7 @@ async fn batch_larger_than_frame_and_window_arrives() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn newer_stream_of_same_broker_ends_older_one() {
+pub(super) async fn newer_stream_of_same_broker_ends_older_one() {
     let mut nodes = cluster(2, config()).await;
     let (one, two) = pair(&mut nodes);
     until_connected(one, two).await;
@@ -92,7 +92,7 @@ async fn newer_stream_of_same_broker_ends_older_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn copied_directory_is_refused_while_original_runs() {
+pub(super) async fn copied_directory_is_refused_while_original_runs() {
     let mut nodes = cluster(2, config()).await;
     let (one, two) = pair(&mut nodes);
     two.network.book().set_registered_process(id(1), one.network.identity().incarnation, &one.address.to_string());
@@ -118,7 +118,7 @@ async fn copied_directory_is_refused_while_original_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forgotten_broker_leaves_no_links_and_can_return() {
+pub(super) async fn forgotten_broker_leaves_no_links_and_can_return() {
     let mut nodes = cluster(2, config()).await;
     let (one, two) = pair(&mut nodes);
     until_connected(one, two).await;
@@ -130,7 +130,7 @@ async fn forgotten_broker_leaves_no_links_and_can_return() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn draining_ends_streams_and_reports_broker_gone() {
+pub(super) async fn draining_ends_streams_and_reports_broker_gone() {
     let mut nodes = cluster(2, config()).await;
     let (one, two) = pair(&mut nodes);
     until_connected(one, two).await;
