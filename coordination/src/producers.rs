@@ -45,7 +45,7 @@ mod transactions;
 mod writers;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,6 +60,7 @@ use flowstone_protocol::{
 use flowstone_replication::{Admission, MachineBody, MachineEntry};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{AbortedTransaction, LogStart, QueueHold};
+use foldhash::HashMap;
 use prost::Message;
 
 pub use counts::TransactionCounts;
@@ -224,7 +225,7 @@ impl Producers {
     pub fn new(expiration: Duration) -> Self {
         Self {
             committed: Known::default(),
-            overlay: HashMap::new(),
+            overlay: HashMap::default(),
             idle: BTreeMap::new(),
             expiration_ms: u64::try_from(expiration.as_millis()).unwrap_or(u64::MAX),
             proposed_writers: None,

@@ -22,7 +22,7 @@ use crate::request::{
     Reconfigure, ReplicaStatus, TrimTo,
 };
 use crate::state_machine::Machine;
-use crate::status_cell::{LeaderOffsets, StatusCell};
+use crate::status_cell::{LeaderOffsets, StatusCell, WaitingReader};
 use crate::writers::{Copied, WritersAnswer, WritersRequest};
 
 /// Handle for sending requests to a replica from any thread. Cheap to clone. Methods that take a [`Reply`] return
@@ -50,6 +50,11 @@ impl<M: Machine> ReplicaHandle<M> {
     /// Returns the replica's last published status. Reads shared atomic variables, and sends no request to the replica.
     pub fn status(&self) -> ReplicaStatus {
         self.status.read()
+    }
+
+    /// Returns the log start of [`Self::status`], without its lock.
+    pub fn log_start(&self) -> Offset {
+        self.status.log_start()
     }
 
     /// Returns the replica's last published offsets if it is a leader that serves requests. Sends no request to the
@@ -128,16 +133,20 @@ impl<M: Machine> ReplicaHandle<M> {
     /// and may outlive the replica.
     pub fn progressed(&self, seen: ReplicaStatus) -> impl Future<Output = ()> + Send + use<M> {
         let status = Arc::clone(&self.status);
-        async move {
-            loop {
-                // Registered before the check, as above.
-                let progressed = status.next_progress();
-                if has_progressed(&status.read(), &seen) {
-                    return;
-                }
-                progressed.await;
-            }
-        }
+        async move { progress(&status, &seen).await }
+    }
+
+    /// Waits like [`Self::progressed`], for a reader at the end of the log. While the future exists, the replica puts
+    /// small new records where [`Self::new_records`] finds them.
+    pub fn awaits_records(&self, seen: ReplicaStatus) -> impl Future<Output = ()> + Send + use<M> {
+        let waiting = WaitingReader::at(&self.status);
+        async move { progress(waiting.status(), &seen).await }
+    }
+
+    /// Returns the answer to `request`, if it asks for just the records that have ended [`Self::awaits_records`]. Sends
+    /// no request to the replica. After `None`, the caller must [read](Self::read).
+    pub fn new_records(&self, request: &ReadRequest) -> Option<ReadAnswer> {
+        self.status.new_records.take(request)
     }
 
     /// Waits until `bytes` of the shard thread's memory budget are free, and reserves them. Callers are served in
@@ -313,6 +322,18 @@ impl<M: Machine> ReplicaHandle<M> {
             )),
             Err(Refused::Closed(message)) => message.refuse(&Error::shutting_down()),
         }
+    }
+}
+
+/// Waits until `status` [has progressed](has_progressed) from `seen`.
+async fn progress(status: &StatusCell, seen: &ReplicaStatus) {
+    loop {
+        // Registered before the check, so that a change in between is not missed.
+        let progressed = status.next_progress();
+        if has_progressed(&status.read(), seen) {
+            return;
+        }
+        progressed.await;
     }
 }
 

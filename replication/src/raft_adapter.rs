@@ -113,6 +113,8 @@ pub(crate) struct RaftAdapter {
     answers_due_at: u64,
     /// Tick before which this leader does not cancel its transfer.
     transfer_due_at: u64,
+    /// Whether the crate had no `Ready` when it was last asked, and has not been called since.
+    is_settled: bool,
 }
 
 impl std::fmt::Debug for RaftAdapter {
@@ -171,6 +173,7 @@ impl RaftAdapter {
             stood_back_in: 0,
             answers_due_at: 0,
             transfer_due_at: 0,
+            is_settled: false,
         };
         caught(|| adapter.set_election_timeout())?;
         Ok(adapter)
@@ -261,6 +264,7 @@ impl RaftAdapter {
 
     fn call<T>(&mut self, f: impl FnOnce(&mut RawNode<RaftLog>) -> T) -> Result<T, Panicked> {
         let was_leader = self.is_leader();
+        self.is_settled = false;
         let node = &mut self.node;
         let result = caught(|| f(node))?;
         self.follow_election(was_leader);
@@ -495,8 +499,10 @@ impl RaftAdapter {
         }
     }
 
-    pub(crate) fn has_ready(&self) -> bool {
-        self.node.has_ready()
+    pub(crate) fn has_ready(&mut self) -> bool {
+        debug_assert!(!(self.is_settled && self.node.has_ready()), "only a call of the crate makes a `Ready`");
+        self.is_settled = self.is_settled || !self.node.has_ready();
+        !self.is_settled
     }
 
     pub(crate) fn ready(&mut self) -> Result<Ready, Panicked> {

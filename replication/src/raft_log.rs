@@ -203,14 +203,14 @@ impl RaftLog {
     }
 
     fn hollow(&self, index: u64) -> raft::Result<Entry> {
-        let meta = self.log.borrow_mut().entry_meta(RaftIndex::new(index)).map_err(|error| {
+        let (term, control) = self.log.borrow_mut().term_and_control(RaftIndex::new(index)).map_err(|error| {
             let told = raft::Error::Store(StorageError::Other(error.to_string().into()));
             *self.unreadable.borrow_mut() = Some(Box::new(error));
             told
         })?;
-        let mut entry = Entry { index, term: meta.term.get(), ..Entry::default() };
+        let mut entry = Entry { index, term: term.get(), ..Entry::default() };
         // Membership changes are the only type that the crate counts.
-        if meta.control == Some(ControlType::Membership) {
+        if control == Some(ControlType::Membership) {
             entry.set_entry_type(EntryType::EntryConfChangeV2);
         }
         Ok(entry)

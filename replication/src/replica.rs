@@ -40,7 +40,7 @@ mod writers;
 
 use flowstone_protocol::{Error, ErrorCode, RaftIndex, ReplicaId, Term, Timestamp};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
-use flowstone_storage::{HardState, Log, LogEntry, StorageError};
+use flowstone_storage::{HardState, Log, LogEntry, ReadBytes, StorageError};
 use raft::Ready;
 use raft::eraftpb::Entry;
 
@@ -107,6 +107,10 @@ pub struct Replica<M: Machine> {
 
     parked: Parked<M>,
     reads: ParkedReads,
+    /// Whether readers wait for new records without a parked read. They watch the published status.
+    is_watched: bool,
+    /// The batches that the latest step has committed, if they are small and readers wait for them.
+    new_records: Option<Box<ReadBytes>>,
     linearizable: LinearizableReads,
     archive_waits: ArchiveWaits,
     transfer: Option<Box<LeadershipTransfer>>,
@@ -206,6 +210,8 @@ impl<M: Machine> Replica<M> {
             backlog: Backlog::default(),
             parked: Parked::default(),
             reads: ParkedReads::new(config.parked_reads_max),
+            is_watched: false,
+            new_records: None,
             linearizable: LinearizableReads::default(),
             archive_waits: ArchiveWaits::default(),
             transfer: None,
@@ -220,6 +226,7 @@ impl<M: Machine> Replica<M> {
     /// is the wall-clock time, which a leader uses for timestamps and retention.
     pub fn step(&mut self, events: impl IntoIterator<Item = Event<M>>, now: Timestamp) -> Effects<M> {
         let mut fx = Effects::default();
+        self.new_records = None;
         let mut outcome = self.unreadable.take().map_or(Ok(()), |error| Err(Ended::Storage(*error)));
         for event in events {
             if outcome.is_err() || self.has_ended {
@@ -472,7 +479,7 @@ impl<M: Machine> Replica<M> {
     /// Handles a `Ready` of the Raft crate: writes its entries, sends the messages that need no flush, and applies the
     /// committed entries.
     fn process_ready(&mut self, mut ready: Ready, now: Timestamp, fx: &mut Effects<M>) -> Result<(), Ended> {
-        if !ready.snapshot().get_metadata().get_conf_state().get_voters().is_empty() {
+        if ready.snapshot().metadata.as_ref().is_some_and(|it| !it.get_conf_state().get_voters().is_empty()) {
             return Err(Ended::Panicked("the Raft crate returned an unexpected snapshot".to_owned()));
         }
         let (first, flushed) = (ready.entries().first().map(|entry| RaftIndex::new(entry.index)), self.flushed_index());
@@ -501,12 +508,11 @@ impl<M: Machine> Replica<M> {
         let write = (flush_first && (has_entries || self.flushes.is_relaxed())).then_some(self.flushes.written());
 
         let to_peers = |messages: Vec<raft::eraftpb::Message>| {
-            let messages = messages.into_iter();
-            messages.filter_map(|message| RaftAdapter::peer_message(message, flush_first)).collect::<Vec<_>>()
+            messages.into_iter().filter_map(move |message| RaftAdapter::peer_message(message, flush_first))
         };
         self.confirm_leadership(ready.take_read_states());
         fx.send_now.extend(to_peers(ready.take_messages()));
-        let mut messages = to_peers(ready.take_persisted_messages());
+        let mut messages: Vec<_> = to_peers(ready.take_persisted_messages()).collect();
         let is_vote_flushed = self.hard_states.are_all_flushed();
         fx.send_now.extend(messages.extract_if(.., |message| needs_no_flush(message, is_vote_flushed)));
         let committed = ready.take_committed_entries();

@@ -49,7 +49,7 @@ mod status;
 mod timers;
 pub(crate) mod wall_clock;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
@@ -58,6 +58,7 @@ use std::time::Instant;
 use flowstone_protocol::{Error, ErrorCode, TopicPartition};
 use flowstone_storage::error::names_full_disk;
 use flowstone_storage::{DataDir, Disk};
+use foldhash::HashMap;
 use tokio::sync::watch;
 
 use self::config::{Clock, ShardsConfig};
@@ -185,7 +186,7 @@ impl<M: Machine> Shard<M> {
             hard_states,
             slots: Vec::new(),
             free: Vec::new(),
-            by_partition: HashMap::new(),
+            by_partition: HashMap::default(),
             touched: Vec::new(),
             flushes: LogFlushes::default(),
             journal,
@@ -406,8 +407,12 @@ impl<M: Machine> Shard<M> {
             return;
         }
         let times = self.times();
-        for index in std::mem::take(&mut self.touched) {
+        let mut touched = std::mem::take(&mut self.touched);
+        for index in touched.drain(..) {
             self.step(index, times);
+        }
+        if self.touched.is_empty() {
+            self.touched = touched;
         }
     }
 
@@ -434,6 +439,7 @@ impl<M: Machine> Shard<M> {
         replica.set_directory_outdated(self.shared.config.is_directory_outdated.load(Ordering::SeqCst));
         replica.set_expiry(times.expiry);
         replica.set_offloading(offloading);
+        replica.set_watched(slot.status.new_records.are_awaited());
         let fx = replica.step(events.drain(..), times.stamp);
         self.port.counters.steps.fetch_add(1, Ordering::Relaxed);
         slot.events = events;

@@ -1,6 +1,7 @@
 //! [`StatusCell`]: a replica's status, readable without sending a message to the shard thread that runs the replica.
 
 mod leader_offsets;
+mod new_records;
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
@@ -12,6 +13,7 @@ use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 
 pub use self::leader_offsets::LeaderOffsets;
+use self::new_records::NewRecords;
 use crate::archive::ArchiveStatus;
 use crate::request::{Health, ReplicaStatus, Role};
 
@@ -50,6 +52,27 @@ pub(crate) struct StatusCell {
     // Lowest and highest offset at which damage was found and not repaired. Locked only for a copy.
     damage: Mutex<Option<(Offset, Offset)>>,
     lacks_first_segments: AtomicBool,
+    pub(crate) new_records: NewRecords,
+}
+
+/// Counts a reader as waiting for a replica's [new records](NewRecords), until it is dropped.
+pub(crate) struct WaitingReader(Arc<StatusCell>);
+
+impl WaitingReader {
+    pub(crate) fn at(status: &Arc<StatusCell>) -> Self {
+        status.new_records.begin_wait();
+        Self(Arc::clone(status))
+    }
+
+    pub(crate) fn status(&self) -> &StatusCell {
+        &self.0
+    }
+}
+
+impl Drop for WaitingReader {
+    fn drop(&mut self) {
+        self.0.new_records.end_wait();
+    }
 }
 
 /// The parts of a replica's status that do not fit into atomics.
@@ -85,6 +108,7 @@ impl StatusCell {
             reads_erased_to: AtomicU64::new(0),
             damage: Mutex::new(None),
             lacks_first_segments: AtomicBool::new(false),
+            new_records: NewRecords::default(),
         }
     }
 
@@ -118,6 +142,10 @@ impl StatusCell {
             is_voter: self.is_voter.load(Ordering::Relaxed),
             archive,
         }
+    }
+
+    pub(crate) fn log_start(&self) -> Offset {
+        Offset::new(self.log_start.load(Ordering::Acquire))
     }
 
     pub(crate) fn leader_offsets(&self) -> Option<LeaderOffsets> {
@@ -224,13 +252,16 @@ impl StatusCell {
         self.high_watermark.store(now.high_watermark.get(), Ordering::Release);
         self.last_stable_offset.store(now.last_stable_offset.get(), Ordering::Release);
         self.log_start.store(now.log_start.get(), Ordering::Release);
-        let role = role_to_u8(now.role);
-        let mut changed = self.term.swap(now.term.get(), Ordering::Relaxed) != now.term.get();
-        changed |= self.role.swap(role, Ordering::Release) != role;
-        let leader = now.leader.map_or(0, ReplicaId::get);
-        changed |= self.leader.swap(leader, Ordering::Relaxed) != leader;
+        let (term, role, leader) = (now.term.get(), role_to_u8(now.role), now.leader.map_or(0, ReplicaId::get));
         let broker = now.leader_broker.map_or(-1, |broker| i64::from(broker.get()));
-        changed |= self.leader_broker.swap(broker, Ordering::Relaxed) != broker;
+        let mut changed = self.term.load(Ordering::Relaxed) != term
+            || self.role.load(Ordering::Relaxed) != role
+            || self.leader.load(Ordering::Relaxed) != leader
+            || self.leader_broker.load(Ordering::Relaxed) != broker;
+        self.term.store(term, Ordering::Relaxed);
+        self.role.store(role, Ordering::Release);
+        self.leader.store(leader, Ordering::Relaxed);
+        self.leader_broker.store(broker, Ordering::Relaxed);
         self.is_voter.store(now.is_voter, Ordering::Relaxed);
         (locked.archive, locked.offsets) = (now.archive, offsets);
         if locked.health != now.health {

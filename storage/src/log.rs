@@ -34,6 +34,7 @@ mod roll;
 mod running_flushes;
 mod tail;
 mod truncate;
+mod uncommitted;
 pub(crate) mod zeros;
 
 use std::collections::VecDeque;

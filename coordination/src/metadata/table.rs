@@ -6,7 +6,7 @@ mod histories;
 mod machine;
 mod spaces;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -292,7 +292,7 @@ pub struct MetadataTable {
     brokers: BTreeMap<BrokerId, Arc<BrokerEntry>>,
     /// Data directories of decommissioned brokers. No broker may register with one of these directories again.
     removed: BTreeMap<DirectoryId, BrokerId>,
-    topics: HashMap<TopicId, Arc<Topic>>,
+    topics: foldhash::HashMap<TopicId, Arc<Topic>>,
     names: BTreeMap<String, TopicId>,
     deleted: Arc<DeletedTopics>,
     owed_markers: Arc<OwedMarkers>,
@@ -347,7 +347,7 @@ impl MetadataTable {
             queues: Arc::default(),
             brokers: BTreeMap::new(),
             removed: BTreeMap::new(),
-            topics: HashMap::new(),
+            topics: foldhash::HashMap::default(),
             names: BTreeMap::new(),
             deleted: Arc::default(),
             owed_markers: Arc::default(),

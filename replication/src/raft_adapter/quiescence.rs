@@ -40,10 +40,10 @@ impl RaftAdapter {
     /// that are due to `out`. Returns `None`, without advancing the clock, if `Replica::step` must handle the ticks
     /// instead.
     pub(crate) fn quick_ticks(&mut self, ticks: u64, out: &mut Vec<PeerMessage>) -> Result<Option<Ticked>, Panicked> {
-        let raft = &self.node.raft;
-        if ticks == 0 || self.node.has_ready() {
+        if ticks == 0 || self.has_ready() {
             return Ok(None);
         }
+        let raft = &self.node.raft;
         if self.is_leader() {
             let unfit = raft.lead_transferee.is_some()
                 || raft.pending_read_count() > 0
@@ -77,7 +77,8 @@ impl RaftAdapter {
         self.tick().map(Some)
     }
 
-    /// Fast path that handles a heartbeat or heartbeat response that changes no state, without `Replica::step`.
+    /// Fast path that handles a message without `Replica::step`, if it leaves nothing to write, apply or send: a
+    /// heartbeat, its response, or the acknowledgement of entries that are committed already.
     pub(crate) fn quick_message(&mut self, message: &PeerMessage) -> Quick {
         let id = message.from.get();
         let ticks = self.ticks;
@@ -120,6 +121,29 @@ impl RaftAdapter {
                 }
                 progress.recent_active = true;
                 progress.update_committed(commit.get());
+                hear(&mut self.heard, id, ticks);
+                Quick::Done
+            }
+            // With three replicas, a write has three such answers: the slower follower's, and both to the commit.
+            PeerBody::AppendResponse { index, commit, reject: false, .. }
+                if raft.state == StateRole::Leader
+                    && raft.lead_transferee.is_none()
+                    && index.get() <= raft.raft_log.committed =>
+            {
+                let last = raft.raft_log.last_index();
+                let Some(progress) = raft.mut_prs().get_mut(id) else { return Quick::Step };
+                let was_sent_all = progress.next_idx > last
+                    && progress.state == ProgressState::Replicate
+                    && progress.pending_request_snapshot == raft::INVALID_INDEX
+                    && !progress.ins.full();
+                if !was_sent_all {
+                    return Quick::Step;
+                }
+                progress.recent_active = true;
+                progress.update_committed(commit.get());
+                if progress.maybe_update(index.get()) {
+                    progress.ins.free_to(index.get());
+                }
                 hear(&mut self.heard, id, ticks);
                 Quick::Done
             }

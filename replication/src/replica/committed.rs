@@ -108,6 +108,10 @@ impl<M: Machine> Replica<M> {
             }
         }
         self.raft.applied(last)?;
+        if self.is_watched || !self.reads.is_empty() {
+            // The commit frees the batches' memory.
+            self.new_records = self.raft.log_mut().read_before_commit(last).map(Box::new);
+        }
         self.raft.log_mut().commit_to(last);
         if is_range_changed {
             // Files are deleted only below a checkpoint that has the new log start or catalog.

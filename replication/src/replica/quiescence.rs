@@ -62,7 +62,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Fast path for a heartbeat or heartbeat response that changes no state. Returns the response to send, if any.
+    /// Fast path for a heartbeat, its response, or a late acknowledgement. Returns the response to send, if any.
     ///
     /// # Errors
     /// The fast path cannot handle this message. The error contains the message, and the caller must pass it to

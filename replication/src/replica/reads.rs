@@ -154,7 +154,13 @@ impl<M: Machine> Replica<M> {
         let high_watermark = log.high_watermark().max(known.unwrap_or(Offset::ZERO));
         let log_start = log.log_start();
         let below = if request.committed { last_stable_offset } else { log.high_watermark() };
-        let read = log.read_below(from, request.max_bytes, below);
+        let is_asked_for = |new: &&ReadBytes| {
+            (new.first, new.next) == (from, below) && from >= log_start && new.len() <= request.max_bytes
+        };
+        let read = match self.new_records.as_deref().filter(is_asked_for) {
+            Some(new) => Ok(Read::Bytes(new.clone())),
+            None => log.read_below(from, request.max_bytes, below),
+        };
         // The log replaces its segments and these offsets together, so the offsets fit the segments of this read.
         let cleanness = match &read {
             Ok(Read::Archived(read)) => read.cleanness,
@@ -212,6 +218,32 @@ impl<M: Machine> Replica<M> {
                 fx.answers.push(Answer::Read { reply, result });
             }
         }
+    }
+
+    /// Sets whether readers wait for new records without a parked read, and so want [`Self::take_new_records`].
+    pub(crate) fn set_watched(&mut self, is_watched: bool) {
+        self.is_watched = is_watched;
+    }
+
+    /// Returns the answer to a read of the records that the latest step has committed. Returns `None` unless that
+    /// answer is in memory, and the same for all readers: on a leader, and without open or aborted transactions.
+    pub(crate) fn take_new_records(&mut self) -> Option<ReadAnswer> {
+        let bytes = *self.new_records.take().filter(|_| self.is_watched && self.leadership.is_serving())?;
+        let (log, last_stable_offset) = (self.log(), self.last_stable_offset());
+        let (log_start, high_watermark) = (log.log_start(), log.high_watermark());
+        let is_for_all = bytes.first >= log_start
+            && (bytes.next, bytes.next) == (high_watermark, last_stable_offset)
+            && self.machine.aborted_between(bytes.first, bytes.next).is_empty();
+        is_for_all.then(|| ReadAnswer {
+            bytes,
+            log_start,
+            high_watermark,
+            last_stable_offset,
+            aborted: Vec::new(),
+            tombstones_removed_to: log.cleanness().dropped_to,
+            clean_to: log.clean_to(),
+            archived: None,
+        })
     }
 
     /// Returns the offset at which a read starts, given the requested offset `from`. The result is normally `from`. If

@@ -15,6 +15,9 @@ use crate::shard::journal_queue::{Flushes, SLOW_FLUSH};
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
+/// Number of requested flushes for which a shard keeps memory between two rounds.
+const REQUESTED_KEPT: usize = 64;
+
 impl<M: Machine> Shard<M> {
     fn note_flush_time(&mut self, slot: SlotKey, took: Duration) {
         // The flushes of a relaxed topic are rare and large, so their duration says little about the disk.
@@ -55,13 +58,16 @@ impl<M: Machine> Shard<M> {
             self.flush_inline();
         }
         let mut small = Vec::new();
-        for (slot, order) in std::mem::take(&mut self.flushes.requested) {
+        let mut requested = std::mem::take(&mut self.flushes.requested);
+        for (slot, order) in requested.drain(..) {
             self.flushes.in_flight += 1;
             match order.job.is_for_journal() {
                 true => small.push((slot, order.job)),
                 false => self.flush_in_pool(slot, order.job),
             }
         }
+        requested.shrink_to(REQUESTED_KEPT);
+        self.flushes.requested = requested;
         if !small.is_empty()
             && let Some(flusher) = self.journal.add(&self.port, small)
         {

@@ -15,6 +15,11 @@ impl<M: Machine> Shard<M> {
     /// Publishes the status of a replica in its [`StatusCell`](crate::status_cell::StatusCell).
     pub(super) fn show(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
+        // Before `reads_erased_to`: a reader takes that for the state of the log from which its records come.
+        slot.status.new_records.offer(match &mut slot.state {
+            State::Running(replica) => replica.take_new_records(),
+            _ => None,
+        });
         // Before the role: a leader hides all erased records.
         if let State::Running(replica) = &slot.state
             && slot.status.publish_erasures(replica.log().erasures())

@@ -467,3 +467,15 @@ fn closed_segment_is_flushed_without_further_writes() {
     shell.step([Event::Tick]);
     assert!(!shell.replica.log().is_flush_due() && !shell.replica.is_dirty());
 }
+
+#[test]
+fn waiting_read_gets_the_stored_bytes_of_batches_that_are_committed_together() {
+    let place = Place::<Ledger>::new();
+    let mut shell = place.leader();
+    let waiting = unanswered(shell.read(1));
+    shell.step([1, 3, 2].map(|records| produce(batch(records.into(), 0, records, 50), Acks::Quorum).0));
+    let (mut first, stored) = (answered(waiting).unwrap(), answered(shell.read(1)).unwrap());
+    assert_eq!(format!("{first:?}"), format!("{stored:?}"));
+    first.bytes.verify().unwrap();
+    assert_eq!(first.bytes.next.get(), 7);
+}

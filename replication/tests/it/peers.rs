@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use flowstone_protocol::{ControlType, ErrorCode, RaftIndex, ReplicaId, Term};
 use flowstone_replication::effects::Pulled;
-use flowstone_replication::{Event, LogConfig, MembershipChange, PeerBody, PeerMessage, Role};
+use flowstone_replication::{Acks, Event, LogConfig, MembershipChange, PeerBody, PeerMessage, Role};
 use flowstone_storage::{EntryBody, LogEntry, SimDisk};
 
 use crate::ledger::{Ledger, batch};
@@ -151,6 +151,35 @@ fn has_up_to(index: u64) -> PeerBody {
         hint_term: Term::new(0),
         request_snapshot: RaftIndex::new(0),
     }
+}
+
+#[test]
+fn acknowledgement_needs_no_step_if_it_commits_nothing_and_its_sender_was_sent_all() {
+    let mut place = one_of_three();
+    elected(&mut place, 2, 2, Event::Campaign);
+    let is_quick = |place: &mut Place, from: u64, index: u64| {
+        let Event::Peer(message) = message(from, 2, has_up_to(index)) else { unreachable!() };
+        match place.shell.replica.quick_message(message) {
+            Ok(answer) => answer.is_none(),
+            Err(message) => {
+                place.shell.step([Event::Peer(message)]);
+                false
+            }
+        }
+    };
+    assert!(!is_quick(&mut place, CANDIDATE, 2), "the leader is still probing this follower");
+    // More appends than may be unanswered: each quick acknowledgement must free its place.
+    for index in 3..200 {
+        let written = place.shell.produce(batch(1, index as i32, 1, 10), Acks::Quorum);
+        assert!(!is_quick(&mut place, LEADER, index), "this one commits");
+        answered(written).unwrap();
+        assert!(is_quick(&mut place, CANDIDATE, index), "index {index}");
+        assert!(is_quick(&mut place, LEADER, index), "the answer to the commit");
+    }
+    let (reply, group) = reply();
+    place.shell.step([Event::Group { reply }]);
+    let members = answered(group).unwrap().members;
+    assert!(members.iter().all(|member| member.in_sync && member.matched.get() == 199), "{members:?}");
 }
 
 #[test]

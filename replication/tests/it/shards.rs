@@ -167,6 +167,40 @@ fn any_number_of_shards_shares_the_partitions_and_keeps_their_hard_states() {
     }
 }
 
+#[test]
+fn each_waiting_reader_gets_small_new_records_once_without_a_read() {
+    let temporary = tempfile::tempdir().unwrap();
+    let broker = start(temporary.path(), two_shards());
+    let (handle, mut sequence) = (broker.lead(0), 0);
+    // Returns the request of a reader that was at the end before the write.
+    let mut write = |readers: usize, bytes: usize| {
+        let status = handle.status();
+        let waiting: Vec<_> = (0..readers).map(|_| handle.awaits_records(status.clone())).collect();
+        let (batch, header) = batch(1, sequence, 1, bytes);
+        sequence += 1;
+        wait(ask(|reply| handle.produce(batch, header, Acks::Quorum, Permit::unbounded(), reply))).unwrap();
+        waiting.into_iter().for_each(block_on);
+        ReadRequest::new(status.high_watermark, 1 << 20)
+    };
+    let request = write(2, 100);
+    let others = [
+        ReadRequest { from: request.from.plus(-1), ..request },
+        ReadRequest { max_bytes: 100, ..request },
+        ReadRequest { last_epoch: Some(handle.status().leader_epoch()), ..request },
+    ];
+    assert!(others.iter().all(|other| handle.new_records(other).is_none()));
+    let taken = [(); 3].map(|()| handle.new_records(&request));
+    let stored = wait(read(&handle, request.from.get(), false)).unwrap();
+    let stored = Some(format!("{stored:?}"));
+    assert_eq!(taken.map(|answer| answer.map(|it| format!("{it:?}"))), [stored.clone(), stored, None]);
+
+    assert!(handle.new_records(&write(0, 100)).is_none(), "nobody has waited");
+    assert!(handle.new_records(&write(1, 100_000)).is_none(), "the batch is large");
+    let request = write(1, 100);
+    wait(ask(|reply| handle.trim(TrimTo::HighWatermark, reply))).unwrap();
+    assert!(handle.new_records(&request).is_none(), "the records are deleted");
+}
+
 /// Returns the flushed index of a partition's log from its hard-state file.
 fn flushed(path: &Path, partition: i32) -> Option<u64> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::with_process_limit());

@@ -1,6 +1,7 @@
 //! Appends entries to a log. Offsets and leader epochs are set here, in the same way on every replica.
 
 use std::io::IoSlice;
+use std::vec::Drain;
 
 use bytes::Bytes;
 use flowstone_protocol::batch::stamped_prefix;
@@ -102,26 +103,26 @@ impl Log {
     }
 
     /// Writes the entries, with one `pwritev` for consecutive batches that go into the same segment.
-    fn write_stamped(&mut self, stamped: Vec<Stamped>, now: Timestamp) -> Result<(), StorageError> {
+    fn write_stamped(&mut self, mut stamped: Vec<Stamped>, now: Timestamp) -> Result<(), StorageError> {
         let mut bytes_left: u64 = stamped.iter().map(|next| next.batch.len() as u64).sum();
         if !stamped.is_empty() && self.is_old(now) {
             self.roll_unless_it_fails(bytes_left)?;
         }
-        let mut run = Vec::with_capacity(stamped.len());
-        let mut run_bytes = 0;
-        for next in stamped {
+        // The first `run` entries of `stamped` go into the active segment.
+        let (mut run, mut run_bytes) = (0, 0);
+        while let Some(next) = stamped.get(run) {
             let bytes = next.batch.len() as u64;
-            let slots = self.active.slots.len() + run.len();
+            let slots = self.active.slots.len() + run;
             let offsets = next.header.base_offset.get() - self.active.name.base_offset.get();
             let has_records =
-                || self.active.records() > 0 || run.iter().any(|it: &Stamped| it.header.data_records() > 0);
+                || self.active.records() > 0 || stamped[..run].iter().any(|it| it.header.data_records() > 0);
             let full = self.active.end + run_bytes + bytes > self.segment_bytes()
                 || (next.frees_all_records() && has_records())
                 || slots >= self.config.segment_batches_max as usize
                 || offsets as u64 >= SEGMENT_OFFSETS_MAX;
             if full && slots > 0 {
-                self.write_run(std::mem::take(&mut run), run_bytes, now)?;
-                run_bytes = 0;
+                self.write_run(stamped.drain(..run), run_bytes, now)?;
+                (run, run_bytes) = (0, 0);
                 if self.active.end + bytes > LogConfig::SEGMENT_BYTES_MAX || offsets as u64 >= SEGMENT_OFFSETS_MAX {
                     self.roll(bytes_left)?;
                 } else {
@@ -130,12 +131,13 @@ impl Log {
             }
             bytes_left -= bytes;
             run_bytes += bytes;
-            run.push(next);
+            run += 1;
         }
-        self.write_run(run, run_bytes, now)
+        self.write_run(stamped.drain(..run), run_bytes, now)
     }
 
-    fn write_run(&mut self, run: Vec<Stamped>, run_bytes: u64, now: Timestamp) -> Result<(), StorageError> {
+    fn write_run(&mut self, entries: Drain<'_, Stamped>, run_bytes: u64, now: Timestamp) -> Result<(), StorageError> {
+        let run = entries.as_slice();
         if run.is_empty() {
             return Ok(());
         }
@@ -143,7 +145,7 @@ impl Log {
         let end = position + run_bytes;
         let zeroed_to = self.zeros_wanted(end, run_bytes);
         let mut parts = Vec::with_capacity(run.len() * 2 + 1);
-        for next in &run {
+        for next in run {
             parts.push(IoSlice::new(&next.prefix));
             parts.push(IoSlice::new(&next.batch[next.prefix.len()..]));
         }
@@ -162,7 +164,7 @@ impl Log {
                 ahead.active_for = None;
             }
         }
-        for next in run {
+        for next in entries {
             let slot = Slot::of(
                 &next.header,
                 next.control,

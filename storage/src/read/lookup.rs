@@ -213,7 +213,7 @@ impl Log {
 
     /// Returns the header of an entry's batch as it is stored. If the batch comes from the file, its CRC is checked.
     pub fn header(&mut self, index: RaftIndex) -> Result<BatchHeader, StorageError> {
-        if let Some(header) = self.tail.found_header(index) {
+        if let Some(header) = self.tail.found_header(index).or_else(|| self.uncommitted_header(index)) {
             return Ok(header);
         }
         let meta = self.entry_meta(index)?;

@@ -1,6 +1,5 @@
 //! Registry of the replicas on this broker, in which request handlers look up partitions.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -10,6 +9,7 @@ use flowstone_coordination::metadata::wanted_replica::Peers;
 use flowstone_coordination::partition_machine::{MachineView, PartitionMachine};
 use flowstone_protocol::{BrokerId, Error, ReplicaId, TopicPartition};
 use flowstone_replication::ReplicaHandle;
+use foldhash::HashMap;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -156,7 +156,7 @@ impl LocalReplicas {
 
     /// Calls `read` with the replica of `tp`, if it is open. Cheaper than [`Self::get`], but `read` runs under the lock,
     /// so it must be brief and must not look up another replica.
-    pub(crate) fn with_open<R>(&self, tp: TopicPartition, read: impl FnOnce(&OpenPartition) -> R) -> Option<R> {
+    pub fn with_open<R>(&self, tp: TopicPartition, read: impl FnOnce(&OpenPartition) -> R) -> Option<R> {
         match self.slots.read().get(&tp)? {
             LocalReplica::Open(partition) => Some(read(partition)),
             _ => None,

@@ -180,6 +180,9 @@ impl<'a> LongPoll<'a> {
     /// Skips the partitions before the index `first`.
     async fn ask_leaders(&mut self, first: usize) {
         let (node, nearer) = (self.node, &self.settings.nearer);
+        if self.partitions[first..].iter().all(|slot| slot.as_ref().is_ok_and(|it| !it.must_ask_leader(nearer))) {
+            return;
+        }
         let mut checks = FuturesUnordered::new();
         for slot in &mut self.partitions[first..] {
             if slot.as_ref().is_ok_and(|partition| partition.must_ask_leader(nearer)) {

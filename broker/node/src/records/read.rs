@@ -1,5 +1,6 @@
 //! Reads the committed batches of a partition from a given offset, and waits for new ones at the end of the log.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, RaftIndex, Topic
 use flowstone_replication::{ReadAnswer, ReadRequest, Reply};
 use flowstone_storage::ReadError;
 use flowstone_usage::Tally;
+use futures::future::Either;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 
@@ -198,7 +200,10 @@ impl PartitionReader {
         bytes_max: usize,
     ) -> impl Future<Output = Result<Attempt, Error>> + Send + use<'a> {
         let (partition, request) = (Arc::clone(&self.partition), self.request(bytes_max, false));
-        let first = self.read_now(bytes_max);
+        let first = match partition.replica.new_records(&request) {
+            Some(answer) => Either::Left(ready(Ok(answer))),
+            None => Either::Right(self.read_now(bytes_max)),
+        };
         async move {
             let mut answer = match complete(node, first.await?, request.max_bytes)? {
                 Attempt::Read(answer) => answer,

@@ -40,8 +40,10 @@ impl Outbox {
 
     /// Queues a message like [`Self::push`], but lets it wait if no commit depends on it.
     pub(crate) fn push_or_delay(&mut self, to: BrokerId, message: GroupMessage, now: Instant) {
-        let queue = self.queues.entry(to).or_insert(Queue { messages: Vec::new(), due: Some(now + DELAY_MAX) });
-        if !may_wait(&message.message.body) || queue.messages.len() + 1 >= WAITING_MAX {
+        let may_wait = may_wait(&message.message.body);
+        let begun = || Queue { messages: Vec::new(), due: may_wait.then(|| now + DELAY_MAX) };
+        let queue = self.queues.entry(to).or_insert_with(begun);
+        if !may_wait || queue.messages.len() + 1 >= WAITING_MAX {
             queue.due = None;
         }
         queue.messages.push(message);

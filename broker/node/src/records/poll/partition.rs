@@ -175,7 +175,7 @@ impl PolledPartition {
 
     /// Waits until the replica's status, such as its high watermark, differs from the status that this fetch last read.
     pub(super) fn progressed(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.partition.replica.progressed(self.status.clone())
+        self.partition.replica.awaits_records(self.status.clone())
     }
 
     /// Waits until another read may return more: until the load from the archive has ended, if there is one.
