@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::future::{poll_fn, ready};
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Buf;
@@ -20,6 +20,7 @@ use bytestring::ByteString;
 use flowstone_broker_net::sockets::buffer_space::Reserved;
 use flowstone_broker_net::sockets::busy_poll::BusyPoll;
 use flowstone_broker_net::sockets::connections::{CallGuard, ConnectionCalls};
+use flowstone_broker_net::sockets::rare::Rare;
 use flowstone_broker_node::access::{Usage, WorkClock, WriteTurn};
 use flowstone_broker_node::metrics::clients::{Port, Visit};
 use flowstone_broker_node::records::write::Writer;
@@ -29,7 +30,7 @@ use flowstone_kafka::{
 };
 use flowstone_protocol::Error;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, poll_immediate};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, split};
 use tokio::time::{sleep, timeout};
 
@@ -38,8 +39,8 @@ use super::call::Call;
 use super::closed::Closed;
 use super::dispatch::{Answer, Handled, handle, is_served};
 use super::frames::{Accept, FrameError, Frames, LOGIN_BYTES_MAX, Received};
-use super::metrics::Software;
-use super::records::produce::Producing;
+use super::metrics::ConnectionSeries;
+use super::records::produce::{Begun, Producing};
 use super::sasl::{Outcome, Reply, Sasl, Turn};
 use super::server::Server;
 use super::session::Session;
@@ -52,6 +53,8 @@ const PRODUCES_MAX: usize = 64;
 const PASSED_METADATA_BYTES_MAX: usize = 4 << 10;
 /// Time that a client gets to read the last bytes of a connection that the broker closes.
 const LAST_RESPONSE_TIME: Duration = Duration::from_secs(1);
+/// Maximum size of a response in one piece that is sent with a plain write, which costs less than a vectored one.
+const PLAIN_WRITE_BYTES_MAX: usize = 4 << 10;
 
 /// A request that has arrived and is not handled yet.
 struct Arrived {
@@ -69,14 +72,39 @@ struct Open {
     api: ApiKey,
     version: i16,
     arrived: Instant,
-    handled: BoxFuture<'static, Handled>,
+    handling: Handling,
     /// Guard that keeps the connection from counting as idle while this request is being handled.
     call: CallGuard,
 }
 
+/// The work for an open request.
+enum Handling {
+    Produce { begun: Begun, correlation_id: i32, is_answered: bool, throttle: Throttle },
+    Other(BoxFuture<'static, Handled>),
+}
+
+impl Open {
+    /// Returns the result once the request is handled. It must be the connection's oldest.
+    fn poll(&mut self, producing: &mut Producing, cx: &mut Context<'_>) -> Poll<Handled> {
+        match &mut self.handling {
+            Handling::Other(handled) => handled.poll_unpin(cx),
+            Handling::Produce { begun, correlation_id, is_answered, throttle } => {
+                producing.poll_written(begun, cx).map(|mut written| match written.error {
+                    Some(error) if !*is_answered => Err(Closed::Refused(error.message)),
+                    _ if !*is_answered => Ok(None.into()),
+                    _ => {
+                        written.response.throttle_time_ms = throttle.ms();
+                        Ok(Some(encode_response(self.version, *correlation_id, &written.response)?).into())
+                    }
+                })
+            }
+        }
+    }
+}
+
 /// A `Produce` request that has not started.
 struct Unstarted {
-    call: Call,
+    call: Arc<Call>,
     correlation_id: i32,
     request: ProduceRequest,
     bytes: usize,
@@ -98,7 +126,9 @@ struct Connection {
     share_connection: Arc<ShareConnection>,
     /// The `client.id` in the client's last request.
     client_id: ByteString,
-    software: Software,
+    series: ConnectionSeries,
+    /// Context of the last `Produce` request. The next one shares it, unless its version, client id or login differs.
+    produce_call: Option<Arc<Call>>,
     producing: Producing,
     /// Requests that are being handled, in the order in which their responses must be sent.
     open: VecDeque<Open>,
@@ -152,7 +182,8 @@ impl Connection {
     fn new(server: Arc<Server>, session: Session, calls: ConnectionCalls) -> Self {
         let writer = Writer::new(Arc::clone(&server.node), session.caller().clone(), Producing::answer);
         Self {
-            software: server.metrics.software(""),
+            series: server.metrics.series(""),
+            produce_call: None,
             busy_poll: BusyPoll::new(server.node.poller.clone()),
             share_connection: Arc::new(ShareConnection::new(Arc::clone(&server.shares))),
             server,
@@ -176,7 +207,7 @@ impl Connection {
         frames: &mut Frames<impl AsyncRead + Unpin>,
         write: &mut (impl AsyncWrite + Unpin),
     ) -> Result<(), Closed> {
-        let mut drained = self.server.node.drained();
+        let mut drained = Rare::new(self.server.node.drained());
         let mut drains = false;
         loop {
             if let Some(first) = self.next.take_if(|next| is_login(next.header.api) && self.open.is_empty()) {
@@ -211,7 +242,7 @@ impl Connection {
                         self.throttle = self.throttle.max(throttle);
                     }
                     let error = response.as_ref().map_or(ErrorCode::NONE, Frame::first_error);
-                    self.server.metrics.handled(&self.software, api, version, arrived, error);
+                    self.server.metrics.handled(&mut self.series, api, version, arrived, error);
                     if let Some(response) = response {
                         self.busy_poll.answered();
                         let holds_space =
@@ -227,10 +258,9 @@ impl Connection {
                     }
                 }
                 turn = next_turn(&mut self.in_line), if !self.session.has_ended() => {
-                    let InLine { mut produce, .. } = *self.in_line.take().expect("it has just got its turn");
+                    let InLine { produce, .. } = *self.in_line.take().expect("it has just got its turn");
                     let pause = turn.map_err(|error| Closed::OverQuota(error.message))?;
                     self.throttle = self.throttle.max(Throttle::lasting(pause));
-                    produce.call.throttle = self.throttle;
                     self.start_produce(produce, Reserved::default());
                 }
                 received = frames.next(accept), if may_read && !drains => match received? {
@@ -274,6 +304,7 @@ impl Connection {
             let Turn { reply, outcome } = turn;
             if let Outcome::LoggedIn(caller) = &outcome {
                 self.session.logged_in(caller.clone())?;
+                self.produce_call = None;
                 node.note_connection(
                     &self.calls,
                     Visit { port: Port::Kafka, caller, client_id: &self.client_id },
@@ -283,7 +314,7 @@ impl Connection {
             }
             match reply {
                 Reply::Response(api, version, frame) => {
-                    self.server.metrics.handled(&self.software, api, version, at, frame.first_error());
+                    self.server.metrics.handled(&mut self.series, api, version, at, frame.first_error());
                     self.send(write, frame, true).await?;
                 }
                 Reply::Raw(message) => self.send(write, message, true).await?,
@@ -321,6 +352,7 @@ impl Connection {
         if *client_id != *self.client_id {
             // A copy, because a slice would keep the whole frame in memory.
             self.client_id = client_id.into();
+            self.produce_call = None;
         }
         let (header, body) = match parsed {
             Ok((header, _)) if !is_served(header.api) => return Err(Closed::NotServed(header.api)),
@@ -360,7 +392,38 @@ impl Connection {
             throttle = Throttle::lasting(pause).of_request(api, at);
             self.throttle = self.throttle.max(throttle);
         }
-        let call = Call {
+        let body = match (api, body) {
+            (ApiKey::Produce, Some(body)) => {
+                let call = self.produce_call(version);
+                let produce = Unstarted { call, correlation_id: id, request: body.decode()?, bytes, at };
+                return self.admit_produce(produce, reserved);
+            }
+            (_, body) => body,
+        };
+        let call = self.call(api, version, throttle);
+        let handled = match (api, body) {
+            (_, None) => ready(Ok(Some(encode_response(version, id, &unknown_version(&call))?).into())).boxed(),
+            (ApiKey::ApiVersions, Some(body)) => {
+                let request: ApiVersionsRequest = body.decode()?;
+                self.series = self.server.metrics.series(&request.client_software_name);
+                let software = format!("{}/{}", request.client_software_name, request.client_software_version);
+                let software = Some(software.as_str()).filter(|_| !request.client_software_name.is_empty());
+                self.note_sender(software);
+                ready(Ok(Some(encode_response(version, id, &api_versions(&call, &request))?).into())).boxed()
+            }
+            // The group copies and limits what it keeps of this request, so the wait for its members needs no space.
+            (ApiKey::JoinGroup, Some(body)) => handle(call, id, body).boxed(),
+            (_, Some(body)) => handle(call, id, body).inspect(move |_| drop(reserved)).boxed(),
+        };
+        let handling = Handling::Other(handled);
+        self.open.push_back(Open { api, version, arrived: at, handling, call: self.calls.begin() });
+        Ok(())
+    }
+
+    /// Returns the context of a request, and notes its sender.
+    fn call(&self, api: ApiKey, version: i16, throttle: Throttle) -> Call {
+        self.note_sender(None);
+        Call {
             node: Arc::clone(&self.server.node),
             caller: self.session.caller().clone(),
             api,
@@ -371,34 +434,25 @@ impl Connection {
             share_connection: Arc::clone(&self.share_connection),
             throttle,
             reads: Arc::clone(&self.reads),
-        };
+        }
+    }
+
+    /// Returns the context of a `Produce` request. It lacks the pause, which [`Handling::Produce`] has.
+    fn produce_call(&mut self, version: i16) -> Arc<Call> {
+        let known = self.produce_call.take().filter(|call| call.version == version);
+        let call = known.unwrap_or_else(|| Arc::new(self.call(ApiKey::Produce, version, Throttle::default())));
+        Arc::clone(self.produce_call.insert(call))
+    }
+
+    /// Shows the user and the client id of the latest request in the list of open connections.
+    fn note_sender(&self, software: Option<&str>) {
         let visit = Visit { port: Port::Kafka, caller: self.session.caller(), client_id: &self.client_id };
-        self.server.node.note_connection(&self.calls, visit, None);
-        let handled = match (api, body) {
-            (_, None) => ready(Ok(Some(encode_response(version, id, &unknown_version(&call))?).into())).boxed(),
-            (ApiKey::ApiVersions, Some(body)) => {
-                let request: ApiVersionsRequest = body.decode()?;
-                self.software = self.server.metrics.software(&request.client_software_name);
-                let software = format!("{}/{}", request.client_software_name, request.client_software_version);
-                let software = Some(software.as_str()).filter(|_| !request.client_software_name.is_empty());
-                self.server.node.note_connection(&self.calls, visit, software);
-                ready(Ok(Some(encode_response(version, id, &api_versions(&call, &request))?).into())).boxed()
-            }
-            (ApiKey::Produce, Some(body)) => {
-                let produce = Unstarted { call, correlation_id: id, request: body.decode()?, bytes, at };
-                return self.admit_produce(produce, reserved);
-            }
-            // The group copies and limits what it keeps of this request, so the wait for its members needs no space.
-            (ApiKey::JoinGroup, Some(body)) => handle(call, id, body).boxed(),
-            (_, Some(body)) => handle(call, id, body).inspect(move |_| drop(reserved)).boxed(),
-        };
-        self.open.push_back(Open { api, version, arrived: at, handled, call: self.calls.begin() });
-        Ok(())
+        self.server.node.note_connection(&self.calls, visit, software);
     }
 
     /// Charges a `Produce` request and starts it, unless it must wait in line.
-    fn admit_produce(&mut self, mut produce: Unstarted, reserved: Reserved) -> Result<(), Closed> {
-        let Call { node, caller, .. } = &produce.call;
+    fn admit_produce(&mut self, produce: Unstarted, reserved: Reserved) -> Result<(), Closed> {
+        let Call { node, caller, .. } = &*produce.call;
         let load = produced(node, caller, &produce.request, produce.bytes);
         let patience = self.writes.patience(produce.request.acks != 0);
         if !produce.request.topic_data.is_empty() && self.writes.must_wait(caller.owed(&load)) {
@@ -406,26 +460,17 @@ impl Connection {
             self.in_line = Some(Box::new(InLine { produce, turn }));
         } else {
             self.throttle = self.throttle.max(Throttle::lasting(caller.charge(&load)));
-            produce.call.throttle = self.throttle;
             self.start_produce(produce, reserved);
         }
         Ok(())
     }
 
     fn start_produce(&mut self, Unstarted { call, correlation_id, request, bytes, at }: Unstarted, reserved: Reserved) {
-        let (is_answered, version, throttle) = (request.acks != 0, call.version, call.throttle);
+        let (is_answered, version) = (request.acks != 0, call.version);
         self.busy_poll.received(bytes, is_answered && self.open.is_empty());
-        let written = self.producing.begin(call, request, reserved);
-        let handled = written.map(move |mut written| match written.error {
-            Some(error) if !is_answered => Err(Closed::Refused(error.message)),
-            _ if !is_answered => Ok(None.into()),
-            _ => {
-                written.response.throttle_time_ms = throttle.ms();
-                Ok(Some(encode_response(version, correlation_id, &written.response)?).into())
-            }
-        });
-        let handled: BoxFuture<'static, Handled> = handled.boxed();
-        self.open.push_back(Open { api: ApiKey::Produce, version, arrived: at, handled, call: self.calls.begin() });
+        let begun = self.producing.begin(call, request, reserved);
+        let handling = Handling::Produce { begun, correlation_id, is_answered, throttle: self.throttle };
+        self.open.push_back(Open { api: ApiKey::Produce, version, arrived: at, handling, call: self.calls.begin() });
     }
 
     /// Sends a response. The client normally has `limits.idle_timeout` to read the response, because a consumer may
@@ -451,9 +496,15 @@ impl Connection {
         });
         let mut is_sent = false;
         while !is_sent {
+            let mut part = pin!(write_part(write, &mut response));
+            // The socket nearly always has space, and then no timer is needed.
+            if let Some(written) = poll_immediate(part.as_mut()).await {
+                is_sent = written?;
+                continue;
+            }
             tokio::select! {
                 biased;
-                written = timeout(silence_max, write_part(write, &mut response)) => {
+                written = timeout(silence_max, part) => {
                     is_sent = written.map_err(|_| Closed::NotRead(key))??;
                 }
                 () = &mut too_late => return Err(Closed::NotRead("one second after the broker began to shut down")),
@@ -486,7 +537,14 @@ const fn is_login(api: ApiKey) -> bool {
 
 /// Writes as much of `response` as the socket takes. Returns whether all of it has been sent.
 async fn write_part(write: &mut (impl AsyncWrite + Unpin), response: &mut impl Buf) -> std::io::Result<bool> {
-    if write.write_buf(response).await? == 0 {
+    let written = if response.remaining() <= response.chunk().len().min(PLAIN_WRITE_BYTES_MAX) {
+        let written = write.write(response.chunk()).await?;
+        response.advance(written);
+        written
+    } else {
+        write.write_buf(response).await?
+    };
+    if written == 0 {
         return Err(std::io::ErrorKind::WriteZero.into());
     }
     if response.has_remaining() {
@@ -524,7 +582,7 @@ async fn next_handled(producing: &mut Producing, open: &mut VecDeque<Open>) -> O
     let was_backed_up = producing.is_backed_up();
     poll_fn(|cx| {
         producing.drive(cx);
-        match open.front_mut().map(|oldest| oldest.handled.poll_unpin(cx)) {
+        match open.front_mut().map(|oldest| oldest.poll(producing, cx)) {
             Some(Poll::Ready(handled)) => Poll::Ready(Some(handled)),
             _ if was_backed_up && !producing.is_backed_up() => Poll::Ready(None),
             _ => Poll::Pending,

@@ -19,7 +19,15 @@ const SOFTWARE_NAMES_MAX: usize = 32;
 const SOFTWARE_NAME_BYTES_MAX: usize = 64;
 
 /// Name of a Kafka client library, used as the value of a metric label.
-pub(super) type Software = Arc<String>;
+type Software = Arc<String>;
+
+/// The series in which one connection counts its requests.
+pub(super) struct ConnectionSeries {
+    software: Software,
+    /// API and version of the latest request, and their series. A connection mostly repeats one request, and finding
+    /// a series takes a lock that all connections share.
+    latest: Option<((ApiKey, i16), Counter, Histogram)>,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
@@ -73,9 +81,14 @@ impl KafkaMetrics {
         new
     }
 
+    /// Returns the series of a connection whose client library has the name `software`.
+    pub(super) fn series(&self, software: &str) -> ConnectionSeries {
+        ConnectionSeries { software: self.software(software), latest: None }
+    }
+
     /// Returns the metric label for a client library's name: normally the name itself, or `unknown` if it is empty.
     /// Returns `other` if it is too long, has special characters, or would exceed the limit on distinct names.
-    pub(super) fn software(&self, name: &str) -> Software {
+    fn software(&self, name: &str) -> Software {
         if name.is_empty() {
             return Arc::new("unknown".to_owned());
         }
@@ -92,12 +105,25 @@ impl KafkaMetrics {
 
     /// Records a completed request and its latency since `received`. `error` is the first error code in the response,
     /// or `NONE`.
-    pub(super) fn handled(&self, software: &Software, api: ApiKey, version: i16, received: Instant, error: ErrorCode) {
-        let api = api.name();
-        self.requests.get_or_create(&RequestLabels { api, version, software: Arc::clone(software) }).inc();
-        self.latency.get_or_create(&LatencyLabels { api }).observe(received.elapsed().as_secs_f64());
+    pub(super) fn handled(
+        &self,
+        series: &mut ConnectionSeries,
+        api: ApiKey,
+        version: i16,
+        received: Instant,
+        error: ErrorCode,
+    ) {
+        let ConnectionSeries { software, latest } = series;
+        latest.take_if(|(request, ..)| *request != (api, version));
+        let (_, requests, latency) = latest.get_or_insert_with(|| {
+            let labels = RequestLabels { api: api.name(), version, software: Arc::clone(software) };
+            let latency = self.latency.get_or_create_owned(&LatencyLabels { api: labels.api });
+            ((api, version), self.requests.get_or_create_owned(&labels), latency)
+        });
+        requests.inc();
+        latency.observe(received.elapsed().as_secs_f64());
         if error != ErrorCode::NONE {
-            let error = error.name().unwrap_or("other");
+            let (api, error) = (api.name(), error.name().unwrap_or("other"));
             self.errors.get_or_create(&ErrorLabels { api, error, software: Arc::clone(software) }).inc();
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use flowstone_broker_net::sockets::connections::ConnectionCalls;
+use flowstone_broker_net::sockets::rare::Rare;
 use flowstone_broker_node::access::{Access, Caller};
 use flowstone_kafka::ApiKey;
 use flowstone_protocol::Error;
@@ -20,7 +21,7 @@ pub(super) struct Session {
     has_sasl_login: bool,
     /// Future that completes when the client's login is no longer valid. `None` until the client logs in with SASL or
     /// sends a request that needs permissions.
-    revoked: Option<BoxFuture<'static, Error>>,
+    revoked: Option<Rare<BoxFuture<'static, Error>>>,
     /// Why this connection's login is no longer valid, for example because it expired. Once this is set, the connection
     /// starts no more requests.
     ended: Option<Error>,
@@ -67,7 +68,7 @@ impl Session {
         if caller.is_authenticated() {
             self.calls.mark_authenticated();
         }
-        self.revoked = Some(async move { caller.revoked().await }.boxed());
+        self.revoked = Some(Rare::new(async move { caller.revoked().await }.boxed()));
         Ok(())
     }
 
@@ -87,7 +88,7 @@ impl Session {
     /// Waits until this connection's login expires or is revoked. Completes only once for each login. Cancel-safe.
     pub(super) async fn ends(&mut self) {
         match &mut self.revoked {
-            Some(revoked) if self.ended.is_none() => self.ended = Some(revoked.as_mut().await),
+            Some(revoked) if self.ended.is_none() => self.ended = Some(revoked.await),
             _ => std::future::pending().await,
         }
     }

@@ -20,7 +20,12 @@ impl ClusterClock {
     }
 
     pub fn times(&self) -> Times {
-        self.0.read(Instant::now(), now())
+        self.times_at(Instant::now())
+    }
+
+    /// Like [`Self::times`], for a caller that has just read the monotonic clock.
+    pub(crate) fn times_at(&self, moment: Instant) -> Times {
+        self.0.read(moment, now())
     }
 
     /// Returns the time to write into new data.

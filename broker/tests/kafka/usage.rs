@@ -1,5 +1,7 @@
 //! Tests that Kafka's clients are counted under their user and client id, and that their connections are listed.
 
+use flowstone_kafka::encode_request;
+use flowstone_kafka::messages::ProduceResponse;
 use flowstone_protocol::ErrorCode;
 use flowstone_protocol::pb::usage_client::UsageClient;
 use flowstone_protocol::pb::{self, AclOperation, ClientActivity, ResourceType};
@@ -75,4 +77,25 @@ async fn figures_stay_in_memory_if_a_user_has_the_name() {
     let request = pb::ListTopicClientsRequest { topics: vec![topic.name], window_ms: 0 };
     let listed = UsageClient::new(channel(&world.broker).await).list_topic_clients(request).await.expect("listed");
     assert_eq!(listed.into_inner().clients.len(), 1);
+}
+
+#[tokio::test]
+async fn writes_of_one_connection_are_counted_by_the_client_id_of_each() {
+    let secured = start_secured(&[]).await;
+    create_topic(&secured, "orders").await;
+    secured.add_acls(vec![allow("*", AclOperation::All, ResourceType::Topic, "orders")]).await;
+    let (mut ada, mut usage) = (Client::certified(&secured, "ada").await, UsageClient::new(secured.local.clone()));
+    for id in ["first", "first", "second"] {
+        let request = produce_request("orders", 0, batch(&["x"]));
+        for part in encode_request(9, 1, Some(&id.into()), &request).expect("encoded").into_parts() {
+            ada.send_bytes(&part).await;
+        }
+        ada.receive::<ProduceResponse>(9).await;
+        let of_ada = pb::ListConnectionsRequest { principal: "User:ada".to_owned() };
+        assert_eq!(usage.list_connections(of_ada).await.expect("listed").into_inner().connections[0].client_id, id);
+    }
+    let request = pb::ListTopicClientsRequest { topics: vec!["orders".to_owned()], window_ms: 0 };
+    let clients = usage.list_topic_clients(request).await.expect("listed").into_inner().clients;
+    let bytes = |id: &str| clients.iter().find(|it| it.client_id == id).expect("counted").bytes;
+    assert_eq!(bytes("first"), 2 * bytes("second"));
 }

@@ -4,19 +4,19 @@
 //! one after another. The response is sent when every batch has a result. Meanwhile the next request's batches are
 //! appended, so a client with several open requests does not wait for each commit.
 
+mod alarm;
 mod bad_records;
 mod refusals;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::task::Context;
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_broker_net::sockets::buffer_space::Reserved;
 use flowstone_broker_node::access::{Operation, Resource};
 use flowstone_broker_node::metrics::Api;
-use flowstone_broker_node::partitions::open::LocalReplica;
 use flowstone_broker_node::records::batch_rules::Refused;
 use flowstone_broker_node::records::resent::other_records;
 use flowstone_broker_node::records::write::{Write, Writer};
@@ -29,9 +29,12 @@ use flowstone_protocol::{
     BatchError, BatchHeader, BrokerId, Compression, Error, ErrorCode as Problem, PartitionId, Timestamp, TopicPartition,
 };
 use flowstone_replication::{Acks, Produced};
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::time::Instant;
 
+use self::alarm::Alarm;
 use self::bad_records::BadRecords;
 use self::refusals::Refusals;
 use crate::call::Call;
@@ -63,15 +66,16 @@ const WITHOUT_LOG_START: [ErrorCode; 8] = [
 pub(crate) struct Producing {
     writer: Writer<Sender>,
     /// Batches queued for the connection's `Writer`, which passes them to their partitions. Each is paired with the
-    /// buffer space reserved for its request.
-    waiting: VecDeque<(Write<Sender>, Arc<Reserved>)>,
+    /// buffer space reserved for its request; a small request has none.
+    waiting: VecDeque<(Write<Sender>, Option<Arc<Reserved>>)>,
     /// Memory reservation of a `Produce` request, held while one of its batches is being validated or waits for buffer
     /// space in a shard. `None` if no batch is at that stage.
     preparing: Option<Arc<Reserved>>,
     /// Retriable errors that the broker recently returned on this connection, by partition. If a later batch of that
-    /// partition fails with a sequence error, the client gets the retriable error instead. The connection's unanswered
-    /// `Produce` requests share this list, and use it in the order in which they arrived.
-    refusals: Arc<Mutex<Refusals>>,
+    /// partition fails with a sequence error, the client gets the retriable error instead. Requests use this list in
+    /// the order in which they arrived.
+    refusals: Refusals,
+    alarm: Alarm,
 }
 
 /// Identifies a produced batch by its `Produce` request and its index among that request's batches.
@@ -83,9 +87,8 @@ pub(crate) struct Sender {
 
 /// Collects the results of the batches of one `Produce` request.
 struct Batches {
+    /// Locked only to add a result, or to look at them.
     state: Mutex<BatchResults>,
-    /// Signal that every batch of the produce request has a result.
-    done: Notify,
 }
 
 #[derive(Default)]
@@ -97,6 +100,8 @@ struct BatchResults {
     resent: Vec<(usize, Bytes)>,
     /// Number of the request's batches that have no result yet.
     open: usize,
+    /// The connection's task, which is woken once every batch has a result.
+    waker: Option<Waker>,
 }
 
 impl Batches {
@@ -110,10 +115,37 @@ impl Batches {
         if state.results.get_mut(at).is_some_and(|slot| slot.replace(result).is_none()) {
             state.open -= 1;
         }
-        if state.open == 0 {
-            self.done.notify_one();
+        if state.open == 0
+            && let Some(waker) = state.waker.take()
+        {
+            drop(state);
+            waker.wake();
         }
     }
+
+    /// Takes the results if every batch has one. Otherwise, the task of `cx` is woken then.
+    fn take_if_complete(&self, cx: &Context<'_>) -> Option<BatchResults> {
+        let mut state = self.state.lock();
+        if state.open == 0 {
+            return Some(std::mem::take(&mut *state));
+        }
+        state.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+        None
+    }
+}
+
+/// A `Produce` request whose batches are being written. [`Producing::poll_written`] gives its result.
+pub(crate) struct Begun {
+    call: Arc<Call>,
+    batches: Arc<Batches>,
+    topics: Vec<Topic>,
+    /// The code for every batch, if the whole request is refused.
+    common_code: Option<ErrorCode>,
+    timeout: Duration,
+    /// Set once all earlier requests are answered, because the timeout counts from then.
+    deadline: Option<Instant>,
+    /// The comparison of batches that were taken for duplicates with the stored ones.
+    comparing: Option<BoxFuture<'static, BatchResults>>,
 }
 
 /// Result of a `Produce` request.
@@ -125,7 +157,13 @@ pub(crate) struct Written {
 
 impl Producing {
     pub(crate) fn new(writer: Writer<Sender>) -> Self {
-        Self { writer, waiting: VecDeque::new(), preparing: None, refusals: Arc::default() }
+        Self {
+            writer,
+            waiting: VecDeque::new(),
+            preparing: None,
+            refusals: Refusals::default(),
+            alarm: Alarm::default(),
+        }
     }
 
     /// Replaces the connection's batch writer after the client has logged in again. Drops any batches that are still
@@ -155,9 +193,18 @@ impl Producing {
                 return;
             }
             let Some((write, reserved)) = self.waiting.pop_front() else { return };
-            self.preparing = Some(reserved);
+            self.preparing = reserved;
             self.writer.write(write);
         }
+    }
+
+    /// Passes a batch to the `Writer`, or queues it if it has to wait.
+    fn write(&mut self, write: Write<Sender>, reserved: Option<Arc<Reserved>>) {
+        if self.is_backed_up() || self.writer.is_preparing() || self.writer.is_full() {
+            return self.waiting.push_back((write, reserved));
+        }
+        self.preparing = reserved;
+        self.writer.write(write);
     }
 
     /// Returns whether any produced batches are still queued for the connection's `Writer`. The connection starts no
@@ -171,19 +218,13 @@ impl Producing {
         self.waiting.is_empty() && !self.writer.is_preparing() && !self.writer.is_adding()
     }
 
-    /// Queues the batches of a `Produce` request for writing. The returned future completes when every batch has a
-    /// result, or after the request's timeout.
-    pub(crate) fn begin(
-        &mut self,
-        call: Call,
-        request: ProduceRequest,
-        reserved: Reserved,
-    ) -> impl Future<Output = Written> + Send + 'static {
+    /// Starts to write the batches of a `Produce` request. The caller must then call [`Self::drive`].
+    pub(crate) fn begin(&mut self, call: Arc<Call>, request: ProduceRequest, reserved: Reserved) -> Begun {
         self.writer.set_client_id(&call.client_id);
         let count = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
         let state = BatchResults { results: vec![None; count], open: count, ..BatchResults::default() };
-        let reserved = Arc::new(reserved);
-        let batches = Arc::new(Batches { state: Mutex::new(state), done: Notify::new() });
+        let reserved = (!reserved.is_empty()).then(|| Arc::new(reserved));
+        let batches = Arc::new(Batches { state: Mutex::new(state) });
         let acks = acks(request.acks);
         let transactional_id = match request.transactional_id.as_deref() {
             None | Some("") => Ok(String::new()),
@@ -221,7 +262,7 @@ impl Producing {
                         partitions.push((partition.index, Some(tp)));
                         let write =
                             Write { sender, tp, acks, transactional_id, accepted_queues: Vec::new(), version, batch };
-                        self.waiting.push_back((write, Arc::clone(&reserved)));
+                        self.write(write, reserved.clone());
                     }
                     Err(error) => {
                         partitions.push((partition.index, None));
@@ -235,20 +276,40 @@ impl Producing {
             0 if request.acks == 1 => TIMEOUT_UNNAMED,
             millis => Duration::from_millis(millis).max(TIMEOUT_MIN),
         };
-        let refusals = Arc::clone(&self.refusals);
-        async move {
-            if count > 0 {
-                // Batches without an answer get an error below. They may be written nevertheless.
-                drop(tokio::time::timeout(timeout, batches.done.notified()).await);
+        Begun { call, batches, topics, common_code, timeout, deadline: None, comparing: None }
+    }
+
+    /// Returns the result of the connection's oldest request once every batch has one, or after the request's timeout.
+    pub(crate) fn poll_written(&mut self, begun: &mut Begun, cx: &mut Context<'_>) -> Poll<Written> {
+        let BatchResults { results, bad_records, .. } = loop {
+            if let Some(comparing) = &mut begun.comparing {
+                break ready!(comparing.poll_unpin(cx));
             }
-            let BatchResults { mut results, bad_records, resent, .. } = std::mem::take(&mut *batches.state.lock());
-            if !resent.is_empty() {
-                Box::pin(refuse_false_duplicates(&call, &topics, resent, &mut results)).await;
+            let results = ready!(self.poll_results(begun, cx));
+            if results.resent.is_empty() {
+                break results;
             }
-            let mut written = written(&call, topics, results, common_code, &mut refusals.lock());
+            let partitions = begun.topics.iter().flat_map(|(_, partitions)| partitions).map(|(_, tp)| *tp).collect();
+            begun.comparing = Some(refuse_false_duplicates(Arc::clone(&begun.call), partitions, results).boxed());
+        };
+        let topics = std::mem::take(&mut begun.topics);
+        let mut written = written(&begun.call, topics, results, begun.common_code, &mut self.refusals);
+        if written.error.is_some() {
             bad_records.add_to(&mut written.response);
-            written
         }
+        Poll::Ready(written)
+    }
+
+    fn poll_results(&mut self, begun: &mut Begun, cx: &mut Context<'_>) -> Poll<BatchResults> {
+        if let Some(results) = begun.batches.take_if_complete(cx) {
+            return Poll::Ready(results);
+        }
+        let deadline = *begun.deadline.get_or_insert_with(|| Instant::now() + begun.timeout);
+        if !self.alarm.has_passed(deadline, cx) {
+            return Poll::Pending;
+        }
+        // Batches without an answer get an error. They may be written nevertheless.
+        Poll::Ready(std::mem::take(&mut *begun.batches.state.lock()))
     }
 }
 
@@ -290,21 +351,21 @@ fn batch(call: &Call, records: Option<Bytes>) -> Result<Bytes, Error> {
 /// `TopicPartition`, which is `None` if the partition was refused.
 type Topic = (TopicName, Vec<(i32, Option<TopicPartition>)>);
 
-/// Replaces the success of each batch in `resent` by an error if the stored batch has other records.
+/// Replaces the success of each resent batch by an error if the stored batch has other records. `partitions` has the
+/// partition of each result.
 async fn refuse_false_duplicates(
-    call: &Call,
-    topics: &[Topic],
-    resent: Vec<(usize, Bytes)>,
-    results: &mut [Option<Result<Produced, Error>>],
-) {
-    let partitions: Vec<_> = topics.iter().flat_map(|(_, partitions)| partitions).map(|(_, tp)| *tp).collect();
-    for (at, batch) in resent {
-        if let (Some(tp), Some(Ok(produced))) = (partitions[at], &results[at])
+    call: Arc<Call>,
+    partitions: Vec<Option<TopicPartition>>,
+    mut batches: BatchResults,
+) -> BatchResults {
+    for (at, batch) in std::mem::take(&mut batches.resent) {
+        if let (Some(tp), Some(Ok(produced))) = (partitions[at], &batches.results[at])
             && let Some(error) = other_records(&call.node, &call.caller, tp, produced.base_offset, batch).await
         {
-            results[at] = Some(Err(error));
+            batches.results[at] = Some(Err(error));
         }
     }
+    batches
 }
 
 /// Builds a `Produce` response from the results of the request's batches. If the whole request was refused,
@@ -325,10 +386,8 @@ fn written(
         for (index, tp) in partitions {
             let result = results.next().flatten().unwrap_or_else(|| Err(not_in_time()));
             let result = refusals.answer((&name.name, name.id, index), result);
-            let log_start_offset = tp.map_or(-1, |tp| match call.node.replicas.get(tp) {
-                Some(LocalReplica::Open(partition)) => partition.replica.status().log_start.get(),
-                _ => -1,
-            });
+            let log_start = |tp| call.node.replicas.with_open(tp, |partition| partition.replica.log_start().get());
+            let log_start_offset = tp.and_then(log_start).unwrap_or(-1);
             answers.push(match result {
                 Ok(produced) => PartitionProduceResponse {
                     index,
@@ -355,7 +414,7 @@ fn written(
         }
         responses.push(TopicProduceResponse { name: name.name, topic_id: name.id, partition_responses: answers });
     }
-    let node_endpoints = leader_endpoints(call, &responses);
+    let node_endpoints = if first.is_some() { leader_endpoints(call, &responses) } else { Vec::new() };
     Written { response: ProduceResponse { responses, node_endpoints, throttle_time_ms: 0 }, error: first }
 }
 

@@ -69,12 +69,17 @@ impl BusyPoll {
         let [older, newer] = self.last_writes;
         self.last_writes = [newer, Some(before)];
         let has_few_others = older.is_some_and(|older| before - older - 2 <= OTHERS_MAX);
-        self.change(|waits, now| waits.received(has_few_others && is_alone && bytes <= POLLED_WRITE_BYTES_MAX, now));
+        let is_small_and_alone = has_few_others && is_alone && bytes <= POLLED_WRITE_BYTES_MAX;
+        if is_small_and_alone || !self.waits.is_off() {
+            self.change(|waits, now| waits.received(is_small_and_alone, now));
+        }
     }
 
     /// Notes that an answer is about to be sent.
     pub fn answered(&mut self) {
-        self.change(Waits::answered);
+        if !self.waits.is_off() {
+            self.change(Waits::answered);
+        }
     }
 
     fn change(&mut self, change: impl FnOnce(&mut Waits, Instant)) {
@@ -98,6 +103,11 @@ struct Waits {
 }
 
 impl Waits {
+    /// Returns whether nothing but a small write can change the state. The clock need not be read then.
+    fn is_off(&self) -> bool {
+        !self.awaits_answer && self.polls_until.is_none()
+    }
+
     fn received(&mut self, is_small_and_alone: bool, now: Instant) {
         let polled_for_request = self.polls_until.take().filter(|_| !self.awaits_answer);
         self.awaits_answer = is_small_and_alone;

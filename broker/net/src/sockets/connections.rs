@@ -32,6 +32,7 @@ use super::acceptor::{Acceptor, Remote};
 use super::admission::{Admission, Protocol, QuotaGuard, SharedFiles};
 use super::listener::Listener;
 use super::origin::{Channel, Origin};
+use super::rare::Rare;
 use super::refusals::{Reason, Refusals};
 use super::slots::{Admitted, Limit, Slot, Slots};
 use super::stream::ByteStream;
@@ -202,7 +203,7 @@ impl Connections {
         if let Some((files, protocol)) = &self.files {
             files.opened(*protocol);
         }
-        Some(ConnectionPermit { connections: Arc::clone(self), slot, evicted: Some(evicted), _quota: quota })
+        Some(ConnectionPermit { connections: Arc::clone(self), slot, evicted: Some(Rare::new(evicted)), _quota: quota })
     }
 }
 
@@ -213,7 +214,7 @@ struct ConnectionPermit {
     slot: Slot,
     /// Signal to close this connection, so that the listener can accept a newer connection. `None` once the signal has
     /// arrived.
-    evicted: Option<oneshot::Receiver<()>>,
+    evicted: Option<Rare<oneshot::Receiver<()>>>,
     /// Counts the connection against the quotas of its address.
     _quota: Option<QuotaGuard>,
 }
@@ -479,8 +480,8 @@ pub struct GuardedSocket {
     /// The byte that [`Self::peek`] has taken from the stream. The next read returns it.
     peeked: Option<u8>,
     /// Timer that closes the connection: first the handshake timeout, and after the handshake the idle timeout.
-    deadline: Pin<Box<Sleep>>,
-    cut: Pin<Box<dyn Future<Output = ()> + Send>>,
+    deadline: Rare<Pin<Box<Sleep>>>,
+    cut: Rare<BoxFuture<'static, ()>>,
 }
 
 impl GuardedSocket {
@@ -523,8 +524,8 @@ impl GuardedSocket {
             open: AtomicUsize::new(0),
             last_end_ms: AtomicU64::new(0),
         };
-        let deadline = Box::pin(sleep(place.connections.limits.handshake_timeout));
-        let cut = Box::pin(async move {
+        let deadline = Rare::new(Box::pin(sleep(place.connections.limits.handshake_timeout)));
+        let cut: BoxFuture<'static, ()> = Box::pin(async move {
             // An error means that the broker has shut down completely.
             drop(cut.wait_for(|cut| *cut).await);
         });
@@ -536,7 +537,7 @@ impl GuardedSocket {
             handshake_bytes: 0,
             peeked: None,
             deadline,
-            cut,
+            cut: Rare::new(cut),
         }
     }
 
@@ -566,10 +567,10 @@ impl GuardedSocket {
     /// Returns an error if this connection's handshake timeout or idle timeout has expired, or if the broker has
     /// stopped. Otherwise makes sure that the task wakes up when the timeout expires.
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if self.cut.as_mut().poll(cx).is_ready() {
+        if Pin::new(&mut self.cut).poll(cx).is_ready() {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the broker has stopped"));
         }
-        while self.deadline.as_mut().poll(cx).is_ready() {
+        while Pin::new(&mut self.deadline).poll(cx).is_ready() {
             let limits = &self.place.connections.limits;
             let calls = &self.calls.state;
             let is_late = self.handshake_bytes < self.handshake.bytes
@@ -586,7 +587,7 @@ impl GuardedSocket {
                     last_end + limits.idle_timeout
                 };
                 if until > Instant::now() {
-                    self.deadline.set(sleep_until(until));
+                    self.deadline.change().set(sleep_until(until));
                     continue;
                 }
                 "no call within limits.idle_timeout"
@@ -613,7 +614,7 @@ impl AsyncRead for GuardedSocket {
                     guarded.handshake_bytes += buf.filled().len() - before;
                     if guarded.handshake_bytes >= guarded.handshake.bytes {
                         let idle = guarded.place.connections.limits.idle_timeout;
-                        guarded.deadline.set(sleep(idle));
+                        guarded.deadline.change().set(sleep(idle));
                     }
                 }
                 Poll::Ready(Ok(()))

@@ -13,6 +13,7 @@ pub mod listener;
 pub mod machine;
 pub mod origin;
 pub mod pipes;
+pub mod rare;
 pub mod receiving;
 pub mod refusals;
 mod send_file;

@@ -28,6 +28,8 @@ pub(super) struct Policy {
     is_cautious: AtomicBool,
     /// Whether an ACL or a quota in `rules` depends on the client's address.
     names_addresses: AtomicBool,
+    /// Whether `rules` has a quota. Each request asks several times, and this is cheaper than loading the rules.
+    has_quotas: AtomicBool,
     pub(super) audit: Arc<Audit>,
     pub(super) quotas: Arc<Quotas>,
     pub(super) users: UserMetrics,
@@ -42,6 +44,7 @@ impl Policy {
             changes: watch::Sender::new(()),
             is_cautious: AtomicBool::new(is_cautious),
             names_addresses: AtomicBool::new(false),
+            has_quotas: AtomicBool::new(false),
             audit,
             quotas: Arc::default(),
             users: UserMetrics::default(),
@@ -55,6 +58,10 @@ impl Policy {
 
     pub(super) fn names_addresses(&self) -> bool {
         self.names_addresses.load(Ordering::Acquire)
+    }
+
+    pub(super) fn has_quotas(&self) -> bool {
+        self.has_quotas.load(Ordering::Acquire)
     }
 
     pub(super) fn changes(&self) -> watch::Receiver<()> {
@@ -77,6 +84,7 @@ impl Policy {
                 let names_addresses = rules.acls().any(|acl| acl.host.is_some())
                     || rules.quotas().iter().any(|quota| quota.entity.starts_with("Ip:"));
                 self.names_addresses.store(names_addresses, Ordering::Release);
+                self.has_quotas.store(rules.has_quotas(), Ordering::Release);
                 self.rules.store(Arc::clone(rules));
             }
             has_changed

@@ -32,8 +32,8 @@ pub(super) struct UserCounters {
 }
 
 impl UserCounters {
-    /// Counts `amount` of `usage`, after which the user has to wait from `now` for the time `wait`.
-    pub(super) fn count(&self, usage: Usage, amount: usize, wait: Duration, now: Instant) {
+    /// Counts `amount` of `usage`, after which the user has to wait for the time `wait`. Calls `now` only for a wait.
+    pub(super) fn count(&self, usage: Usage, amount: usize, wait: Duration, now: impl FnOnce() -> Instant) {
         match usage {
             Usage::BytesIn => drop(self.bytes_in.fetch_add(amount as u64, Ordering::Relaxed)),
             Usage::BytesOut => drop(self.bytes_out.fetch_add(amount as u64, Ordering::Relaxed)),
@@ -41,6 +41,7 @@ impl UserCounters {
         }
         if !wait.is_zero() {
             // The pauses of concurrent requests overlap, and count once.
+            let now = now();
             let (total, until) = &mut *self.throttled.lock();
             *total += (now + wait).saturating_duration_since(until.map_or(now, |until| until.max(now)));
             *until = (*until).max(Some(now + wait));
@@ -105,7 +106,7 @@ mod tests {
     fn overlapping_pauses_count_once() {
         let (counters, start, second) = (UserCounters::default(), Instant::now(), Duration::from_secs(1));
         for (at, wait) in [(0, 2), (0, 3), (1, 1), (10, 1)] {
-            counters.count(Usage::Requests, 1, wait * second, start + at * second);
+            counters.count(Usage::Requests, 1, wait * second, || start + at * second);
         }
         assert_eq!(counters.get().throttled, 4 * second);
     }
@@ -113,7 +114,7 @@ mod tests {
     #[test]
     fn further_users_share_counters_until_idle_ones_are_removed() {
         let (users, now) = (UserMetrics::default(), Instant::now());
-        let send = |user: usize| users.counters(&user.to_string()).count(Usage::BytesIn, 5, Duration::ZERO, now);
+        let send = |user: usize| users.counters(&user.to_string()).count(Usage::BytesIn, 5, Duration::ZERO, || now);
         (0..USERS_MAX + 2).for_each(send);
         let (series, others) = users.series(now);
         assert_eq!((series.len(), others.bytes_in), (USERS_MAX, 10));

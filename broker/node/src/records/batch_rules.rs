@@ -99,14 +99,14 @@ pub(super) struct Rules {
 
 impl Rules {
     /// `knows_only_murmur2` is set for a client that would move the keys of other topics without noticing.
-    pub(super) fn new(node: &Node, partition: &OpenPartition, knows_only_murmur2: bool) -> Self {
+    pub(super) fn new(node: &Node, partition: &OpenPartition, knows_only_murmur2: bool, now: Instant) -> Self {
         let (config, topic, tp) = (&node.config, partition.config(), partition.tp);
         let (level, short_retention) = node
             .table
             .with(|table| (table.feature_level().unsigned_abs(), short_retention(table, &partition.topic, &topic)));
         let log_append_time = topic.timestamps == TimestampPolicy::LogAppendTime;
         // A clock that is behind must not refuse producers, so the limit counts from the latest one.
-        let times = node.clock.times();
+        let times = node.clock.times_at(now);
         let behind_latest = flowstone_coordination::clocks::distance(times.stamp, times.latest);
         // Nor must a clock that is ahead, so the limit on a record's age counts from the earliest one.
         let ahead_of_earliest =
@@ -155,8 +155,7 @@ impl Rules {
     /// thread: a change of the compression, many decompressed bytes, or the search for all bad records.
     pub(super) fn check_inline(&self, batch: &Bytes) -> Option<Result<Valid, Error>> {
         // A batch with an unreadable header is refused at once.
-        let sent = compression_of(batch);
-        if sent.zip(self.codec).is_some_and(|(sent, wanted)| sent != wanted) {
+        if self.codec.is_some_and(|wanted| compression_of(batch).is_some_and(|sent| sent != wanted)) {
             return None;
         }
         let bytes_max = CHECK_INLINE_BYTES_MAX.min(self.limits.max_decompressed_bytes);

@@ -185,7 +185,9 @@ impl<T: Send + 'static> Writer<T> {
     /// of `cx` when there is more to do.
     pub fn drive(&mut self, cx: &mut Context<'_>) {
         loop {
-            while let Poll::Ready(Some((partition, added))) = self.additions.poll_next_unpin(cx) {
+            while !self.additions.is_empty()
+                && let Poll::Ready(Some((partition, added))) = self.additions.poll_next_unpin(cx)
+            {
                 self.added(&partition, added);
             }
             match &mut self.preparing {
@@ -238,7 +240,7 @@ impl<T: Send + 'static> Writer<T> {
         };
         let passes_holds = !transactional_id.is_empty()
             && queue_rules::passes_holds(&self.node, &self.caller, &partition.topic, &accepted_queues);
-        let mut rules = Rules::new(&self.node, &partition, self.knows_only_murmur2);
+        let mut rules = Rules::new(&self.node, &partition, self.knows_only_murmur2, received);
         if self.takes_any_time {
             rules.lift_timestamp_limits();
         }
@@ -427,7 +429,7 @@ impl<T: Send + 'static> Writer<T> {
             ..
         } = checked;
         let (node, answer) = (Arc::clone(&self.node), self.answer);
-        let replica = partition.replica.clone();
+        let target = Arc::clone(&partition);
         let (producer, bytes, records) = (header.producer_id, batch.len(), header.data_records());
         // Looks the counters up now, because the reply runs on the shard's thread, which must not wait for locks.
         node.counters(&partition);
@@ -443,7 +445,7 @@ impl<T: Send + 'static> Writer<T> {
             }
             answer(sender, produced.map_err(|error| node.explain(error, &partition).into()));
         });
-        replica.append(Produce { batch, header, number, keys, passes_holds, acks, permit, reply });
+        target.replica.append(Produce { batch, header, number, keys, passes_holds, acks, permit, reply });
     }
 }
 

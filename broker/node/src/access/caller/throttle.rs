@@ -18,11 +18,10 @@ const COPIER_ID: &str = "flowstone-mirror";
 impl Client {
     /// Calls `ask` with this client's quotas. Returns the default if none can apply to `load`.
     fn with_quotas<T: Default>(&self, load: &Load, ask: impl FnOnce(&Quotas, &AccessRules, Charged<'_>) -> T) -> T {
-        let rules = self.policy.rules();
-        if self.is_local() || !(rules.has_quotas() || load.has_spaces()) {
+        if self.is_local() || !(self.policy.has_quotas() || load.has_spaces()) {
             return T::default();
         }
-        ask(&self.policy.quotas, &rules, self.charged())
+        ask(&self.policy.quotas, &self.policy.rules(), self.charged())
     }
 
     fn charged(&self) -> Charged<'_> {
@@ -33,7 +32,7 @@ impl Client {
     fn count(&self, load: &Load, wait: Duration) {
         if matches!(load.usage, Usage::BytesIn | Usage::BytesOut) || !wait.is_zero() {
             let counters = self.counters.get_or_init(|| self.policy.users.counters(self.identity.principal()));
-            counters.count(load.usage, load.amount, wait, Instant::now());
+            counters.count(load.usage, load.amount, wait, Instant::now);
         }
     }
 }
