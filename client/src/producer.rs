@@ -90,7 +90,7 @@ pub struct ProducerBuilder {
     acks: Acks,
     idempotent: Option<bool>,
     linger: Duration,
-    batch_bytes: usize,
+    batch_bytes: Option<usize>,
     buffer_bytes: usize,
     paced: bool,
     record_bytes_max: usize,
@@ -104,6 +104,9 @@ pub struct ProducerBuilder {
 /// Maximum number of batches in flight per partition. To detect duplicates, brokers remember this many recent batches
 /// of an idempotent producer.
 const IN_FLIGHT_MAX: usize = 5;
+/// Default size of a full batch. It is below the 1048588 bytes that a topic accepts by default (`max.message.bytes`).
+const BATCH_BYTES: usize = 1_000_000;
+const LINGER: Duration = Duration::from_millis(5);
 
 impl ProducerBuilder {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
@@ -111,9 +114,8 @@ impl ProducerBuilder {
             cluster,
             acks: Acks::Quorum,
             idempotent: None,
-            linger: Duration::from_millis(5),
-            // Below the 1048588 bytes that a topic accepts by default (`max.message.bytes`).
-            batch_bytes: 1_000_000,
+            linger: LINGER,
+            batch_bytes: None,
             buffer_bytes: 64 << 20,
             paced: true,
             record_bytes_max: 16 << 20,
@@ -145,9 +147,13 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets the size at which a batch is full, in bytes before compression; 1 000 000 by default.
+    /// Sets the size at which a batch is full, in bytes before compression.
+    ///
+    /// By default that is 1 000 000. But if a topic has one replica and `flowstone.flush=relaxed`, large batches only
+    /// add latency. The producer may then close them from 256 KiB on, unless this size or a longer
+    /// [`linger`](Self::linger) is set.
     pub fn batch_bytes(mut self, bytes: usize) -> Self {
-        self.batch_bytes = bytes;
+        self.batch_bytes = Some(bytes);
         self
     }
 
@@ -242,8 +248,8 @@ impl ProducerBuilder {
         if !(1..=IN_FLIGHT_MAX).contains(&in_flight) {
             return invalid(format!("batches in flight must be 1 to {IN_FLIGHT_MAX}, not {in_flight}"));
         }
-        if self.batch_bytes == 0 || self.batch_bytes > 1 << 30 {
-            return invalid(format!("batch_bytes must be 1 byte to 1 GiB, not {}", self.batch_bytes));
+        if let Some(bytes) = self.batch_bytes.filter(|bytes| !(1..=1 << 30).contains(bytes)) {
+            return invalid(format!("batch_bytes must be 1 byte to 1 GiB, not {bytes}"));
         }
         if self.record_bytes_max == 0 || self.record_bytes_max > 1 << 30 {
             return invalid(format!("record_bytes_max must be 1 byte to 1 GiB, not {}", self.record_bytes_max));
@@ -261,10 +267,17 @@ impl ProducerBuilder {
         self.in_flight.unwrap_or(if self.is_idempotent() { IN_FLIGHT_MAX } else { 1 })
     }
 
+    /// Returns whether the settings leave the size of batches to the window.
+    fn fits_batches(&self) -> bool {
+        let wants_no_size = self.batch_bytes.is_none() && self.linger <= LINGER;
+        // If fewer batches may be in flight than make up the window, smaller ones lower the rate.
+        wants_no_size && self.acks != Acks::None && self.batches_in_flight() >= window::SHORT_BATCHES
+    }
+
     /// Starts the producer. `identity` is its producer id and epoch if it is idempotent.
     pub(crate) fn start(self, identity: Option<Identity>, transactional_id: Option<String>) -> Producer {
         let batching = BatchSettings {
-            batch_bytes: self.batch_bytes,
+            batch_bytes: self.batch_bytes.unwrap_or(BATCH_BYTES),
             linger: self.linger,
             compression: self.compression.to_protocol(),
             compression_level: self.compression_level,
@@ -276,6 +289,7 @@ impl ProducerBuilder {
         };
         let settings = SenderSettings {
             acks: self.acks.to_pb(),
+            fits_batches: self.fits_batches() && transactional_id.is_none(),
             partitioner: self.partitioner,
             record_bytes_max: self.record_bytes_max,
             buffer_bytes: self.buffer_bytes,

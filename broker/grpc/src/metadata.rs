@@ -8,7 +8,7 @@ use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::admin::brokers::{NO_BROKER, broker_message, controller};
 use flowstone_broker_node::cluster_view::{ClusterView, PartitionView, Update, Watcher};
 use flowstone_broker_node::node::Node;
-use flowstone_coordination::config::topic::partitioner_for_clients;
+use flowstone_coordination::config::topic::{FlushPolicy, flush_policy, partitioner_for_clients};
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicName, pb};
 use futures::{FutureExt, Stream, StreamExt, stream};
@@ -44,6 +44,7 @@ pub(super) async fn metadata(
                 internal: TopicName::is_reserved(name),
                 error: Some(error.to_detail()),
                 key_partitioner: String::new(),
+                relaxed: false,
             },
         };
         request.topics.iter().map(named).collect()
@@ -73,6 +74,7 @@ fn topic_metadata(node: &Node, view: &ClusterView, topic: &Topic) -> pb::TopicMe
             alive: brokers().filter(|broker| view.is_alive(*broker)).map(BrokerId::get).collect(),
         }
     };
+    let flush = node.table.with(|table| flush_policy(table.config().topic_defaults(), &topic.overrides));
     pb::TopicMetadata {
         name: topic.name.clone(),
         topic_id: topic.id.to_bytes().to_vec().into(),
@@ -80,6 +82,7 @@ fn topic_metadata(node: &Node, view: &ClusterView, topic: &Topic) -> pb::TopicMe
         internal: topic.internal,
         error: None,
         key_partitioner: partitioner_for_clients(&topic.overrides),
+        relaxed: flush == FlushPolicy::Relaxed,
     }
 }
 

@@ -31,6 +31,8 @@ pub(crate) struct TopicInfo {
     alive: Vec<Box<[i32]>>,
     pub(crate) internal: bool,
     pub(crate) partitioner: KeyPartitioner,
+    /// Whether the leaders answer a write at once: they wait neither for a flush nor for another replica.
+    pub(crate) answers_at_once: bool,
 }
 
 impl TopicInfo {
@@ -48,6 +50,7 @@ impl TopicInfo {
             alive: vec![Box::default(); count],
             internal: topic.internal,
             partitioner: KeyPartitioner::named(&topic.key_partitioner).unwrap_or_default(),
+            answers_at_once: topic.relaxed && topic.partitions.iter().all(|partition| partition.replicas.len() == 1),
         };
         for partition in &topic.partitions {
             let place = usize::try_from(partition.partition).ok().filter(|number| *number < count);
@@ -232,8 +235,10 @@ impl Snapshot {
             match self.topics.get(&info.name) {
                 Some(known) => {
                     info.apply_later_leaders(known);
-                    news |=
-                        info.leaders != known.leaders || info.id != known.id || info.partitioner != known.partitioner;
+                    news |= info.leaders != known.leaders
+                        || info.id != known.id
+                        || info.partitioner != known.partitioner
+                        || info.answers_at_once != known.answers_at_once;
                 }
                 None => news = true,
             }
@@ -262,6 +267,7 @@ impl Snapshot {
             internal: topic.internal,
             error: None,
             key_partitioner: topic.key_partitioner.clone(),
+            relaxed: false,
         };
         let mut info = TopicInfo::from_pb(&told);
         if let Some(known) = self.topics.get(&info.name) {

@@ -31,7 +31,7 @@ use flowstone_protocol::{
 use crate::error::{Error, ErrorCode};
 use crate::producer::ack::{Delivery, Outcome, SendNow};
 use crate::producer::pacer::Pacer;
-use crate::producer::window::{STUCK_AFTER, Ticket};
+use crate::producer::window::{Route, STUCK_AFTER, Ticket};
 use crate::record::Record;
 use crate::retry::{REQUEST_DELAYS, shortened};
 
@@ -204,6 +204,9 @@ pub(crate) struct PartitionBatches {
     /// Time since which the partition has had closed batches, and none was acknowledged.
     waits_since: Option<Instant>,
     open: Option<Unbuilt>,
+    /// Route of the open batch, and the size at which it is full. Both are set when it is opened.
+    route: Route,
+    full_bytes: usize,
     ready: VecDeque<Unbuilt>,
     sent: VecDeque<Sent>,
     /// With `acks=none`: pending results of batches that have left `sent`, and may still wait for the connection.
@@ -241,6 +244,8 @@ impl PartitionBatches {
         identity: Option<Identity>,
     ) -> Self {
         Self {
+            route: Route::Queued,
+            full_bytes: settings.batch_bytes,
             settings,
             topic,
             partition,
@@ -285,7 +290,7 @@ impl PartitionBatches {
         let open = self.open.as_mut()?;
         let used_after = open.builder.estimated_bytes() + bytes;
         // `append` closes the batch if another record of this size would not fit.
-        if used_after > open.batch.buffer_space || used_after + bytes > self.settings.batch_bytes {
+        if used_after > open.batch.buffer_space || used_after + bytes > self.full_bytes {
             return None;
         }
         open.encode(record, timestamp).ok()?;
@@ -293,7 +298,7 @@ impl PartitionBatches {
     }
 
     /// Encodes a record into the batch that is being filled. Returns `None` if the producer's buffer has no space for
-    /// it.
+    /// it. If the record begins a batch, that batch takes `route`.
     ///
     /// `credit` is the number of buffer bytes that the caller has already reserved. If the batch needs more space and
     /// `credit` covers it, the batch takes all of `credit`. If `credit` is too small, this calls `reserve_space` with
@@ -302,13 +307,14 @@ impl PartitionBatches {
         &mut self,
         record: &Record<'_>,
         timestamp: i64,
+        route: Route,
         credit: &mut usize,
         now: impl Fn() -> Instant,
         reserve_space: impl Fn(usize) -> bool,
     ) -> Result<Option<Added>, Error> {
         let bytes = record.bytes_max();
         let mut sealed = false;
-        if self.open.as_ref().is_some_and(|open| open.builder.estimated_bytes() + bytes > self.settings.batch_bytes) {
+        if self.open.as_ref().is_some_and(|open| open.builder.estimated_bytes() + bytes > self.full_bytes) {
             self.seal_open(now());
             sealed = true;
         }
@@ -330,10 +336,12 @@ impl PartitionBatches {
         let mut opened = None;
         if self.open.is_none() {
             let batch = self.new_batch(now());
+            let fitted = self.pacer.as_ref().filter(|_| route != Route::Queued).map(|pacer| pacer.batch_bytes_max());
+            (self.route, self.full_bytes) = (route, fitted.unwrap_or(usize::MAX).min(self.settings.batch_bytes));
             opened = Some((batch.number, batch.created + self.settings.linger));
             // With some spare capacity, because growing the buffer would copy the whole batch.
             let expected = self.last_bytes + self.last_bytes / 8;
-            let capacity = expected.min(self.settings.batch_bytes).max(HEADER_BYTES + bytes);
+            let capacity = expected.min(self.full_bytes).max(HEADER_BYTES + bytes);
             let builder = RecordBatchBuilder::with_capacity(self.settings.compression, capacity)
                 .level(self.settings.compression_level);
             let builder = if self.settings.transactional { builder.transactional() } else { builder };
@@ -348,7 +356,7 @@ impl PartitionBatches {
         let added =
             Added { delivery: open.batch.delivery.clone(), index: open.builder.record_count() - 1, opened, sealed };
         // The next record probably has the same size. If it would not fit into the batch, the batch is closed now.
-        if open.builder.estimated_bytes() + bytes > self.settings.batch_bytes {
+        if open.builder.estimated_bytes() + bytes > self.full_bytes {
             self.seal_open(now());
             return Ok(Some(Added { sealed: true, ..added }));
         }
@@ -369,7 +377,7 @@ impl PartitionBatches {
                 self.waits_since = Some(now);
             }
             let counts = self.fills_window(self.last_bytes, now);
-            open.batch.ticket = self.pacer.as_ref().map(|pacer| pacer.begin(self.last_bytes, counts, now));
+            open.batch.ticket = self.pacer.as_ref().map(|pacer| pacer.begin(self.last_bytes, counts, self.route, now));
             self.ready.push_back(open);
         }
     }
@@ -377,7 +385,9 @@ impl PartitionBatches {
     /// Returns whether a batch of `bytes` bytes that is closed now takes space in the producer's window. It does not if
     /// holding other records back would not shorten its wait.
     fn fills_window(&self, bytes: usize, now: Instant) -> bool {
-        let is_little = (self.sent.len() + self.ready.len() + 1) * bytes <= UNPACED_BYTES;
+        // A batch that the window has made small must count, or each partition would have some outside the window.
+        let is_fitted = self.route != Route::Queued && bytes > self.full_bytes / 2;
+        let is_little = !is_fitted && (self.sent.len() + self.ready.len() + 1) * bytes <= UNPACED_BYTES;
         let is_stuck = self.waits_since.is_some_and(|since| since + STUCK_AFTER <= now);
         // A transaction's first batch for a partition waits for the coordinator. If such batches filled the window, each
         // few partitions would need a flush of the coordinator, one after another.
@@ -862,7 +872,7 @@ mod tests {
             let value = vec![b'v'; value_bytes];
             let now = self.now;
             let record = Record::to("t").value(&value);
-            self.batches.append(&record, 1000, &mut 0, || now, |_| true).unwrap().unwrap()
+            self.batches.append(&record, 1000, Route::Queued, &mut 0, || now, |_| true).unwrap().unwrap()
         }
 
         /// Adds `count` full batches of one record each.
@@ -998,13 +1008,13 @@ mod tests {
         let mut bench = Bench::new(settings());
         let record = Record::to("t").value("v");
         let now = bench.now;
-        let refused = bench.batches.append(&record, 1, &mut 0, || now, |_| false).unwrap();
+        let refused = bench.batches.append(&record, 1, Route::Queued, &mut 0, || now, |_| false).unwrap();
         assert!(refused.is_none() && bench.batches.is_idle());
         // Space that the caller has reserved is used, and stays reserved for the batch.
         let mut credit = 500;
-        assert!(bench.batches.append(&record, 1, &mut credit, || now, |_| false).unwrap().is_some());
+        assert!(bench.batches.append(&record, 1, Route::Queued, &mut credit, || now, |_| false).unwrap().is_some());
         assert_eq!(credit, 0);
-        assert!(bench.batches.append(&record, 1, &mut credit, || now, |_| false).unwrap().is_some());
+        assert!(bench.batches.append(&record, 1, Route::Queued, &mut credit, || now, |_| false).unwrap().is_some());
     }
 
     #[test]
@@ -1448,5 +1458,24 @@ mod tests {
         bench.batches.next_sequence = Sequence::new(i32::MAX);
         bench.add_batches(2);
         assert_eq!(sequences(&bench.run()), [(0, i32::MAX), (0, 0)]);
+    }
+
+    #[tokio::test]
+    async fn only_batches_with_a_direct_route_are_closed_early_and_count_at_once() {
+        let direct = Route::Direct { broker: 1 };
+        for (route, batch_bytes, records, counts) in
+            [(direct, 1_000_000, 26, true), (Route::Queued, 1_000_000, 99, true), (Route::Queued, 1 << 18, 26, false)]
+        {
+            let pacer = Arc::new(Pacer::new(tokio::runtime::Handle::current(), false));
+            let Bench { batches, now, .. } = Bench::new(BatchSettings { batch_bytes, ..settings() });
+            let mut batches = batches.paced_by(Some(pacer));
+            let value = [b'v'; 10_000];
+            let record = Record::to("t").value(&value[..]);
+            let mut add = || batches.append(&record, 1, route, &mut 0, || now, |_| true).unwrap().unwrap();
+            let last = std::iter::repeat_with(&mut add).find(|added| added.sealed).unwrap();
+            assert_eq!(last.index + 1, records, "{route:?}");
+            let Next::Build(unbuilt) = batches.next(now) else { panic!("the batch is closed") };
+            assert_eq!(unbuilt.batch.ticket.unwrap().counts, counts, "{route:?}");
+        }
     }
 }

@@ -12,7 +12,7 @@ use tokio::task;
 use tokio::time::Timeout;
 
 use crate::locked;
-use crate::producer::window::{ALLOWED_MIN, ALLOWED_MIN_IN_TRANSACTIONS, Ticket, Window};
+use crate::producer::window::{ALLOWED_MIN, ALLOWED_MIN_IN_TRANSACTIONS, Route, Ticket, Window};
 
 /// Size from which a closed batch is sent before the next one is filled. It is then still in the processor's cache, and
 /// the broker works on it meanwhile. Otherwise a task that never waits would fill the whole window first.
@@ -117,12 +117,17 @@ impl Pacer {
         tokio::time::timeout(time, future)
     }
 
+    /// See [`Window::batch_bytes_max`].
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        locked(&self.window).batch_bytes_max()
+    }
+
     /// Notes that a batch is under way; see [`Window::begin`].
-    pub(crate) fn begin(&self, bytes: usize, counts: bool, now: Instant) -> Ticket {
+    pub(crate) fn begin(&self, bytes: usize, counts: bool, route: Route, now: Instant) -> Ticket {
         if bytes >= SEND_FIRST_BYTES {
             self.has_large_batch.store(true, Ordering::Relaxed);
         }
-        self.change(now, |window| window.begin(bytes, counts, now)).0
+        self.change(now, |window| window.begin(bytes, counts, route, now)).0
     }
 
     /// Ends a batch that was under way.

@@ -81,6 +81,16 @@ impl Partitioner {
             Choice::Custom(choose) => choose(record, partitions),
         }
     }
+
+    /// Returns whether records like this one fill one batch after the other, and not those of all partitions at once.
+    pub(crate) fn fills_one_batch(&self, record: &Record<'_>, partitions: i32) -> bool {
+        let sticks = match &self.0 {
+            Choice::OfTopic | Choice::Murmur2 => record.key_bytes().is_none(),
+            Choice::Sticky => true,
+            Choice::RoundRobin | Choice::Custom(_) => false,
+        };
+        partitions == 1 || (sticks && record.partition.is_none())
+    }
 }
 
 impl fmt::Debug for Partitioner {

@@ -49,6 +49,8 @@ pub(crate) struct SenderSettings {
     pub(crate) record_bytes_max: usize,
     pub(crate) buffer_bytes: usize,
     pub(crate) paced: bool,
+    /// Whether batches may take a [direct route](super::window::Route::Direct).
+    pub(crate) fits_batches: bool,
     /// Transactional id, which is sent with every batch; `None` if the producer is not transactional.
     pub(crate) transactional_id: Option<String>,
 }

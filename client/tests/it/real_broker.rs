@@ -168,6 +168,36 @@ async fn restart_while_producing_keeps_every_record_once_and_in_order() {
 }
 
 #[tokio::test]
+async fn batches_are_made_smaller_only_for_a_relaxed_topic_and_only_by_default() {
+    let broker = TestBroker::start().await.unwrap();
+    let admin = broker.client().await.unwrap().admin();
+    for flush in ["relaxed", "quorum"] {
+        admin.create_topic(NewTopic::new(flush).partitions(2).config("flowstone.flush", flush)).await.unwrap();
+    }
+    let client = broker.client().await.unwrap();
+    let value = vec![b'v'; 200_000];
+    let rows = [
+        ("relaxed", client.producer(), None, 2),
+        ("relaxed", client.producer(), Some("key"), 1),
+        ("relaxed", client.producer().batch_bytes(1_000_000), None, 1),
+        ("relaxed", client.producer().linger(Duration::from_secs(30)), None, 1),
+        ("relaxed", client.producer().in_flight(1), None, 1),
+        ("relaxed", client.producer().paced(false), None, 1),
+        ("quorum", client.producer(), None, 1),
+    ];
+    for (row, (topic, builder, key, batches)) in rows.into_iter().enumerate() {
+        let producer = builder.build().await.unwrap();
+        let record = key.into_iter().fold(Record::to(topic).value(&value), Record::key);
+        drop(producer.send(record.clone()).await.unwrap());
+        // The test has one thread and does not await here, so no timer closes the batch in between.
+        assert!(producer.try_send(&record).unwrap().is_some());
+        soon("the acknowledgements", producer.flush()).await.unwrap();
+        assert_eq!(producer.stats().batches_sent, batches, "row {row}");
+    }
+    broker.stop().await;
+}
+
+#[tokio::test]
 async fn topics_are_created_altered_and_deleted() {
     let broker = TestBroker::start().await.unwrap();
     let client = broker.client().await.unwrap();

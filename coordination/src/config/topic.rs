@@ -439,6 +439,15 @@ pub fn is_archived(defaults: &TopicOverrides, overrides: &TopicOverrides) -> boo
         && effective(defaults, overrides, guard_values::COPY_DISABLE) != "true"
 }
 
+/// Returns when the batches of a topic with these settings are acknowledged.
+pub fn flush_policy(defaults: &TopicOverrides, overrides: &TopicOverrides) -> FlushPolicy {
+    if guard_values::is_relaxed(defaults, overrides) && !guard_values::limits_unflushed(defaults, overrides) {
+        FlushPolicy::Relaxed
+    } else {
+        FlushPolicy::Quorum
+    }
+}
+
 /// Returns whether a topic with these settings of its own has an index of its keys.
 pub fn has_key_index(overrides: &TopicOverrides) -> bool {
     overrides.get(KEY_INDEX).is_some_and(|value| value == "true")
@@ -507,8 +516,6 @@ impl TopicConfig {
         // Only closed segments can be compacted.
         let segment_age_max = if compacts { lag_max } else { None };
         let after_max = number("message.timestamp.after.max.ms", value("message.timestamp.after.max.ms"))?;
-        let is_relaxed =
-            guard_values::is_relaxed(defaults, overrides) && !guard_values::limits_unflushed(defaults, overrides);
         let config = TopicConfig {
             deletes,
             is_archived,
@@ -535,7 +542,7 @@ impl TopicConfig {
                 _ => TimestampPolicy::CreateTime,
             },
             min_insync_replicas: number("min.insync.replicas", value("min.insync.replicas"))?,
-            flush: if is_relaxed { FlushPolicy::Relaxed } else { FlushPolicy::Quorum },
+            flush: flush_policy(defaults, overrides),
             key_index: has_key_index(overrides),
             partitioner: key_partitioner(overrides),
             validation: Validation::of(overrides),

@@ -11,6 +11,7 @@ use crate::producer::ack::Ack;
 use crate::producer::batcher::Added;
 use crate::producer::clock;
 use crate::producer::link::PartitionQueue;
+use crate::producer::window::Route;
 use crate::record::Record;
 
 /// Result of one attempt to add a record to a batch.
@@ -80,7 +81,9 @@ impl ProducerCore {
         queue: &Arc<PartitionQueue>,
     ) -> (Attempt, Option<Arc<PartitionQueue>>) {
         let reserve_space = |bytes: usize| self.reserve_space(bytes);
-        let appended = locked(&queue.state).batches.append(record, timestamp, credit, Instant::now, reserve_space);
+        let route = self.route(record, topic, queue.partition);
+        let appended =
+            locked(&queue.state).batches.append(record, timestamp, route, credit, Instant::now, reserve_space);
         let Added { delivery, index, opened, sealed } = match appended {
             Ok(Some(added)) => added,
             // Assumes that the record needs a new batch with its header, so that the reserved space is always enough.
@@ -105,6 +108,18 @@ impl ProducerCore {
             }
         }
         (Attempt::Added(Ack::new(delivery, index, timestamp)), (sealed || now_due).then(|| queue.clone()))
+    }
+
+    /// Returns the route of a batch that begins with `record`.
+    fn route(&self, record: &Record<'_>, topic: &ProducerTopic, partition: i32) -> Route {
+        // Batches that fill side by side also close together. A short window would run empty while the next ones fill.
+        let is_direct = self.settings.fits_batches
+            && topic.info.answers_at_once
+            && self.settings.partitioner.fills_one_batch(record, topic.info.partition_count());
+        match topic.info.leaders.get(partition as usize) {
+            Some(&Some(broker)) if is_direct => Route::Direct { broker },
+            _ => Route::Queued,
+        }
     }
 }
 
