@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_archive::erasures::{Keeper, Kept};
+use flowstone_broker_node::beat;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, ErrorCode, pb};
@@ -21,7 +22,7 @@ const READ_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) async fn run(archive: Arc<Archive>) {
     let mut has_failed = false;
     loop {
-        tokio::time::sleep(RECORD_EVERY).await;
+        beat::sleep(RECORD_EVERY).await;
         let mut failure = None;
         for partition in archive.node.replicas.open() {
             failure = archive.record_erasures(&partition).await.err().or(failure);

@@ -9,6 +9,7 @@ use flowstone_archive::{Env, Store};
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::admin::creation::{Created, wait_for_leaders};
 use flowstone_broker_node::admin::topics::refuse_internal_look;
+use flowstone_broker_node::beat;
 use flowstone_broker_node::cluster::broker_calls::{BrokerCall, Opaque, Running, Runs};
 use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::groups::calls::offsets;
@@ -54,7 +55,7 @@ pub(crate) async fn run(archive: Arc<Archive>) {
     let Ok(restorer) = restorer(&archive) else { return };
     let mut last_error = None;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        beat::sleep(LOOK_EVERY).await;
         let has_work = |table: &MetadataTable| {
             let is_own = |cluster| cluster == archive.node.cluster;
             table.archive().is_restoring() || table.archive().holds().any(|hold| is_own(hold.id.backup.cluster))

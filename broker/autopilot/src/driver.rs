@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_autopilot::{Action, ObstacleKind, Status};
 use flowstone_broker_node::access::{Mode, Operation, Resource};
+use flowstone_broker_node::beat;
 use flowstone_broker_node::clock;
 use flowstone_broker_node::node::Node;
 use flowstone_protocol::{BrokerId, Error};
@@ -16,7 +17,7 @@ use crate::helm::Helm;
 use crate::metrics::Actions;
 
 /// Pause between two steps. Few steps plan.
-const STEP_EVERY: Duration = Duration::from_millis(400);
+const STEP_EVERY: Duration = Duration::from_millis(500);
 /// Name of the autopilot in the audit log. No user has it, because theirs begin with `User:`.
 const PRINCIPAL: &str = "Autopilot";
 
@@ -28,7 +29,7 @@ pub(crate) async fn run(helm: Arc<Helm>, counted: Actions) {
         } else if !is_stopping && let Err(error) = step(&helm, &counted).await {
             tracing::debug!(%error, "the autopilot has stopped on this broker");
         }
-        tokio::time::sleep(STEP_EVERY).await;
+        beat::sleep(STEP_EVERY).await;
     }
 }
 

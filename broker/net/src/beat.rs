@@ -21,14 +21,19 @@ pub fn interval(period: Duration) -> Interval {
     ticks
 }
 
-/// Sleeps until the next multiple of `period`. That may be at once, so this is no pause between attempts.
-pub fn next(period: Duration) -> Sleep {
-    sleep_until(next_at(period))
+/// Sleeps until [`after`] `pause`.
+pub fn sleep(pause: Duration) -> Sleep {
+    sleep_until(after(pause))
 }
 
-/// Returns the next multiple of `period`, which is at most `period` from now.
-pub fn next_at(period: Duration) -> Instant {
-    last(*ORIGIN, Instant::now(), period) + period
+/// Returns when a pause that begins now ends: at its last beat. So it is never too long, and too short by less than one
+/// beat. A pause below one beat ends at the next multiple of itself.
+pub fn after(pause: Duration) -> Instant {
+    end(*ORIGIN, Instant::now(), pause)
+}
+
+fn end(origin: Instant, now: Instant, pause: Duration) -> Instant {
+    last(origin, now + pause, pause.min(BEAT))
 }
 
 /// Returns the last time up to `now` that is a multiple of `period` after `origin`.
@@ -49,9 +54,9 @@ mod tests {
         let mut wakes = BTreeSet::new();
         for (began_us, beats) in [(0, 1), (1, 1), (77_777, 2), (249_999, 4), (250_000, 8), (1_234_567, 2)] {
             let (mut now, period) = (origin + Duration::from_micros(began_us), BEAT * beats);
-            while now < origin + 40 * BEAT {
-                let next = last(origin, now, period) + period;
-                assert!(now < next && next <= now + period);
+            while now + period < origin + 41 * BEAT {
+                let next = end(origin, now, period);
+                assert!(now + period - BEAT < next && next <= now + period);
                 wakes.insert(next);
                 // The task works for a while.
                 now = next + Duration::from_millis(3);

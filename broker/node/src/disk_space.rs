@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use flowstone_broker_net::beat;
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_storage::Disk;
-use tokio::time::MissedTickBehavior;
 
 /// Interval between measurements of the free disk space. No write fails halfway if the disk fills up in between: the
 /// log reserves space before writing, and returns `DISK_FULL` if it cannot.
@@ -102,8 +102,7 @@ impl DiskSpace {
 
     /// Measures the disk space every [`INTERVAL`], until the task is aborted.
     pub async fn watch(self, disk: Arc<dyn Disk>, path: PathBuf) {
-        let mut ticks = tokio::time::interval(INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = beat::interval(INTERVAL);
         loop {
             ticks.tick().await;
             self.measure(Arc::clone(&disk), path.clone()).await;

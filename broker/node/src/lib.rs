@@ -52,3 +52,5 @@ pub mod shared_limits;
 pub mod topic_creations;
 pub mod transactions;
 pub mod vanished;
+
+pub use flowstone_broker_net::beat;

@@ -72,6 +72,11 @@ impl OpenTimes {
         self.seen = table.applied_up_to();
     }
 
+    /// Returns whether no transaction was unfinished at the last [look](Self::look).
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
     /// Returns the transactions that have timed out at `now`, earliest timeout first. Each item holds the transactional
     /// id, and the producer id, epoch and serial number that identify the transaction.
     pub fn overdue(&self, now: Instant) -> impl Iterator<Item = (&Arc<str>, Owner)> {

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_broker_net::beat;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{BrokerId, Offset, ReplicaId, TopicPartition};
 use flowstone_replication::Role;
@@ -43,7 +44,7 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
                 copying.iter().map(|(replica, partition)| async move { Some((*replica, received(partition).await?)) });
             let sizes = join_all(sizes).await.into_iter().flatten().collect();
             node.paces.set(samples.take(sizes, node.control.peers.copy_limit().bytes_per_second(), Instant::now()));
-            tokio::time::sleep(SAMPLE_EVERY).await;
+            beat::sleep(SAMPLE_EVERY).await;
         }
     })
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_broker_net::beat;
 use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_coordination::metadata::give_way::{self, Candidate, DiskShortage, Reason};
 use flowstone_coordination::metadata::table::MetadataTable;
@@ -44,7 +45,7 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
 
 async fn watch_limits(node: &Node) {
     loop {
-        sleep(PAUSE).await;
+        beat::sleep(PAUSE).await;
         if node.control.leads()
             && let Err(error) = purge_due(node).await
         {
@@ -107,7 +108,7 @@ struct Sizes {
 async fn watch_disk(node: &Node) {
     let mut sizes = Sizes::default();
     loop {
-        sleep(PAUSE).await;
+        beat::sleep(PAUSE).await;
         let Some(shortage) = node.table.with(|table| shortage(node, table)) else { continue };
         if let Err(error) = make_room(node, shortage, &mut sizes).await {
             tracing::warn!(%error, "the disk runs short, but deleted topics cannot be removed; trying again");

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_broker_net::beat;
 use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::upkeep;
@@ -22,15 +23,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 #[inline(never)]
 pub fn run(control: Arc<ControllerClient>, incarnation: u64) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut ticks = tokio::time::interval(CHECK_INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticks = beat::interval(CHECK_INTERVAL);
         loop {
             let metadata = control.metadata();
             let seen = metadata.status();
             if !seen.is_ready() {
                 control.state.resign();
                 // The next iteration calls `metadata()` again, because the replica may have been replaced by then.
-                drop(tokio::time::timeout(CHECK_INTERVAL, metadata.changed(&seen)).await);
+                drop(tokio::time::timeout_at(beat::after(CHECK_INTERVAL), metadata.changed(&seen)).await);
                 continue;
             }
             run_due_commands(&control, incarnation).await;

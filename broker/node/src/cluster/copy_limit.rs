@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
+use flowstone_broker_net::beat;
 use flowstone_broker_net::peer::PACE_STEP;
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::unfit::Unfit;
 use flowstone_protocol::{BrokerId, TopicPartition};
 use futures::future::BoxFuture;
-use tokio::time::MissedTickBehavior;
 
 use super::controller_client::ControllerClient;
 use super::unfit;
@@ -22,8 +22,7 @@ pub fn run(control: Arc<ControllerClient>, metrics: Arc<Metrics>) -> BoxFuture<'
         // The reference is weak, because `control` holds the network.
         let weak = Arc::downgrade(&control);
         limit.exempt(move |tp| weak.upgrade().is_some_and(|control| is_awaited(&control, tp)));
-        let mut ticks = tokio::time::interval(PACE_STEP);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = beat::interval(PACE_STEP);
         let mut before = metrics.write_latencies.counts();
         let mut changes = control.table.changes();
         loop {

@@ -6,6 +6,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_broker_net::beat;
 use flowstone_broker_net::peer::is_unanswered;
 use flowstone_coordination::config::topic::FlushPolicy;
 use flowstone_coordination::metadata::change::{Leader, PartitionEntry};
@@ -21,7 +22,6 @@ use flowstone_replication::{Health, Role};
 use futures::future::BoxFuture;
 use rand::seq::SliceRandom;
 use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
 
 use super::broker_calls::{Again, HandOnHeartbeat, send};
 use super::broker_sessions;
@@ -94,8 +94,7 @@ impl Heartbeats {
     #[inline(never)]
     pub fn run(mut self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut ticks = tokio::time::interval(HEARTBEAT_EVERY);
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut ticks = beat::interval(HEARTBEAT_EVERY);
             let mut changes = self.replicas.changes();
             let mut seen = *changes.borrow();
             let mut reported =

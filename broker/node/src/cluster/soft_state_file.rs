@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use flowstone_broker_net::beat;
 use flowstone_broker_net::peer::PeerBook;
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::table::MetadataTable;
@@ -94,7 +95,7 @@ impl SoftStateFile {
                 if generations.is_outdated() && collect(&shards).await.is_some_and(|(_, are_confirmed)| are_confirmed) {
                     generations.is_outdated.store(false, Ordering::SeqCst);
                 }
-                if tokio::time::timeout(WRITE_EVERY, stops.wait_for(|stops| *stops)).await.is_ok() {
+                if tokio::time::timeout_at(beat::after(WRITE_EVERY), stops.wait_for(|stops| *stops)).await.is_ok() {
                     return;
                 }
             }
@@ -127,7 +128,7 @@ impl SoftStateFile {
                     return;
                 }
                 let pause = WRITE_EVERY.max(WRITE_EVERY_PER_REPLICA * replicas.len() as u32);
-                is_last = tokio::time::timeout(pause, stops.wait_for(|stops| *stops)).await.is_ok();
+                is_last = tokio::time::timeout_at(beat::after(pause), stops.wait_for(|stops| *stops)).await.is_ok();
             }
         })
     }

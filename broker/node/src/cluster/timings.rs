@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use flowstone_broker_net::beat;
 use flowstone_coordination::metadata::degraded::{SAMPLE_EVERY, Samples, Timings, median, probed_by};
 use flowstone_coordination::metadata::links::Probes;
 use flowstone_coordination::partition_machine::PartitionMachine;
@@ -15,7 +16,6 @@ use flowstone_replication::Shards;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::MissedTickBehavior;
 
 use super::controller_client::ControllerClient;
 
@@ -30,8 +30,7 @@ pub fn run(
     results: watch::Sender<Timings>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut ticks = tokio::time::interval(SAMPLE_EVERY);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = beat::interval(SAMPLE_EVERY);
         let (mut samples, mut probes) = (Samples::default(), JoinSet::new());
         let (mut links, mut measured) = (Probes::default(), Vec::new());
         let mut last_round_trips = BTreeMap::new();

@@ -13,6 +13,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_broker_net::beat;
 use flowstone_coordination::access::AccessRules;
 use flowstone_coordination::groups::commands::{GroupCommand, unknown_member};
 use flowstone_coordination::groups::liveness::Verdict;
@@ -186,7 +187,7 @@ impl Driver {
         self.deleted_topics = self.unknown_topics().into_iter().collect();
         self.forget_deleted_topics().await;
         let sweep_every = self.node.config.group.offsets_retention.clamp(TICK, SWEEP_EVERY);
-        let (mut swept, mut looked) = (Instant::now(), Instant::now());
+        let (mut swept, mut look_at) = (Instant::now(), beat::after(TICK).into_std());
         loop {
             self.look();
             self.assign_due().await;
@@ -194,7 +195,7 @@ impl Driver {
             let has_members = !self.led.members.lock().is_empty() || !self.led.classic.is_empty();
             let mut until = swept + sweep_every;
             if has_members {
-                until = until.min(looked + TICK);
+                until = until.min(look_at);
             }
             until = self.dirty.values().fold(until, |until, due| until.min(*due));
             tokio::select! {
@@ -218,10 +219,10 @@ impl Driver {
                 }
                 self.led.classic.restart_sessions(now);
             }
-            if now >= looked + TICK {
+            if now >= look_at {
                 self.led.pass_classic_time(&self.node, now);
                 self.remove_silent(now).await;
-                looked = Instant::now();
+                look_at = beat::after(TICK).into_std();
             }
             if now >= swept + sweep_every {
                 self.forget_deleted_topics().await;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_broker_net::beat;
 use flowstone_coordination::metadata::group_goal::GroupGoal;
 use flowstone_coordination::metadata::table::METADATA_PARTITION;
 use flowstone_coordination::metadata::unfit::{Unfit, UnfitBrokers};
 use flowstone_protocol::{Error, ReplicaId, TopicPartition};
 use flowstone_replication::{GroupStatus, Health};
 use tokio::task::JoinSet;
-use tokio::time::MissedTickBehavior;
 
 use crate::cluster::controller_client::ControllerClient;
 use crate::cluster::unfit;
@@ -25,8 +25,7 @@ const TRANSFERS_MAX: usize = 256;
 
 /// Hands leaderships over whenever that is due. Never returns.
 pub(super) async fn run(control: Arc<ControllerClient>, replicas: LocalReplicas) {
-    let mut ticks = tokio::time::interval(LOOK_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = beat::interval(LOOK_EVERY);
     let changes = replicas.changes();
     let (mut seen, mut looked_at, mut had_any) = (None, Instant::now(), false);
     loop {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use flowstone_broker_net::beat;
 use flowstone_coordination::metadata::group_goal::GroupGoal;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable};
 use flowstone_coordination::metadata::unfit::UnfitBrokers;
@@ -19,7 +20,6 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use tokio::sync::oneshot;
 use tokio::task::{self, JoinSet};
-use tokio::time::MissedTickBehavior;
 
 use crate::cluster::controller_client::ControllerClient;
 use crate::cluster::unfit;
@@ -28,7 +28,8 @@ use crate::partitions::hand_over;
 use crate::partitions::membership_exchange::{MembershipExchange, Progress};
 use crate::partitions::open::{LocalReplica, LocalReplicas, Replica};
 
-/// Interval at which pending membership changes of Raft groups are advanced.
+/// Interval at which pending membership changes of Raft groups are advanced. Without any, the task sleeps until the
+/// next survey or change of the metadata.
 const STEP_EVERY: Duration = Duration::from_millis(150);
 /// Interval at which the members of all Raft groups led by this broker are compared with the metadata.
 const SURVEY_EVERY: Duration = Duration::from_secs(2);
@@ -112,17 +113,36 @@ impl MembershipDriver {
     }
 
     async fn reconcile(mut self) {
-        let mut ticks = tokio::time::interval(STEP_EVERY);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut surveyed = Instant::now();
+        let mut ticks = beat::interval(STEP_EVERY);
+        let mut changes = self.control.table.changes();
+        let (mut survey_at, mut changed_at) = (beat::after(SURVEY_EVERY), Instant::now());
         loop {
-            ticks.tick().await;
+            if self.may_have_steps(changed_at) {
+                ticks.tick().await;
+            } else if let Ok(Ok(())) = tokio::time::timeout_at(survey_at, changes.changed()).await {
+                changed_at = Instant::now();
+            } else {
+                // The wait above also ends if the metadata is closed.
+                tokio::time::sleep_until(survey_at).await;
+            }
+            if changes.has_changed().unwrap_or(false) {
+                changes.mark_unchanged();
+                changed_at = Instant::now();
+            }
             self.step_all();
-            if surveyed.elapsed() >= SURVEY_EVERY {
+            if survey_at.into_std() <= Instant::now() {
                 self.survey().await;
-                surveyed = Instant::now();
+                survey_at = beat::after(SURVEY_EVERY);
             }
         }
+    }
+
+    /// Returns whether a group may need a step before the metadata changes again, as it last did at `changed_at`.
+    fn may_have_steps(&self, changed_at: Instant) -> bool {
+        // The metadata's own group may need steps that only a survey shows, so one must have followed the change.
+        changed_at.elapsed() < 2 * SURVEY_EVERY
+            || !self.mismatched.is_empty()
+            || self.control.table.with(|table| table.changing().next().is_some())
     }
 
     /// Returns this broker's replica of `tp`, or `None` if that replica is not the leader.

@@ -10,15 +10,17 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_broker_net::beat;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::partition_machine::PartitionCommand;
 use flowstone_coordination::transactions::commands::TransactionCommand;
 use flowstone_coordination::transactions::endings::{Ending, Endings, Turn};
 use flowstone_coordination::transactions::upkeep::{begin_decided, due_of};
-use flowstone_protocol::{BrokerId, ErrorCode, TopicPartition};
+use flowstone_protocol::{BrokerId, ErrorCode, Offset, TopicPartition};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use futures::future::join_all;
+use futures::future::{join_all, select_all};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::led::led_tables;
@@ -30,7 +32,7 @@ use crate::partitions::open::OpenPartition;
 use crate::producer_ids::fresh_producer;
 
 /// Interval between checks for transactions that exceed their timeout. Such a transaction is aborted at most this long
-/// after its timeout.
+/// after its timeout. While none is open, the checks follow the common [`beat`] instead.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Interval between removals of unused transactional ids. If `transaction.id_expiration` is shorter, that setting is
 /// used as the interval.
@@ -49,6 +51,20 @@ enum Done {
     Looked(TopicPartition),
 }
 
+/// The changes through which this broker can come to coordinate an open transaction.
+struct Changes {
+    leaderships: watch::Receiver<u64>,
+    tables: Vec<watch::Receiver<Offset>>,
+}
+
+/// Waits for one of `changes`; for ever if there are none.
+async fn changed(changes: Option<&mut Changes>) {
+    let Some(Changes { leaderships, tables }) = changes else { return std::future::pending().await };
+    let tables = tables.iter_mut().map(|table| table.changed().boxed());
+    // An error means that the replica is closed, which is a change too.
+    drop(select_all(tables.chain([leaderships.changed().boxed()])).await);
+}
+
 /// Runs the background work of this broker's transaction coordinators, until aborted.
 #[inline(never)]
 pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
@@ -63,11 +79,18 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
         let mut look_at = Instant::now() + LOOK_EVERY;
         // Set if more transactions must be ended than [`ENDING_MAX`] allows at the same time.
         let mut is_short = false;
+        // Set while no transaction is open.
+        let mut quiet: Option<Changes> = None;
         loop {
             let wake_at = endings.next_due().map_or(look_at, |due| due.min(look_at));
             let looks = tokio::select! {
                 () = node.transactions.decided.notified() => true,
                 () = tokio::time::sleep_until(wake_at.into()) => false,
+                () = changed(quiet.as_mut()) => {
+                    quiet = None;
+                    look_at = look_at.min(Instant::now() + LOOK_EVERY);
+                    false
+                }
                 Some(done) = tasks.join_next() => {
                     let mut looks = is_short;
                     match done {
@@ -100,14 +123,18 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
             if !looks && !is_time && turns.is_empty() {
                 continue;
             }
+            // Before the leaderships are read, so that no change is missed.
+            let leaderships = is_time.then(|| node.replicas.changes());
             let led = led_tables(&node);
+            if let Some(leaderships) = leaderships {
+                quiet = Some(Changes { leaderships, tables: led.iter().map(|(_, view)| view.changes()).collect() });
+            }
             if looks || is_time {
                 let forget_by = node.clock.earliest().filter(|_| is_time && forgot.elapsed() >= forget_every);
                 if forget_by.is_some() {
                     forgot = Instant::now();
                 }
                 if is_time {
-                    look_at = Instant::now() + LOOK_EVERY;
                     node.transactions.retain_open_times(&led);
                 }
                 is_short = false;
@@ -116,7 +143,9 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
                     let commands = match is_time {
                         true => node.transactions.open_times((partition.tp, epoch), |times| {
                             let now = (node.control.clocks.majority_time(), Instant::now());
-                            view.with(|table| due_of(table, times, now, forget_by, fresh_producer))
+                            let due = view.with(|table| due_of(table, times, now, forget_by, fresh_producer));
+                            quiet.take_if(|_| !times.is_empty());
+                            due
                         }),
                         false => Vec::new(),
                     };
@@ -133,6 +162,10 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
                         view.with(|table| begin_decided(&mut endings, (partition.tp, epoch), table, pause));
                     is_short |= were_too_few;
                     turns.extend(begun);
+                }
+                if is_time {
+                    look_at =
+                        if quiet.is_some() { beat::after(beat::BEAT).into_std() } else { Instant::now() + LOOK_EVERY };
                 }
             }
             for turn in turns {

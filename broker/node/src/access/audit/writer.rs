@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flowstone_broker_net::beat;
 use flowstone_coordination::access::{Operation, Resource};
 use flowstone_coordination::internal_topics::AUDIT_TOPIC;
 use flowstone_coordination::metadata::table::MetadataTable;
@@ -46,7 +47,7 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
 
 async fn report_repeats(node: &Node, audit: &Audit) {
     let mut stops = node.stops.clone();
-    while tokio::time::timeout(TICK, stops.wait_for(|stops| *stops)).await.is_err() {
+    while tokio::time::timeout_at(beat::after(TICK), stops.wait_for(|stops| *stops)).await.is_err() {
         audit.report_repeats(Instant::now());
     }
     // The broker is shutting down, so the intervals end early.

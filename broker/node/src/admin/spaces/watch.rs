@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_broker_net::beat;
 use flowstone_coordination::metadata::commands::SpaceCommand;
 use flowstone_coordination::metadata::give_way::{self, Candidate, Reason};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::spaces::Space;
 use flowstone_protocol::{Error, TopicId};
 use futures::future::BoxFuture;
-use tokio::time::sleep;
 
 use super::count::{Count, Counted, deleted_in, sizes_of};
 use super::decide;
@@ -34,7 +34,7 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut sizes = Sizes::new();
         loop {
-            sleep(PAUSE).await;
+            beat::sleep(PAUSE).await;
             let rows = match node.control.leads() && node.table.with(|table| !table.spaces().is_empty()) {
                 true => look(&node, &mut sizes).await,
                 false => Vec::new(),

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_broker_net::beat;
 use flowstone_coordination::clocks::{LastRun, Leap, distance};
 use flowstone_levels::gates;
 use flowstone_protocol::Timestamp;
@@ -65,7 +66,7 @@ pub(super) async fn keep(
         if is_last {
             return;
         }
-        is_last = tokio::time::timeout(LOOK_EVERY, stops.wait_for(|stops| *stops)).await.is_ok();
+        is_last = tokio::time::timeout_at(beat::after(LOOK_EVERY), stops.wait_for(|stops| *stops)).await.is_ok();
     }
 }
 

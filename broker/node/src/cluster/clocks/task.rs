@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_broker_net::beat;
 use flowstone_coordination::clocks::{ANSWER_MAX, Clocks, Members};
 use flowstone_storage::DataDir;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
 
 use super::gauges::Gauges;
 use super::{file, notes};
@@ -44,8 +44,7 @@ pub fn start(
 }
 
 async fn compare(control: &ControllerClient) {
-    let mut ticks = tokio::time::interval(STEP_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = beat::interval(STEP_EVERY);
     let mut questions = FuturesUnordered::new();
     let mut logged = BTreeSet::new();
     loop {
