@@ -356,3 +356,17 @@ fn explain_shows_what_auto_means_here() {
     assert!(derived["value"] == "auto" && derived["effective"]["value"] == 31_500, "{derived}");
     assert!(row("limits.kafka_connections")["effective"].is_null());
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn broker_starts_as_many_threads_for_sockets_as_are_set() {
+    let folder = folder();
+    // Tokio's threads for blocking calls have the same name, but an idle broker has far fewer of them.
+    let broker = Setup::new(&folder.path().join("data")).set("node.socket_threads=100").start();
+    let threads = format!("/proc/{}/task", broker.process.pid().as_raw_nonzero());
+    until("100 threads for sockets", || {
+        let names = std::fs::read_dir(&threads).ok()?.flatten().map(|it| std::fs::read(it.path().join("comm")));
+        (names.flatten().filter(|name| name == b"flowstone-io\n").count() >= 100).then_some(())
+    });
+    broker.run(&["topic", "create", "t"]).ok();
+}
