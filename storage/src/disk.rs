@@ -234,8 +234,10 @@ pub trait DiskFile: Send + Sync + Debug {
     /// are durable. A large flush lets small ones come first at the device.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Flushes like [`DiskFile::sync_data`], and counts as a small flush whatever its size.
-    fn sync_data_first(&self) -> io::Result<()> {
+    /// Writes and flushes. Both together count as a small flush whatever their size, because a direct write waits for the
+    /// device before its flush does.
+    fn write_and_sync_first(&self, bytes: &[u8], position: u64) -> io::Result<()> {
+        self.write_at(bytes, position)?;
         self.sync_data()
     }
 
@@ -386,8 +388,8 @@ impl DiskFile for RealFile {
         self.flush(self.unflushed.begin_flush())
     }
 
-    fn sync_data_first(&self) -> io::Result<()> {
-        self.flush(FlushKind::Small)
+    fn write_and_sync_first(&self, bytes: &[u8], position: u64) -> io::Result<()> {
+        self.priority.flush_first(|| self.write_at(bytes, position).and_then(|()| self.flush(FlushKind::Other)))
     }
 
     fn map(&self, len: u64) -> io::Result<Bytes> {

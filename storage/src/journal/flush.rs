@@ -52,8 +52,7 @@ impl Journal {
             appends.clone().for_each(|append| append.entry().encode(buffer));
             assert_eq!((buffer.len() - start) as u64, bytes, "the room was claimed for other entries");
         });
-        let file = &room.file.handle;
-        let flushed = file.write_at(blocks.bytes(), room.position).and_then(|()| file.sync_data_first());
+        let flushed = room.file.handle.write_and_sync_first(blocks.bytes(), room.position);
         let mut state = self.state();
         if !state.files.is_current(room.number) {
             // A renewal has retired the file meanwhile, and may have removed it.
