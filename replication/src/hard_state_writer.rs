@@ -37,6 +37,10 @@ pub(crate) struct HardStateWriter {
     /// Time of the oldest `mark` call whose hard state still waits for a flush of this file to start; `None` if there
     /// is no such call. `mark` queues a hard state to record how far a replica's log is flushed.
     unflushed_since: Option<Instant>,
+    /// Time of the oldest `mark` call whose hard state is not appended yet.
+    queued_since: Option<Instant>,
+    /// Number of the flush that covers the latest append.
+    appended_for: u64,
     /// Error of a failed write or flush. While it is set, nothing is written to the hard-state file.
     failed: Option<String>,
 }
@@ -71,6 +75,8 @@ impl HardStateWriter {
             behind: None,
             may_be_full: true,
             unflushed_since: None,
+            queued_since: None,
+            appended_for: 0,
             failed: None,
         }
     }
@@ -115,6 +121,7 @@ impl HardStateWriter {
     pub(crate) fn mark(&mut self, replica: ReplicaId, state: HardState, now: Instant) {
         self.to_append.push((replica, state));
         self.unflushed_since.get_or_insert(now);
+        self.queued_since.get_or_insert(now);
     }
 
     /// Drops the Raft hard state of a removed replica. The id of a removed replica is never reused.
@@ -135,16 +142,22 @@ impl HardStateWriter {
     /// - The file is almost full.
     /// - `sync_flushed_indexes` is set. Each hard state also records the index up to which the replica's log is
     ///   flushed, and this argument asks to make those indexes durable.
-    pub(crate) fn write(&mut self, sync_flushed_indexes: bool) -> Result<Written, StorageError> {
+    pub(crate) fn write(&mut self, mut sync_flushed_indexes: bool) -> Result<Written, StorageError> {
         let is_awaited = sync_flushed_indexes || !self.waiting.is_empty() || self.behind.is_some();
         // Most rounds have nothing for most files, and take no lock.
         if self.failed.is_some() || (self.to_append.is_empty() && !is_awaited && !self.may_be_full) {
             return Ok(Written::default());
         }
         let mut shared = self.shared.lock();
+        let queued_since = self.queued_since.take();
+        // Another shard has begun to flush the older marks. Otherwise each shard would flush each file every second.
+        if shared.next_flush() > self.appended_for && self.unflushed_since != queued_since {
+            (self.unflushed_since, sync_flushed_indexes) = (queued_since, false);
+        }
         if !self.to_append.is_empty() {
             shared.file.append(&self.to_append)?;
             self.to_append.clear();
+            self.appended_for = shared.next_flush();
         }
         self.may_be_full = false;
         if self.in_flight.is_some() {
@@ -272,6 +285,20 @@ mod tests {
         assert_eq!(wakes.load(Ordering::Relaxed), 2);
         let _third = vote(&mut busy, 1, 4).unwrap().flush.unwrap();
         assert_eq!(other.write(false).unwrap().durable, [(SlotKey { index: 2, life: 0 }, HardStateNumber(2))]);
+    }
+
+    #[test]
+    fn flush_of_one_shard_spares_the_others_theirs() {
+        let mut first = open(&disk().1);
+        let (mut other, early) = (beside(&first).0, Instant::now());
+        let late = early + std::time::Duration::from_millis(500);
+        other.mark(ReplicaId::new(2), state(2), early);
+        assert!(other.write(false).unwrap().flush.is_none());
+        flush(&mut first);
+        other.mark(ReplicaId::new(2), state(3), late);
+        assert!(other.write(true).unwrap().flush.is_none(), "the mark that was due is flushed");
+        assert_eq!(other.unflushed_since(), Some(late));
+        assert!(other.write(true).unwrap().flush.is_some(), "the later one is not");
     }
 
     /// A shard of [`shards_that_share_a_file_lose_no_vote_and_no_wake_up`], with one replica.
