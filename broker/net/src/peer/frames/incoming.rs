@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -22,6 +21,7 @@ use super::writer::Writer;
 use super::{PREFACE_BYTES, number_in};
 use crate::sockets::buffer_space::{BufferSpace, Reserved};
 use crate::sockets::connections::GuardedSocket;
+use crate::sockets::rare::Rare;
 use crate::sockets::receiving::PROGRESS_BYTES_MIN;
 
 /// Serves a link until it ends, or until `drained` completes. Large frames reserve their memory in `space`.
@@ -37,14 +37,14 @@ pub(crate) async fn serve(
         socket,
         reader: Reader::new(),
         writer: Writer::new(shared.append_links_wanted()),
-        pulse: Pulse::new(&shared.config),
+        pulse: Pulse::of_receiver(&shared.config),
         space,
         held: Reserved::default(),
         waiting: None,
         stalled: None,
         shared,
     };
-    let (mut drained, mut is_drained) = (pin!(drained), false);
+    let (mut drained, mut is_drained) = (Rare::new(Box::pin(drained)), false);
     let error = tokio::select! {
         biased;
         () = &mut drained => {

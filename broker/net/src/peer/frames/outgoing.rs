@@ -50,7 +50,7 @@ impl FrameLink {
     /// Lends the socket to the shards, and sends what they queue until the connection ends. Returns why it ended.
     pub(crate) async fn pump(self, link: &Link, shared: &NetworkState, packer: &mut Packer) -> End {
         *link.outlet.lock() = Some(self.outlet);
-        let mut pump = Pump { link, shared, packer, reader: self.reader, pulse: Pulse::new(&shared.config) };
+        let mut pump = Pump { link, shared, packer, reader: self.reader, pulse: Pulse::of_sender(&shared.config) };
         poll_fn(|cx| pump.work(cx).err().map_or(Poll::Pending, Poll::Ready)).await
     }
 }

@@ -19,10 +19,20 @@ pub(super) struct Pulse {
 }
 
 impl Pulse {
-    pub(super) fn new(config: &PeerConfig) -> Self {
+    /// Returns the pulse of a sender. Its receiver gives a sign at every tick.
+    pub(super) fn of_sender(config: &PeerConfig) -> Self {
+        Self::new(config, 1)
+    }
+
+    /// Returns the pulse of a receiver. After a message just behind one tick, its sender skips the next one.
+    pub(super) fn of_receiver(config: &PeerConfig) -> Self {
+        Self::new(config, 2)
+    }
+
+    /// The other end's next sign is due within `due_ticks`, and then has the whole timeout to arrive.
+    fn new(config: &PeerConfig, due_ticks: u128) -> Self {
         let (interval, timeout) = (config.keepalive_interval, config.keepalive_timeout);
-        // A sign may take one interval to be due, and then the timeout to arrive.
-        let silent_ticks_max = 1 + timeout.as_nanos().div_ceil(interval.as_nanos());
+        let silent_ticks_max = due_ticks + timeout.as_nanos().div_ceil(interval.as_nanos());
         Self { ticks: beat::interval(interval), silent_ticks: 0, silent_ticks_max }
     }
 
