@@ -136,8 +136,8 @@ impl<M: Machine> ReplicaHandle<M> {
         async move { progress(&status, &seen).await }
     }
 
-    /// Waits like [`Self::progressed`], for a reader at the end of the log. While the future exists, the replica puts
-    /// small new records where [`Self::new_records`] finds them.
+    /// Waits like [`Self::progressed`], for a reader at the end of the log. If small new records end the wait, the
+    /// replica puts them where [`Self::new_records`] finds them.
     pub fn awaits_records(&self, seen: ReplicaStatus) -> impl Future<Output = ()> + Send + use<M> {
         let waiting = WaitingReader::at(&self.status);
         async move { progress(waiting.status(), &seen).await }

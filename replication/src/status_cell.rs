@@ -13,7 +13,7 @@ use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 
 pub use self::leader_offsets::LeaderOffsets;
-use self::new_records::NewRecords;
+use self::new_records::{NewRecords, Round};
 use crate::archive::ArchiveStatus;
 use crate::request::{Health, ReplicaStatus, Role};
 
@@ -55,13 +55,12 @@ pub(crate) struct StatusCell {
     pub(crate) new_records: NewRecords,
 }
 
-/// Counts a reader as waiting for a replica's [new records](NewRecords), until it is dropped.
-pub(crate) struct WaitingReader(Arc<StatusCell>);
+/// Counts a reader as waiting for a replica's [new records](NewRecords), until it is woken or dropped.
+pub(crate) struct WaitingReader(Arc<StatusCell>, Round);
 
 impl WaitingReader {
     pub(crate) fn at(status: &Arc<StatusCell>) -> Self {
-        status.new_records.begin_wait();
-        Self(Arc::clone(status))
+        Self(Arc::clone(status), status.new_records.begin_wait())
     }
 
     pub(crate) fn status(&self) -> &StatusCell {
@@ -71,7 +70,7 @@ impl WaitingReader {
 
 impl Drop for WaitingReader {
     fn drop(&mut self) {
-        self.0.new_records.end_wait();
+        self.0.new_records.end_wait(self.1);
     }
 }
 
@@ -246,6 +245,10 @@ impl StatusCell {
         let moved = self.high_watermark.load(Ordering::Relaxed) != now.high_watermark.get()
             || self.last_stable_offset.load(Ordering::Relaxed) != now.last_stable_offset.get()
             || self.log_start.load(Ordering::Relaxed) != now.log_start.get();
+        if moved {
+            // Before the offsets, so that a reader that has seen them waits in the next round.
+            self.new_records.end_round();
+        }
         self.size_bytes.store(now.size_bytes, Ordering::Relaxed);
         self.records.store(now.records, Ordering::Relaxed);
         self.end_offset.store(now.end_offset.get(), Ordering::Release);

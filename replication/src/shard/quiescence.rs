@@ -213,6 +213,7 @@ impl<M: Machine> Shard<M> {
     pub(super) fn publish_quiesced(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.status.rests(Some(self.ticks));
+        slot.status.new_records.offer(None);
         slot.events.shrink_to_fit();
         if let State::Running(replica) = &mut slot.state {
             replica.shrink_memory();

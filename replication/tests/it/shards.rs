@@ -195,6 +195,11 @@ fn each_waiting_reader_gets_small_new_records_once_without_a_read() {
     assert_eq!(taken.map(|answer| answer.map(|it| format!("{it:?}"))), [stored.clone(), stored, None]);
 
     assert!(handle.new_records(&write(0, 100)).is_none(), "nobody has waited");
+    let abandoned = handle.awaits_records(handle.status());
+    assert!(handle.new_records(&write(0, 100)).is_some());
+    assert!(handle.new_records(&write(0, 100)).is_none(), "a reader counts only until it is woken");
+    drop((abandoned, handle.awaits_records(handle.status())));
+    assert!(handle.new_records(&write(0, 100)).is_none(), "the readers have left");
     assert!(handle.new_records(&write(1, 100_000)).is_none(), "the batch is large");
     let request = write(1, 100);
     wait(ask(|reply| handle.trim(TrimTo::HighWatermark, reply))).unwrap();
