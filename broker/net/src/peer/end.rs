@@ -12,7 +12,7 @@ pub(crate) enum End {
     /// The other broker closed or reset the connection.
     #[error("{0}")]
     Gone(String),
-    /// The other side closed the connection at the preface of frames, or answered it with something else.
+    /// The other side has not answered the preface of frames with its own.
     #[error("{0}")]
     NoFrames(String),
     /// The other broker has read a gRPC stream to its end.

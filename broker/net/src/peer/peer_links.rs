@@ -59,7 +59,9 @@ impl PeerLinks {
     pub(crate) fn spread(&mut self, counters: &Counters, shard_of: &ShardOf, links: usize) {
         let appends = &self.links[1..];
         let links = links.clamp(1, appends.len());
-        if links == self.append_links || appends.iter().any(|link| link.outlet.lock().is_some()) {
+        // A link whose lock is held is writing. All senders would have to wait for that.
+        let is_open = |link: &Arc<Link>| link.outlet.try_lock().is_none_or(|outlet| outlet.is_some());
+        if links == self.append_links || appends.iter().any(is_open) {
             return;
         }
         let mut queued = Vec::new();

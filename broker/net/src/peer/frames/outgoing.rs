@@ -8,7 +8,7 @@ use flowstone_protocol::Error;
 use flowstone_protocol::peer as pb;
 use prost::Message;
 use tokio::io::AsyncReadExt;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::super::end::End;
 use super::super::link::Link;
@@ -35,14 +35,12 @@ impl FrameLink {
         let mut socket = shared.connect(address).await?;
         let (mut writer, mut reader) = (Writer::new(link.number), Reader::new());
         writer.put_message(&pb::StreamMessage { hello: Some(shared.hello_to(link.to)), ..Default::default() });
-        let greeting = async {
-            let append_links = exchange_prefaces(&mut socket, &mut writer).await?;
-            let answer = poll_fn(|cx| poll_answer(&mut reader, &mut socket, cx, || {})).await?;
-            shared.check_answer(link.to, address, &answer)?;
-            Ok(usize::from(append_links))
-        };
-        let greeted = timeout(shared.config.hello_timeout, greeting).await;
-        let append_links = greeted.unwrap_or_else(|_| Err(End::unanswered(address)))?;
+        let deadline = Instant::now() + shared.config.hello_timeout;
+        let exchanged = timeout_at(deadline, exchange_prefaces(&mut socket, &mut writer)).await;
+        // A proxy may wait for more of a protocol that it knows.
+        let append_links = exchanged.map_err(|_| End::NoFrames(End::unanswered(address).to_string()))??.into();
+        let answer = timeout_at(deadline, poll_fn(|cx| poll_answer(&mut reader, &mut socket, cx, || {}))).await;
+        shared.check_answer(link.to, address, &answer.map_err(|_| End::unanswered(address))??)?;
         let outlet = Outlet { socket, writer, task: Waker::noop().clone(), has_sent: false };
         Ok(Self { outlet, reader, append_links })
     }

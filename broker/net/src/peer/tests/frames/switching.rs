@@ -45,8 +45,9 @@ async fn broker_that_does_not_know_the_level_sends_with_grpc_and_takes_frames() 
     assert_eq!((one.inlets(), two.inlets()), ((vec![], true), (vec![0], false)));
 }
 
-/// Starts a proxy that passes frames only once `passes_frames` is set. Until then it answers them with `answer`.
-async fn proxy(server: SocketAddr, passes_frames: Arc<AtomicBool>, answer: &'static [u8]) -> SocketAddr {
+/// Starts a proxy that passes frames only once `passes_frames` is set. Until then it answers them with `answer` and
+/// closes the connection, or without an answer keeps it open.
+async fn proxy(server: SocketAddr, passes_frames: Arc<AtomicBool>, answer: Option<&'static [u8]>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("bound");
     tokio::spawn(async move {
@@ -56,7 +57,10 @@ async fn proxy(server: SocketAddr, passes_frames: Arc<AtomicBool>, answer: &'sta
                 let mut first = [0];
                 client.peek(&mut first).await?;
                 if first == [FIRST_BYTE] && !passes_frames {
-                    return client.write_all(answer).await;
+                    return match answer {
+                        Some(answer) => client.write_all(answer).await,
+                        None => client.read_to_end(&mut Vec::new()).await.map(drop),
+                    };
                 }
                 tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(server).await?).await.map(drop)
             });
@@ -67,8 +71,8 @@ async fn proxy(server: SocketAddr, passes_frames: Arc<AtomicBool>, answer: &'sta
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn grpc_is_used_for_as_long_as_frames_do_not_get_through() {
-    // A server for HTTP/2 sends its settings, or only closes the connection.
-    for answer in [&b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"[..], b""] {
+    // A server for HTTP/2 sends its settings, only closes the connection, or waits for more.
+    for answer in [Some(&b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"[..]), Some(&b""[..]), None] {
         let (mut one, mut two) = two_brokers(parallel(2), parallel(2)).await;
         one.network.set_shards(|tp| tp.partition.get() as usize);
         let passes_frames = Arc::new(AtomicBool::new(false));
@@ -89,7 +93,7 @@ async fn appends_return_to_one_stream_if_frames_no_longer_get_through() {
     one.send(&two, vec![numbered(0, 0, 100), numbered(1, 0, 100)]);
     two.delivered(2).await;
     assert_eq!(two.inlets(), (vec![1, 2], false));
-    one.knows_at(&two, &proxy(two.address, Arc::default(), b"").await.to_string());
+    one.knows_at(&two, &proxy(two.address, Arc::default(), Some(&b""[..])).await.to_string());
     until("the links are closed", || two.inlets() == (vec![], false)).await;
     // Only the second link gets messages, and it has no gRPC stream of its own.
     until("a message arrives", || {
