@@ -1,7 +1,7 @@
 //! [`Shard`]: one thread that runs many replicas, with its queues, thread pools and clocks. The shard performs the
 //! flushes, background reads and network sends that its replicas request.
 //!
-//! Each shard has one thread, which owns its replicas and their hard-state files. In each round the thread takes all
+//! Each shard has one thread, which owns its replicas and writes their hard states. In each round the thread takes all
 //! messages from the inbox, calls `Replica::step` for every replica that has new events, starts flushes, and sends the
 //! answers:
 //!
