@@ -38,7 +38,7 @@ class Broker:
         self._runs.append(self.process)
 
     def wait_until_ready(self):
-        self.process.wait_until("readiness", self._is_ready)
+        self.process.wait_until("readiness", self.is_ready)
 
     def kill(self):
         """Ends the broker as `kill -9` does."""
@@ -59,7 +59,7 @@ class Broker:
     def metrics(self):
         return self._get("/metrics")[1]
 
-    def _is_ready(self):
+    def is_ready(self):
         try:
             socket.create_connection(tuple(self.kafka.split(":")), TIMEOUT).close()
             return self._get("/readyz")[0] == 200

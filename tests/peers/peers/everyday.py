@@ -3,28 +3,24 @@
 from __future__ import annotations
 
 import argparse
-import contextlib
 import dataclasses
 import functools
 import shutil
-import tempfile
-import time
-import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from harness import Context, Failed, Skipped
+from harness import Context
 from harness.clients import KAFKA
 from harness.paths import FLOWSTONE, REPOSITORY
 
-from . import flowstone, moves, much_data, neighbours, production, small_writers
+from . import command, flowstone, moves, much_data, neighbours, production, small_writers
 from .applications import PER_SECOND, WARM_UP_SECONDS, Applications
 from .fleet import Load
 from .memory import ready_memory
 from .servers import Servers
 from .small_writers import BATCHES_MEGABYTES, NOISE, Plan
-from .table import Row, at_most, render
-from .turns import Turns, say
+from .table import Row, at_most
+from .turns import Turns
 
 SERVERS = ("flowstone", "earlier", "kafka")
 SMALL_WRITERS = (Load(10, 10, 5000), Load(100, 10, 5000), Load(1000, 50, 5000))
@@ -97,7 +93,7 @@ class Table:
                 yield Row(goal, f"{load}{self._disk()}: {name}, ms", ours[name], "earlier", theirs[name], wanted)
 
     def _bench(self, goal: str, compare: Callable[[Turns, Plan, int], Iterator[Row]], amount: int) -> Iterator[Row]:
-        with flowstone.volume() if self._options.volume else contextlib.nullcontext():
+        with flowstone.disk(self._options.volume):
             rows = list(compare(self._turns, self._plan, round(self._options.scale * amount)))
         return (dataclasses.replace(row, goal=goal, what=row.what + self._disk()) for row in rows)
 
@@ -112,29 +108,10 @@ class Table:
 
 def main(arguments: list[str]) -> int:
     options = _options(arguments)
-    rows, status = [], 0
     memory = ready_memory(round(min(options.scale, 1) * MEMORY_MEGABYTES))
-    with memory, tempfile.TemporaryDirectory(prefix="peers-", dir=options.dir.absolute()) as directory:
-        turns = Turns(directory, options.turns, 0)
-        with turns.context() as shared:
-            table = Table(turns, shared, options)
-            for name in options.loads:
-                say(f"==> {name}")
-                began = time.monotonic()
-                try:
-                    for row in table.measures[name]():
-                        say(str(row))
-                        rows.append(row)
-                except Skipped as reason:
-                    say(f"SKIPPED {name}: {reason}")
-                    rows.append(Row(name, "skipped", []))
-                except Exception as error:  # noqa: BLE001 - a dead broker also causes other errors than `Failed`
-                    say(f"FAILED {name}: {error if isinstance(error, Failed) else traceback.format_exc()}")
-                    rows.append(Row(name, "**failed**", []))
-                    status = 1
-                say(f"{name} took {time.monotonic() - began:.0f} s")
-    print(render(rows))
-    return status
+    with memory, command.turns_in(options.dir, options.turns) as turns, turns.context() as shared:
+        table = Table(turns, shared, options)
+        return command.print_table(options.loads, lambda name: table.measures[name]())
 
 
 def _options(arguments: list[str]) -> argparse.Namespace:

@@ -16,6 +16,7 @@ from .cores import ticks
 from .flowstone import resident_kib
 from .servers import Server
 from .turns import finish_writing
+from .usage import usage_of_next
 
 Figures = dict[str, float]
 
@@ -108,6 +109,39 @@ class Application(_Clients):
         figures = self._answer()
         figures["processor, us each"] = 1e6 * cores / figures["per second"]
         return figures | {"MiB": sum(map(resident_kib, self._server.pids)) / 1024}
+
+
+class Metered(_Clients):
+    """Single records on 24 partitions, and what each costs the brokers. The clients are idle between the calls.
+
+    With a `rate`, 16 producers send that many records per second, and a group of one member reads them. Without one,
+    16 writers wait for each answer.
+    """
+
+    PROCESSOR, SWITCHES, RATE, LATENCY = "processor, us each", "switches for each", "per second", "p50, ms"
+    # Seconds of each turn that do not count: before the counted time, and after it.
+    _LEAD_IN, _LEAD_OUT = 0.4, 0.05
+    _WARM_UP_FACTOR = 5
+
+    def __init__(self, context: Context, server: Server, rate: int) -> None:
+        self._rate = rate
+        steady: list[object] = ["-partitions", 24, "-producers", 16, "-consumers", 1, "-linger", "0ms"]
+        super().__init__(context, server, f"fleet-{next(_topic_numbers)}", steady if rate else ["-load", "requests"])
+
+    def warm_up(self, seconds: float) -> None:
+        self._order(Rate=self._WARM_UP_FACTOR * self._rate, Size=RECORD_BYTES, Seconds=seconds)
+        time.sleep(seconds)
+        self._answer()
+
+    def measure(self, seconds: float) -> Figures:
+        finish_writing()
+        self._order(Rate=self._rate, Size=RECORD_BYTES, LeadIn=self._LEAD_IN, Seconds=seconds + self._LEAD_OUT)
+        time.sleep(self._LEAD_IN)
+        used = usage_of_next(seconds, self._server.pids)
+        answer = self._answer()
+        rate = self._rate or answer["per second"]
+        figures = {self.PROCESSOR: 1e6 * used.cores / rate, self.SWITCHES: used.switches_per_second / rate}
+        return figures | ({self.LATENCY: answer["acknowledged p50"]} if self._rate else {self.RATE: rate})
 
 
 class Fleet(_Clients):

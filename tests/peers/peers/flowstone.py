@@ -1,5 +1,6 @@
 """Measures Flowstone with `flowstone bench` and `targets`, and the least that a round trip can cost with `bare`."""
 
+import contextlib
 import json
 import os
 import re
@@ -128,6 +129,11 @@ def volume():
     return _preloaded("volume")
 
 
+def disk(on_volume):
+    """Returns `volume()`, or a context manager that does nothing."""
+    return volume() if on_volume else contextlib.nullcontext()
+
+
 def broker_without_flushes(context):
     """Starts a cluster of one broker whose flushes do nothing, to show how much throughput flushing costs."""
     with _preloaded("no_flush"):
@@ -142,7 +148,7 @@ def _preloaded(name, *flags):
     return mock.patch.dict(os.environ, LD_PRELOAD=str(directory / f"{name}.so"))
 
 
-def many_partitions(context, topics, partitions):
+def many_partitions(context, topics, partitions, idle_seconds=IDLE_SECONDS):
     """Creates topics on three brokers. Returns the seconds for each topic, and the KiB per replica of each broker."""
     cluster = context.cluster(3)
     before = [resident_kib(broker.process.pid) for broker in cluster.brokers]
@@ -152,7 +158,7 @@ def many_partitions(context, topics, partitions):
         cluster.cli("topic", "create", f"many-{number}", "-p", partitions, "-r", 3)
         seconds.append(time.monotonic() - began)
     cluster.wait_until_healthy()
-    time.sleep(IDLE_SECONDS)
+    time.sleep(idle_seconds)
     grown = [resident_kib(broker.process.pid) - kib for broker, kib in zip(cluster.brokers, before)]
     return seconds, [kib / (topics * partitions) for kib in grown]
 

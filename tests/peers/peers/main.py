@@ -12,7 +12,21 @@ from pathlib import Path
 from harness import Failed, Skipped
 from harness.paths import FLOWSTONE, REPOSITORY
 
-from . import bulk, comparisons, everyday, keys, queues, scale, small_writers, streams, table
+from . import (
+    bulk,
+    comparisons,
+    everyday,
+    floor,
+    growth,
+    instructions,
+    keys,
+    queues,
+    releases,
+    scale,
+    small_writers,
+    streams,
+    table,
+)
 from .fleet import Load
 from .memory import ready_memory
 from .servers import NAMES, Servers
@@ -24,16 +38,18 @@ COPIES_MAX = 3
 SPARE_MEGABYTES = 1600
 # The name that stands for all comparisons of `small_writers`.
 SMALL_WRITERS = "small-writers"
-# As the first argument, it selects the table of `streams`, which has options of its own.
-STREAMS = "streams"
-# The same for the table of records by key.
-KEYS = "keys"
-# The same for the table of queues.
-QUEUES = "queues"
-# The same for the table of everyday loads.
-EVERYDAY = "everyday"
-# The same for the table of many brokers and segments.
-SCALE = "scale"
+# As the first argument, each of these selects a command with options of its own.
+COMMANDS = {
+    "everyday": (everyday, "measures what applications do all day beside Kafka"),
+    "floor": (floor, "measures small writes beside a server that does only the unavoidable work"),
+    "releases": (releases, "measures the manual's rows beside other releases or settings"),
+    "instructions": (instructions, "compares a record's instructions with their budget"),
+    "cores": (growth, "measures how a broker's rate grows with its cores"),
+    "scale": (scale, "measures many brokers and segments"),
+    "streams": (streams, "measures stream processing beside Kafka Streams"),
+    "keys": (keys, "measures records by key beside NATS and PostgreSQL"),
+    "queues": (queues, "measures queues beside four other systems"),
+}
 # Counted seconds of `--load`.
 ONE_LOAD_SECONDS = 4
 
@@ -42,16 +58,8 @@ def main():
     # Exiting leaves the open contexts, which end their processes and remove their files.
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _frame: sys.exit(128 + number))
-    if sys.argv[1:2] == [STREAMS]:
-        return streams.main(sys.argv[2:])
-    if sys.argv[1:2] == [KEYS]:
-        return keys.main(sys.argv[2:])
-    if sys.argv[1:2] == [QUEUES]:
-        return queues.main(sys.argv[2:])
-    if sys.argv[1:2] == [EVERYDAY]:
-        return everyday.main(sys.argv[2:])
-    if sys.argv[1:2] == [SCALE]:
-        return scale.main(sys.argv[2:])
+    if sys.argv[1:] and sys.argv[1] in COMMANDS:
+        return COMMANDS[sys.argv[1]][0].main(sys.argv[2:])
     options = _options()
     selected = _select(options)
     rows, status = [], 0
@@ -135,15 +143,13 @@ def _parser():
     usual = "\n".join(f"  {name:16}{compare.__doc__}" for name, compare in comparisons.ALL.items())
     published = "\n".join(f"  {name:16}{compare.__doc__}" for name, compare in bulk.ALL.items())
     small = "\n".join(f"  {name:16}{it.compare.__doc__}" for name, it in small_writers.ALL.items())
+    commands = "\n".join(f"  {name:16}{text}" for name, (_, text) in COMMANDS.items())
     parser = argparse.ArgumentParser(
         description="Measures Flowstone beside Iggy, NATS JetStream and Kafka, and prints a Markdown table.\n"
         "tests/peers/README.md has the method.",
         epilog=f"comparisons:\n{usual}\n\nonly if named; the manual has their figures:\n{published}\n\n"
         f"only if named; `{SMALL_WRITERS}` names them all:\n{small}\n\n"
-        f"`run {STREAMS}` measures stream processing beside Kafka Streams; see `run {STREAMS} --help`.\n"
-        f"`run {KEYS}` measures records by key beside NATS and PostgreSQL; see `run {KEYS} --help`.\n"
-        f"`run {QUEUES}` measures queues beside four other systems; see `run {QUEUES} --help`.\n"
-        f"`run {EVERYDAY}` measures what applications do all day beside Kafka; see `run {EVERYDAY} --help`.\n\n"
+        f"commands with a `--help` of their own:\n{commands}\n\n"
         "$FLOWSTONE is the program (default: target/dist/flowstone).\n"
         "$IGGY is the directory of iggy-server and iggy-bench (default: $PATH).",
         formatter_class=argparse.RawDescriptionHelpFormatter,

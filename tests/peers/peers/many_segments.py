@@ -23,14 +23,14 @@ BATCH_BYTES = RECORD_BYTES + 100
 
 def measure(turns: Turns, segments: int) -> Iterator[Row]:
     with turns.context() as shared:
-        many = _killed(shared, segments, SMALL_SEGMENT_BYTES)
-        few = _killed(shared, segments, segments // FEW_SEGMENTS * BATCH_BYTES)
-        ours, usual = turns.take(many=lambda it: _start(it, many), few=lambda it: _start(it, few)).values()
+        many = killed(shared, segments, SMALL_SEGMENT_BYTES)
+        few = killed(shared, segments, segments // FEW_SEGMENTS * BATCH_BYTES)
+        ours, usual = turns.take(many=lambda it: start(it, many), few=lambda it: start(it, few)).values()
     what = f"start after `kill -9` with {segments} segments, until a record is stored, ms"
     yield Row("segments", what, ours["ms"], f"{FEW_SEGMENTS} segments", usual["ms"], at_most(1.5))
 
 
-def _killed(context: Context, records: int, segment_bytes: int) -> Server:
+def killed(context: Context, records: int, segment_bytes: int) -> Server:
     """Fills a broker, and kills it. Only this first run of the broker skips its flushes."""
     cluster = flowstone.broker_without_flushes(context)
     work = ["--topic", TOPIC, "--records", records, "--size", RECORD_BYTES, "--batch-bytes", BATCH_BYTES]
@@ -42,7 +42,7 @@ def _killed(context: Context, records: int, segment_bytes: int) -> Server:
     return server
 
 
-def _start(context: Context, server: Server) -> Figures:
+def start(context: Context, server: Server) -> Figures:
     took = time_start(context, server, TOPIC, 1)
     server.kill()
     return {"ms": took}

@@ -17,14 +17,14 @@ from .turns import Turns, finish_writing
 
 def compare(turns: Turns, seconds: float) -> Iterator[Row]:
     """`seconds` is the counted time at rest."""
-    [figures] = turns.take(has_warm_up=False, flowstone=lambda context: _turn(context, seconds)).values()
+    [figures] = turns.take(has_warm_up=False, flowstone=lambda context: turn(context, seconds)).values()
     at_rest = figures["at rest"]
     yield Row("moves", "a producer while replicas move: p99, ms", figures["moving"], "at rest", at_rest, at_most(2))
     yield Row("", "the same, from the start of the new brokers on", figures["growing"], "at rest", at_rest)
     yield Row("", "copied meanwhile, MB/s", figures["MB/s"])
 
 
-def _turn(context: Context, seconds: float) -> Figures:
+def turn(context: Context, seconds: float) -> Figures:
     cluster = autopilot.filled(context, 3)
     finish_writing()
     steady = Steady(context, cluster, autopilot.TOPIC, autopilot.RATE, autopilot.LOADS)

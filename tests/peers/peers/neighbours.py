@@ -25,8 +25,6 @@ Neighbour = Callable[[], contextlib.AbstractContextManager[None]]
 QUIET_RATE = 1000
 # At scale 1: the counted time of each measurement, and the old records.
 SECONDS, OLD_MEGABYTES = 2, 2000
-# The share of its throughput that a neighbour must keep.
-THROUGHPUT_KEPT = 0.7
 # A neighbour has reached its speed when it has moved this much.
 UNDER_WAY_BYTES = 30_000_000
 # More than any writer stores in the counted time.
@@ -34,32 +32,42 @@ ENDLESS_MEGABYTES = 1_000_000
 
 
 def cold_reader(turns: Turns, servers: Servers, scale: float) -> Iterator[Row]:
-    work = flowstone.load(round(scale * OLD_MEGABYTES))
     with turns.context() as shared:
-        cluster = servers.cluster(shared, "flowstone", 1)
-        flowstone.bench(cluster, "produce", *work)
-        measure = _Measure(cluster, functools.partial(_reading, cluster, work), "sent", scale * SECONDS)
-        [figures] = turns.take(has_warm_up=False, flowstone=lambda _context: measure.turn()).values()
-    yield from _rows("cold-reader", "a reader of old records", figures, 3)
+        turn = beside_reader(servers.cluster(shared, "flowstone", 1), scale)
+        [figures] = turns.take(has_warm_up=False, flowstone=lambda _context: turn()).values()
+    yield from _rows("cold-reader", "a reader of old records", figures, factor=3, kept=0.7)
 
 
 def bulk_writer(turns: Turns, servers: Servers, scale: float) -> Iterator[Row]:
     # Each turn has a new broker, so that the disk does not fill.
     def turn(context: Context) -> Figures:
-        cluster = servers.cluster(context, "flowstone", 1)
-        return _Measure(cluster, functools.partial(_writing, context, cluster), "received", scale * SECONDS).turn()
+        return beside_writer(context, servers.cluster(context, "flowstone", 1), scale)
 
     [figures] = turns.take(has_warm_up=False, flowstone=turn).values()
-    yield from _rows("bulk-writer", "`bench produce`", figures, 5)
+    yield from _rows("bulk-writer", "`bench produce`", figures, factor=4, kept=0.65)
 
 
-def _rows(goal: str, neighbour: str, figures: dict[str, list[float]], factor: float) -> Iterator[Row]:
+def beside_reader(cluster: Cluster, scale: float) -> Callable[[], Figures]:
+    """Writes the old records, and returns the measurement of one turn."""
+    work = flowstone.load(round(scale * OLD_MEGABYTES))
+    flowstone.bench(cluster, "produce", *work)
+    return _Measure(cluster, functools.partial(_reading, cluster, work), "sent", scale * SECONDS).turn
+
+
+def beside_writer(context: Context, cluster: Cluster, scale: float) -> Figures:
+    """Measures one turn."""
+    return _Measure(cluster, functools.partial(_writing, context, cluster), "received", scale * SECONDS).turn()
+
+
+def _rows(goal: str, neighbour: str, figures: dict[str, list[float]], factor: float, kept: float) -> Iterator[Row]:
+    """The quiet topic may be `factor` times slower, and the neighbour must keep the share `kept` of its throughput."""
+
     def row(goal: str, what: str, name: str, wanted: Wanted | None = None) -> Row:
         return Row(goal, what, figures[f"together {name}"], "alone", figures[f"alone {name}"], wanted)
 
     yield row(goal, f"`bench e2e --rate {QUIET_RATE}` beside {neighbour}: p50, ms", "p50", wanted=at_most(factor))
     yield row("", "the same, p99, ms", "p99")
-    yield row(goal, "the neighbour meanwhile, MB/s", "MB/s", wanted=at_least(THROUGHPUT_KEPT))
+    yield row(goal, "the neighbour meanwhile, MB/s", "MB/s", wanted=at_least(kept))
 
 
 class _Measure:

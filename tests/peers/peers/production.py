@@ -20,6 +20,7 @@ from .cores import ticks
 from .fleet import Figures, Fleet, Load
 from .flowstone import resident_kib
 from .servers import NAMES, Server, Servers, suspend, while_resumed
+from .sides import EARLIER, OURS, Side
 from .table import Row, Wanted, at_most
 from .turns import Turns, say
 
@@ -54,7 +55,7 @@ def compare(turns: Turns, servers: Servers, warm_up: float, seconds: float, scal
             load = dataclasses.replace(usual.load, rate=round(scale * usual.load.rate))
             shape = dataclasses.replace(usual, load=load)
             with turns.context() as clients:
-                sides = {name: _side(clients, name, it, shape, warm_up, seconds) for name, it in started.items()}
+                sides = {name: side(clients, name, it, shape, warm_up, seconds) for name, it in started.items()}
                 taken = turns.take(has_warm_up=False, **sides)
             what = f"production, {shape.name}, {load}"
             for name, figures in taken.items():
@@ -77,12 +78,12 @@ def _start(context: Context, servers: Servers) -> Iterator[tuple[str, Server]]:
             yield "kafka", zones.start_kafka(context)
         except Skipped as reason:
             say(f"SKIPPED kafka: {reason}")
-    yield "flowstone", zones.start_flowstone(context, FLOWSTONE, servers.settings)
+    yield "flowstone", zones.start_flowstone(context, Side(OURS, FLOWSTONE, servers.settings))
     if "earlier" in servers.chosen and servers.earlier:
-        yield "earlier", zones.start_flowstone(context, servers.earlier, {})
+        yield "earlier", zones.start_flowstone(context, Side(EARLIER, servers.earlier))
 
 
-def _side(
+def side(
     context: Context, name: str, server: Server, shape: Shape, warm_up: float, seconds: float
 ) -> Callable[[Context], Figures]:
     """Starts and warms up a load, and returns the measurement of one turn. Kafka is suspended between its turns."""

@@ -10,7 +10,8 @@ from security.support.secured import Authority, SecuredCluster
 from systems.support import apache_kafka, jvm
 
 from . import flowstone
-from .servers import Server, Settings
+from .servers import Server
+from .sides import Side
 
 ZONES = 3
 # The user of the load. Its ACLs allow only the topics and groups whose names begin with `PREFIX`.
@@ -21,9 +22,9 @@ SUSPENSION_MS_MAX = 3_600_000
 JVM_OPTIONS = [*apache_kafka.SERVER_OPTIONS, "-XX:-UseDynamicNumberOfCompilerThreads"]
 
 
-def start_flowstone(context: Context, program: Path, settings: Settings) -> Server:
+def start_flowstone(context: Context, side: Side) -> Server:
     with flowstone.volume():
-        cluster = _ClusterInZones(context, ZONES, dict(settings), program=program)
+        cluster = side.start(lambda program, settings: _ClusterInZones(context, ZONES, settings, program=program))
     cluster.create_user(USER)
     cluster.allow(USER, "create", "produce", "consume", "--topic", f"{PREFIX}*")
     cluster.allow(USER, "read", "--group", f"{PREFIX}*")
@@ -39,9 +40,9 @@ def start_kafka(context: Context) -> Server:
     password.write_text(secrets.token_hex())
     tls = {"ssl.keystore.type": "PEM", "ssl.keystore.location": store}
     tls |= {"ssl.truststore.type": "PEM", "ssl.truststore.location": authority.ca}
-    clients, peers, [controller] = (_addresses(context, count) for count in (ZONES, ZONES, 1))
+    clients, peers, [controller] = (addresses(context, count) for count in (ZONES, ZONES, 1))
     brokers = []
-    for id, (client, peer, linked) in enumerate(zip(clients, peers, _link(context, peers)), 1):
+    for id, (client, peer, linked) in enumerate(zip(clients, peers, link(context, peers)), 1):
         own = {
             "node.id": id,
             "broker.rack": f"zone-{id}",
@@ -95,19 +96,19 @@ def _kafka_settings(controller: str) -> dict[str, object]:
 
 class _ClusterInZones(SecuredCluster):
     def before_start(self) -> None:
-        linked = _link(self._context, [broker.peer for broker in self.brokers])
+        linked = link(self._context, [broker.peer for broker in self.brokers])
         for broker, address in zip(self.brokers, linked):
             broker.settings |= {"advertise.peer": address, "cluster.seeds": ",".join(linked)}
             broker.settings["node.rack"] = f"zone-{broker.id}"
 
 
-def _link(context: Context, targets: list[str]) -> list[str]:
+def link(context: Context, targets: list[str]) -> list[str]:
     """Returns addresses that lead to `targets`, and add a millisecond to each round trip."""
-    addresses = _addresses(context, len(targets))
+    linked = addresses(context, len(targets))
     program = packages.go_build(Path(__file__).resolve().parent.parent / "link", ".")
-    context.start([program, *map("=".join, zip(addresses, targets))], name="link").wait_for_text("ready")
-    return addresses
+    context.start([program, *map("=".join, zip(linked, targets))], name="link").wait_for_text("ready")
+    return linked
 
 
-def _addresses(context: Context, count: int) -> list[str]:
+def addresses(context: Context, count: int) -> list[str]:
     return [f"127.0.0.1:{context.free_port()}" for _ in range(count)]
