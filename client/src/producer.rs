@@ -150,8 +150,8 @@ impl ProducerBuilder {
     /// Sets the size at which a batch is full, in bytes before compression.
     ///
     /// By default that is 1 000 000. But if a topic has one replica and `flowstone.flush=relaxed`, large batches only
-    /// add latency. The producer may then close them from 256 KiB on, unless this size or a longer
-    /// [`linger`](Self::linger) is set.
+    /// add latency. The producer may then close them from 256 KiB on, unless this size, a longer
+    /// [`linger`](Self::linger) or [`compression`](Self::compression) is set.
     pub fn batch_bytes(mut self, bytes: usize) -> Self {
         self.batch_bytes = Some(bytes);
         self
@@ -269,7 +269,8 @@ impl ProducerBuilder {
 
     /// Returns whether the settings leave the size of batches to the window.
     fn fits_batches(&self) -> bool {
-        let wants_no_size = self.batch_bytes.is_none() && self.linger <= LINGER;
+        let wants_no_size =
+            self.batch_bytes.is_none() && self.linger <= LINGER && self.compression == Compression::None;
         // If fewer batches may be in flight than make up the window, smaller ones lower the rate.
         wants_no_size && self.acks != Acks::None && self.batches_in_flight() >= window::SHORT_BATCHES
     }

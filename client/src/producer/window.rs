@@ -24,7 +24,8 @@
 //! ```
 //!
 //! The allowed latency then follows from the broker's least round trip since the last measurement began, and has no
-//! minimum. Batches are closed at a quarter of the window, so that client, link and broker each have one to work on.
+//! minimum. Batches are closed at a quarter of a broker's share of the window, but not below 256 KiB, so that client,
+//! link and broker each have one to work on.
 //! On a fast link even 1 MiB is a queue, so the measurement sends one batch at a time, for [`SINGLY_FOR`].
 
 use std::collections::{HashMap, VecDeque};
@@ -44,7 +45,7 @@ pub(crate) const ALLOWED_MIN_IN_TRANSACTIONS: Duration = Duration::from_millis(5
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
 /// Number of acknowledged bytes over which that latency is averaged.
 const MEASURED_BYTES: usize = 3 * BYTES_MIN;
-/// Number of batches that fill a short window.
+/// Number of batches that fill a short window, for each broker.
 pub(crate) const SHORT_BATCHES: usize = 4;
 /// Duration of a short window's measurement. Those of several producers must overlap, although each begins only when
 /// that producer's queue is gone.
@@ -151,14 +152,18 @@ impl Window {
         if !self.is_short {
             return self.under_way >= self.limit_now();
         }
-        let batches = if self.is_without_queue() { 1 } else { SHORT_BATCHES };
+        let limit = if self.is_without_queue() { self.batch_bytes_max() } else { self.limit_now() };
         // Rounded to whole batches, because each is a little smaller than its limit.
-        self.under_way + self.batch_bytes_max() / 2 >= batches * self.batch_bytes_max()
+        self.under_way + self.batch_bytes_max() / 2 >= limit
     }
 
     /// Returns the size at which a batch with a direct route is full, unless the producer's own limit is lower.
     pub(crate) fn batch_bytes_max(&self) -> usize {
-        if self.is_short { self.limit_now() / SHORT_BATCHES } else { usize::MAX }
+        if !self.is_short {
+            return usize::MAX;
+        }
+        // A larger window must reach more brokers at once. With only larger batches, it would wait longer for as few.
+        (self.limit_now() / self.least.len().max(1)).max(BYTES_MIN) / SHORT_BATCHES
     }
 
     fn limit_now(&self) -> usize {
@@ -275,6 +280,8 @@ mod tests {
         /// Time that a batch takes besides, without keeping the broker busy.
         delay: Duration,
         busy_until: Instant,
+        /// The same for the brokers that work beside that one. All other routes share it.
+        others: HashMap<i32, Instant>,
         /// When each batch will be acknowledged, and its producer.
         under_way: VecDeque<(Instant, usize, Ticket)>,
     }
@@ -283,7 +290,16 @@ mod tests {
         fn new(work_ms: u64, delay_ms: u64) -> Self {
             let (now, work, delay) = (Instant::now(), Duration::from_millis(work_ms), Duration::from_millis(delay_ms));
             let routes = [(Route::Queued, Duration::ZERO)].into();
-            Self { now, windows: Vec::new(), routes, work, delay, busy_until: now, under_way: VecDeque::new() }
+            Self {
+                now,
+                windows: Vec::new(),
+                routes,
+                work,
+                delay,
+                busy_until: now,
+                others: HashMap::new(),
+                under_way: VecDeque::new(),
+            }
         }
 
         /// Creates producers whose batches take a direct route, with the delay of a loopback besides `delay_ms`.
@@ -332,8 +348,11 @@ mod tests {
             let fitted = if route == Route::Queued { usize::MAX } else { self.windows[producer].batch_bytes_max() };
             // The last record does not fill a batch to the byte.
             let bytes = BATCH_BYTES.min(fitted - 500);
-            self.busy_until = self.busy_until.max(self.now) + self.work_on(bytes);
-            let at = self.busy_until + self.delay + further;
+            let work = self.work_on(bytes);
+            let other = if let Route::Direct { broker } = route { self.others.get_mut(&broker) } else { None };
+            let busy_until = other.unwrap_or(&mut self.busy_until);
+            *busy_until = (*busy_until).max(self.now) + work;
+            let at = *busy_until + self.delay + further;
             let ticket = self.windows[producer].begin(bytes, true, route, self.now);
             let place = self.under_way.partition_point(|(other, ..)| *other <= at);
             self.under_way.insert(place, (at, producer, ticket));
@@ -434,6 +453,20 @@ mod tests {
                 busy += share / 20.0;
             }
             assert!(busy > 0.88, "{delay_ms} ms: {busy} busy");
+        }
+    }
+
+    #[test]
+    fn short_window_keeps_many_brokers_busy() {
+        for (brokers, work_ms, delay_ms) in [(3, 2, 0), (10, 10, 0), (10, 10, 20)] {
+            let mut world = World::direct(1, work_ms, delay_ms);
+            for broker in 2..=brokers {
+                world.routes.push_back((Route::Direct { broker }, 2 * STEP));
+                world.others.insert(broker, world.now);
+            }
+            world.run(2_000);
+            let busy = world.run(10_000).0 / f64::from(brokers);
+            assert!(busy > 0.95, "{brokers} brokers, {work_ms} + {delay_ms} ms: {busy} busy");
         }
     }
 

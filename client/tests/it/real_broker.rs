@@ -181,6 +181,7 @@ async fn batches_are_made_smaller_only_for_a_relaxed_topic_and_only_by_default()
         ("relaxed", client.producer(), Some("key"), 1),
         ("relaxed", client.producer().batch_bytes(1_000_000), None, 1),
         ("relaxed", client.producer().linger(Duration::from_secs(30)), None, 1),
+        ("relaxed", client.producer().compression(Compression::Lz4), None, 1),
         ("relaxed", client.producer().in_flight(1), None, 1),
         ("relaxed", client.producer().paced(false), None, 1),
         ("quorum", client.producer(), None, 1),
