@@ -337,7 +337,8 @@ pub struct CheckpointJob {
     pub(crate) dir: PathBuf,
     /// Flushed first: opening trusts the index below a checkpoint, and would not see a hole there.
     pub(crate) segments: JournaledSegments,
-    pub(crate) checkpoint: Checkpoint,
+    /// Boxed here and in the result, because each event and step of a replica has room for them, and is copied.
+    pub(crate) checkpoint: Box<Checkpoint>,
     /// State that replaces the `machine` of `checkpoint`.
     pub(crate) machine: Option<MachineState>,
     /// Whether the checkpoint to write is newer than the log's newest durable checkpoint. If false, the job does
@@ -349,7 +350,7 @@ pub struct CheckpointJob {
 /// [`Log::checkpoint_done`](crate::log::Log::checkpoint_done).
 #[derive(Debug)]
 pub struct CheckpointDone {
-    pub(crate) checkpoint: Checkpoint,
+    pub(crate) checkpoint: Box<Checkpoint>,
     pub(crate) written: Result<(), StorageError>,
     /// The checkpoints in the log's directory. The job lists them, because that takes long among many segments.
     pub(crate) stored: Vec<RaftIndex>,

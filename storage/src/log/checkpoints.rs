@@ -99,7 +99,7 @@ impl Log {
             panic!("invalid checkpoint of {} in {}: {problem:?}", checkpoint.applied, self.dir.display());
         }
         let (disk, dir, segments) = (Arc::clone(&self.disk), self.dir.to_path_buf(), self.journaled.segments());
-        CheckpointJob { disk, dir, segments, checkpoint, machine: None, is_new }
+        CheckpointJob { disk, dir, segments, checkpoint: Box::new(checkpoint), machine: None, is_new }
     }
 
     /// Handles the result of a checkpoint job. Keeps the previous checkpoint as a fallback and deletes older ones. If
@@ -113,7 +113,7 @@ impl Log {
         if done.checkpoint.applied <= self.checkpoint.applied {
             return Ok(());
         }
-        let before = std::mem::replace(&mut self.checkpoint, done.checkpoint);
+        let before = std::mem::replace(&mut self.checkpoint, *done.checkpoint);
         self.spare_checkpoint = (before.membership == self.checkpoint.membership).then_some(before.applied);
         // Ignore failures: an old file does no harm, and the next checkpoint tries to remove it again.
         let _ = self.remove_older_of(done.stored);
