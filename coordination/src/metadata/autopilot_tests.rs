@@ -205,6 +205,7 @@ fn new_partitions_avoid_full_disks_and_unfit_brokers_unless_there_is_no_other() 
     assert_eq!(placed(&[""; 4], Usage { degraded: [BrokerId::new(4)].into(), ..Usage::default() }, 3), without_fourth);
     assert_eq!(placed(&[""; 4], disks(&[0, 0, 0, 99]), 4), [(12, 4), (12, 4), (12, 4), (12, 0)]);
     assert_eq!(placed(&[""; 3], disks(&[0, 90, 90]), 3), [(12, 4); 3], "all must hold it, so all lead");
+    assert_eq!(placed(&[""; 3], disks(&[90, 90]), 1), [(4, 4); 3], "a disk without a report is not preferred");
     assert_eq!(placed(&["a", "a", "a", "b"], disks(&[0, 0, 0, 81]), 2)[3].0, 12, "racks come before the limit");
     assert_eq!(placed(&["a", "a", "a", "b"], disks(&[0, 0, 0, 99]), 2)[3].0, 0);
 

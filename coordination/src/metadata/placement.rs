@@ -137,13 +137,17 @@ impl Placement {
             }
         }
         let (disk_max, unfit) = (table.autopilot_settings().disk_max(), usage.unfit_brokers(table));
+        // A broker that has not reported its disk is no better than the best that has. Otherwise it would get every
+        // partition of a new topic while the others are above the limit.
+        let reported = self.candidates.iter().map(|it| it.broker).filter(|broker| usage.disks.contains_key(broker));
+        let most_spare = reported.map(|broker| usage.bytes_below(broker, disk_max)).max().unwrap_or(u64::MAX);
         for candidate in &mut self.candidates {
             let broker = candidate.broker;
             candidate.condition =
                 table.broker(broker).map_or(candidate.condition, |known| BrokerCondition::of(known, &unfit));
             candidate.busy = usage.measured.busy.contains(&broker);
             candidate.free_bytes = usage.free_bytes(broker);
-            candidate.spare_bytes = usage.bytes_below(broker, disk_max);
+            candidate.spare_bytes = usage.bytes_below(broker, disk_max).min(most_spare);
             candidate.reserve(incoming.get(&broker).copied().unwrap_or_default());
         }
         self
