@@ -97,7 +97,7 @@ pub(crate) struct RaftAdapter {
     voters: Vec<u64>,
     /// Current election timeout, in ticks. It is recomputed when one of these changes: the term, the leader, or whether
     /// the leader's process is known to have exited. The field `timeout_of` stores the values that were last used.
-    timeout: usize,
+    timeout: u16,
     timeout_of: Option<(u64, u64, bool)>,
     /// Raft term in which the leader's process is known to have exited, if any. While this is the current term, an
     /// election can start before the usual timeout.

@@ -117,7 +117,7 @@ pub struct Replica<M: Machine> {
 
     /// Error of the last failed attempt to reserve disk space. While it is set, the replica refuses writes. It is
     /// cleared when the next attempt to reserve space is due.
-    disk_full: Option<String>,
+    disk_full: Option<Box<str>>,
     /// Read error that occurred while the replica was being opened. If set, the first call of `Replica::step` makes the
     /// replica fail.
     unreadable: Option<Box<StorageError>>,

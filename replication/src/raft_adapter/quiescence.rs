@@ -164,7 +164,7 @@ impl RaftAdapter {
                     && self.gone.is_none() =>
             {
                 others[0] = ReplicaId::new(raft.leader_id);
-                Some(QuiescedGroup { leads: false, others, term, commit, timeout: self.timeout as u64 })
+                Some(QuiescedGroup { leads: false, others, term, commit, timeout: self.timeout.into() })
             }
             StateRole::Leader if raft.lead_transferee.is_none() && raft.pending_read_count() == 0 => {
                 let last = raft.raft_log.last_index();

@@ -58,18 +58,18 @@ impl RaftAdapter {
             let before = self.voters.iter().filter(|&&id| id != self.id && id != raft.leader_id && order(id) < own);
             let place = before.count().min(ELECTION_TICKS);
             let jitter = if of.2 { 0 } else { mix(self.seed ^ own) as usize % ELECTION_TICKS_APART };
-            self.timeout = ELECTION_TICKS + ELECTION_TICKS_MORE + place * ELECTION_TICKS_APART + jitter;
+            self.timeout = (ELECTION_TICKS + ELECTION_TICKS_MORE + place * ELECTION_TICKS_APART + jitter) as u16;
             self.timeout_of = Some(of);
         }
-        if self.node.raft.randomized_election_timeout() != self.timeout {
-            let timeout = self.timeout;
+        let timeout = usize::from(self.timeout);
+        if self.node.raft.randomized_election_timeout() != timeout {
             self.node.raft.set_randomized_election_timeout(timeout);
         }
         // The group has never had a leader, so there is none to wait for. The election is repeated with every tick
         // until the other replicas answer.
         let raft = &mut self.node.raft;
         if self.campaigns_in.is_some_and(|term| raft.term <= term) && raft.leader_id == raft::INVALID_ID {
-            raft.election_elapsed = raft.election_elapsed.max(self.timeout - 1);
+            raft.election_elapsed = raft.election_elapsed.max(timeout - 1);
         }
     }
 
@@ -165,7 +165,7 @@ impl RaftAdapter {
             // time must pass even if nothing else in the shard needs ticks.
             _ if !raft.promotable() => (raft.leader_id != raft::INVALID_ID && raft.election_elapsed < ELECTION_TICKS)
                 .then(|| (ELECTION_TICKS - raft.election_elapsed) as u64),
-            _ => Some((self.timeout.saturating_sub(raft.election_elapsed) as u64).max(1)),
+            _ => Some((usize::from(self.timeout).saturating_sub(raft.election_elapsed) as u64).max(1)),
         }
     }
 

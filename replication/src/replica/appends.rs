@@ -327,7 +327,7 @@ impl<M: Machine> Replica<M> {
         let reserved = if self.config.internal {
             self.raft.log_mut().reserve_privileged(bytes)
         } else if let Some(message) = &self.disk_full {
-            return Err(Error::new(ErrorCode::DiskFull, message.clone()).with_partition(partition));
+            return Err(Error::new(ErrorCode::DiskFull, message.to_string()).with_partition(partition));
         } else {
             self.raft.log_mut().reserve(bytes)
         };
@@ -338,7 +338,7 @@ impl<M: Machine> Replica<M> {
             }
             if !self.config.internal {
                 tracing::warn!(tp = %self.config.tp, reason = %message, "disk full: writes are refused until there is disk space");
-                self.disk_full = Some(message.clone());
+                self.disk_full = Some(message.as_str().into());
             }
             Error::new(ErrorCode::DiskFull, message).with_partition(partition)
         })

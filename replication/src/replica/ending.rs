@@ -53,7 +53,7 @@ impl<M: Machine> Replica<M> {
 
     pub(super) fn end(&mut self, ended: Ended, fx: &mut Effects<M>) {
         let why = ended.to_string();
-        self.disk_full = names_full_disk(&why).then(|| why.clone());
+        self.disk_full = names_full_disk(&why).then(|| why.as_str().into());
         let error = self.ended_error(&why);
         // Drops this step's other effects. Answers that were already given stay valid.
         fx.send_now.clear();

@@ -110,7 +110,7 @@ impl<M: Machine> Replica<M> {
                         "disk full: this replica falls behind until there is disk space"
                     );
                 }
-                self.disk_full = Some(error.to_string());
+                self.disk_full = Some(error.to_string().into());
                 false
             }
             Ok(()) => {
