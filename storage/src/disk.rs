@@ -4,7 +4,7 @@
 //! All code in this crate uses an `Arc<dyn Disk>`, so that tests can substitute [`SimDisk`](crate::sim_disk::SimDisk).
 //! `SimDisk` simulates torn writes, lost writes and I/O errors.
 
-pub(crate) mod blocks;
+mod blocks;
 mod direct_reads;
 pub(crate) mod disk_space;
 pub(crate) mod file_system;
@@ -35,7 +35,6 @@ use flowstone_platform::files;
 use flowstone_protocol::Timestamp;
 use rustix::io::Errno;
 
-use self::blocks::DIRECT_BLOCK_BYTES;
 use self::locked_dirs::LockedDirs;
 pub use self::locked_dirs::Whereabouts;
 use self::open_files::{OpenFiles, RealFile};
@@ -162,15 +161,6 @@ pub trait DiskFile: Send + Sync + Debug {
         self.write_vectored_at(&[IoSlice::new(bytes)], position)
     }
 
-    /// Makes later writes go to the device at once, past the page cache, and returns the size of a block. Each write
-    /// must then be whole blocks at a multiple of that size, from memory that is aligned to 4096. It still needs its
-    /// flush, and a crash before that may destroy its blocks. Read such a file through another handle.
-    ///
-    /// After an error, the file is written as before.
-    fn write_directly(&self) -> io::Result<u64> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
     /// Reads up to `buffer.len()` bytes from `position` on. Returns the number of bytes read, which is less than
     /// `buffer.len()` only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize>;
@@ -234,10 +224,8 @@ pub trait DiskFile: Send + Sync + Debug {
     /// are durable. A large flush lets small ones come first at the device.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Writes and flushes. Both together count as a small flush whatever their size, because a direct write waits for the
-    /// device before its flush does.
-    fn write_and_sync_first(&self, bytes: &[u8], position: u64) -> io::Result<()> {
-        self.write_at(bytes, position)?;
+    /// Flushes like [`DiskFile::sync_data`], and counts as a small flush whatever its size.
+    fn sync_data_first(&self) -> io::Result<()> {
         self.sync_data()
     }
 
@@ -309,10 +297,6 @@ impl DiskFile for RealFile {
     fn write_vectored_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         self.unflushed.note_write(position, parts.iter().map(|part| part.len() as u64).sum());
         self.change(|file| write_parts(file, parts, position))
-    }
-
-    fn write_directly(&self) -> io::Result<u64> {
-        self.make_direct().map(|()| DIRECT_BLOCK_BYTES as u64)
     }
 
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
@@ -388,8 +372,8 @@ impl DiskFile for RealFile {
         self.flush(self.unflushed.begin_flush())
     }
 
-    fn write_and_sync_first(&self, bytes: &[u8], position: u64) -> io::Result<()> {
-        self.priority.flush_first(|| self.write_at(bytes, position).and_then(|()| self.flush(FlushKind::Other)))
+    fn sync_data_first(&self) -> io::Result<()> {
+        self.flush(FlushKind::Small)
     }
 
     fn map(&self, len: u64) -> io::Result<Bytes> {

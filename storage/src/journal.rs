@@ -52,7 +52,6 @@ use self::place::Place;
 use self::renewal::Removals;
 use self::segment::JournaledSegment;
 use crate::disk::Disk;
-use crate::disk::blocks::DIRECT_BLOCK_BYTES;
 use crate::error::StorageError;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
@@ -75,8 +74,6 @@ pub struct JournalConfig {
     pub bytes_max: u64,
     /// Random number from which the keys of logs are derived. It must be secret, and new at each start.
     pub seed: u64,
-    /// Whether its files are written past the page cache, where the file system allows that and it pays.
-    pub writes_directly: bool,
 }
 
 /// Metrics of a journal. The counters start at 0 when the data directory is opened.
@@ -164,8 +161,7 @@ impl Journal {
     pub(crate) fn enable(&self, config: JournalConfig) {
         let bytes = self.size_up_to(config.bytes_max);
         let mut state = self.state();
-        state.files.set_file_bytes(whole_blocks(bytes / FILES_MAX as u64));
-        state.files.set_direct(config.writes_directly);
+        state.files.set_file_bytes(bytes / FILES_MAX as u64);
         state.keys = Keys::new(config.seed);
     }
 
@@ -271,12 +267,6 @@ impl Journal {
 /// Returns the size of a journal on a file system of `disk_bytes`.
 fn bytes_on(disk_bytes: Option<u64>, bytes_max: u64) -> u64 {
     disk_bytes.map_or(bytes_max, |disk| (disk / DISK_PARTS).max(BYTES_MIN).min(bytes_max))
-}
-
-/// Rounds the size of a file down, so that no direct write ends beyond it.
-fn whole_blocks(bytes: u64) -> u64 {
-    let block = DIRECT_BLOCK_BYTES as u64;
-    if bytes < block { bytes } else { bytes - bytes % block }
 }
 
 /// Locks a mutex even if a thread panicked while it held the lock. Such a panic stops the process.

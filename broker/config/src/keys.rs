@@ -551,16 +551,6 @@ pub const KEYS: &[Key] = &[
          taken in eighths when needed, and at most a 32nd of the disk. 0: no journal."
     ),
     key!(
-        "storage.journal_direct",
-        since = "0.5.0",
-        "true",
-        storage.journal_direct,
-        parsed,
-        shown,
-        "Writes the journal past the page cache, which needs less processor time. A broker goes without that, and logs \
-         why, if the file system refuses it or very many partitions are busy."
-    ),
-    key!(
         "storage.journal_dir",
         since = "0.3.0",
         "",

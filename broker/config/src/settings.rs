@@ -290,8 +290,6 @@ pub struct StorageConfig {
     pub busy_poll: bool,
     /// Maximum size of the journal, through which small flushes of many logs share one; 0 turns it off.
     pub journal_bytes: u64,
-    /// Whether the journal is written past the page cache, where that is possible and pays.
-    pub journal_direct: bool,
     /// Folder for the journal, on another disk; empty if the journal is in the data directory.
     pub journal_dir: PathBuf,
     /// Name of a lost journal without which the broker may start; empty if there is none.

@@ -111,11 +111,7 @@ pub(super) async fn start_shards(
         shards,
         flush_threads: config.storage.flush_threads,
         read_threads: config.storage.read_threads,
-        journal: JournalConfig {
-            bytes_max: config.storage.journal_bytes,
-            seed: rand::random(),
-            writes_directly: config.storage.journal_direct,
-        },
+        journal: JournalConfig { bytes_max: config.storage.journal_bytes, seed: rand::random() },
         busy_poll,
         inbox_bytes_max: in_flight_bytes_max,
         parked_reads_max: PARKED_READS_MAX,

@@ -124,11 +124,7 @@ impl Default for ShardsConfig {
             retention_every: Duration::from_secs(30),
             relaxed_flush_within: Duration::from_secs(1),
             inline_flush_bytes_max: 256 << 10,
-            journal: JournalConfig {
-                bytes_max: 128 << 20,
-                seed: RandomState::new().hash_one(()),
-                writes_directly: true,
-            },
+            journal: JournalConfig { bytes_max: 128 << 20, seed: RandomState::new().hash_one(()) },
             busy_poll: true,
             snapshot_after_bytes: 64 << 20,
             pull_bytes: 1 << 20,

@@ -126,7 +126,7 @@ fn read_pieces(file: &File, priority: &Priority, range: &Range<u64>) -> io::Resu
     let before = (range.start % DIRECT_BLOCK_BYTES as u64) as usize;
     let (position, needed) = (range.start - before as u64, before + (range.end - range.start) as usize);
     let bytes = needed.next_multiple_of(DIRECT_BLOCK_BYTES);
-    let mut blocks = Blocks::new(bytes, |_| ());
+    let mut blocks = Blocks::zeroed(bytes);
     // A small rest goes with the last piece.
     let pieces = bytes.saturating_sub(PIECE_BYTES / 4).div_ceil(PIECE_BYTES).max(1);
     priority.read_in_pieces(pieces, |part| {

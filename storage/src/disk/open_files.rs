@@ -16,7 +16,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustix::io::Errno;
 
-use super::blocks::{Blocks, DIRECT_BLOCK_BYTES};
 use super::direct_reads::{DIRECT_BYTES_MIN, DirectReads, Front, Target};
 use super::large_flush::flush_in_pieces;
 use super::locked_dirs::is_at;
@@ -82,7 +81,6 @@ impl OpenFiles {
         let file = Arc::new(RealFile {
             path: path.to_owned(),
             writable,
-            is_direct: AtomicBool::new(false),
             is_copy_on_write: OnceLock::new(),
             open_files: Arc::clone(self),
             last_use: AtomicU64::new(self.clock.fetch_add(1, Ordering::Relaxed)),
@@ -157,10 +155,6 @@ impl OpenFiles {
     }
 }
 
-fn write_directly(file: &File) -> io::Result<()> {
-    flowstone_platform::files::write_directly(file, Blocks::new(DIRECT_BLOCK_BYTES, |_| ()).bytes())
-}
-
 fn is_out_of_descriptors(error: &io::Error) -> bool {
     [Errno::MFILE, Errno::NFILE].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
@@ -170,8 +164,6 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
 pub(super) struct RealFile {
     path: PathBuf,
     writable: bool,
-    /// Whether writes go past the page cache. Each new descriptor must be told.
-    is_direct: AtomicBool,
     /// Whether the file system copies on write. Looked up at first use.
     pub(super) is_copy_on_write: OnceLock<bool>,
     open_files: Arc<OpenFiles>,
@@ -215,9 +207,6 @@ impl RealFile {
             return Ok(Arc::clone(file));
         }
         let opened = self.open_files.open(|| OpenOptions::new().read(true).write(self.writable).open(&self.path))?;
-        if self.is_direct.load(Ordering::Relaxed) {
-            write_directly(&opened)?;
-        }
         let mut descriptor = lock(&self.descriptor);
         if let Some(file) = &descriptor.file {
             // Another thread has opened it meanwhile.
@@ -228,14 +217,6 @@ impl RealFile {
         self.open_files.clock.fetch_add(1, Ordering::Relaxed);
         descriptor.file = Some(Arc::clone(&file));
         Ok(file)
-    }
-
-    /// See [`DiskFile::write_directly`](super::DiskFile::write_directly).
-    pub(super) fn make_direct(&self) -> io::Result<()> {
-        let file = self.file()?;
-        write_directly(&file)?;
-        self.is_direct.store(true, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Returns whether the file's path still leads to it. Does not count as a use, and opens no descriptor.
@@ -382,22 +363,6 @@ mod tests {
         let file = disk.open_files.open(|| File::create(dir.path().join("segment"))).expect("created");
         let flags = rustix::fs::fcntl_getfl(&file).expect("open");
         assert_eq!(flags.contains(rustix::fs::OFlags::NOATIME), !flowstone_platform::IS_PORTABLE);
-    }
-
-    #[test]
-    fn file_is_written_directly_also_after_it_was_closed_or_else_as_before() {
-        let (disk, dir) = (RealDisk::new(OPEN_MAX), tempfile::tempdir().expect("a folder"));
-        let path = dir.path().join("journal");
-        let file = disk.open_files.add(File::create_new(&path).expect("created"), &path, true);
-        let is_direct = file.write_directly().is_ok();
-        assert!(!(is_direct && flowstone_platform::IS_PORTABLE));
-        let _others = unflushed_files(&disk, dir.path());
-        assert!(lock(&file.descriptor).file.is_none());
-        let mut block = Blocks::new(DIRECT_BLOCK_BYTES, |block| block.extend(b"entry"));
-        file.write_at(block.bytes(), 0).and_then(|()| file.sync_data()).expect("written");
-        let flags = rustix::fs::fcntl_getfl(&*file.file().expect("open")).expect("open");
-        assert_eq!(flags.contains(rustix::fs::OFlags::DIRECT), is_direct);
-        assert_eq!(std::fs::read(&path).expect("read"), block.bytes());
     }
 
     #[test]

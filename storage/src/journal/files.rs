@@ -25,24 +25,11 @@ use crate::testing::injected_bugs::{Bug, is_injected};
 pub(super) const FILES_MAX: usize = 8;
 /// The segments of a file are flushed once this many times its size has been written since its last entry.
 const FLUSHED_AFTER_FILES: u64 = 3;
-/// Direct writes fill a file with padding, and each use of a file may cost a flush of every segment in it. They pay
-/// only while the file has this many blocks for each of those segments.
-const BLOCKS_PER_SEGMENT_MIN: u64 = 8;
-
-/// A file that can be written.
-#[derive(Clone, Debug)]
-pub(super) struct OpenFile {
-    pub(super) handle: Arc<dyn DiskFile>,
-    /// Size of the blocks in which it is written directly; `None` if it is written through the page cache.
-    pub(super) block_bytes: Option<u64>,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Files {
     /// Size of a file; 0 if the journal is not in use.
     file_bytes: u64,
-    /// Whether new files are to be written directly. If not, those that are get no further use.
-    is_direct: bool,
     /// The files with entries, oldest first.
     used: Vec<UsedFile>,
     free: Vec<FreeFile>,
@@ -59,7 +46,7 @@ pub(super) struct Files {
 #[derive(Debug)]
 struct FreeFile {
     number: u64,
-    file: OpenFile,
+    file: Arc<dyn DiskFile>,
     is_new: bool,
 }
 
@@ -67,7 +54,7 @@ struct FreeFile {
 struct UsedFile {
     number: u64,
     /// `None` if the file must not be written again.
-    file: Option<OpenFile>,
+    file: Option<Arc<dyn DiskFile>>,
     /// Value of `Files::progress` when the file was last written, or found full.
     written_at: u64,
     is_current: bool,
@@ -105,7 +92,7 @@ impl Need {
 #[derive(Debug)]
 pub(super) struct Room {
     pub(super) number: u64,
-    pub(super) file: OpenFile,
+    pub(super) file: Arc<dyn DiskFile>,
     pub(super) position: u64,
     pub(super) bytes: u64,
     /// Whether another flush was running when this room was claimed.
@@ -127,22 +114,6 @@ impl Files {
 
     pub(super) fn file_bytes(&self) -> u64 {
         self.file_bytes
-    }
-
-    pub(super) fn set_direct(&mut self, is_direct: bool) {
-        self.is_direct = is_direct;
-    }
-
-    pub(super) fn is_direct(&self) -> bool {
-        self.is_direct
-    }
-
-    /// Ends direct writes if the file of `room` has entries of too many segments for them. Returns whether that is news.
-    pub(super) fn end_direct_if_costly(&mut self, room: &Room) -> bool {
-        let Some(block_bytes) = room.file.block_bytes.filter(|_| self.is_direct) else { return false };
-        let segments = self.used.iter().find(|file| file.number == room.number).map_or(0, |file| file.segments);
-        self.is_direct = segments as u64 * BLOCKS_PER_SEGMENT_MIN <= self.file_bytes / block_bytes;
-        !self.is_direct
     }
 
     pub(super) fn entry_bytes_max(&self) -> u64 {
@@ -183,7 +154,7 @@ impl Files {
         }
         let claimed = self.used.iter_mut().find(|file| is_idle(file)).expect("there is an idle file");
         claimed.is_claimed = true;
-        let file = claimed.file.clone().expect("a current file can be written");
+        let file = Arc::clone(claimed.file.as_ref().expect("a current file can be written"));
         Ok(Room { number: claimed.number, file, position: claimed.end, bytes: self.file_bytes - claimed.end, overlaps })
     }
 
@@ -237,7 +208,7 @@ impl Files {
         self.next_number - 1
     }
 
-    pub(super) fn add_new(&mut self, number: u64, file: OpenFile) {
+    pub(super) fn add_new(&mut self, number: u64, file: Arc<dyn DiskFile>) {
         self.free.push(FreeFile { number, file, is_new: true });
     }
 
@@ -323,8 +294,8 @@ impl Files {
 
     /// Returns the files that may be written, with their numbers.
     pub(super) fn writable(&self) -> Vec<(u64, Arc<dyn DiskFile>)> {
-        let used = self.used.iter().filter_map(|used| Some((used.number, Arc::clone(&used.file.as_ref()?.handle))));
-        used.chain(self.free.iter().map(|free| (free.number, Arc::clone(&free.file.handle)))).collect()
+        let used = self.used.iter().filter_map(|used| Some((used.number, used.file.clone()?)));
+        used.chain(self.free.iter().map(|free| (free.number, Arc::clone(&free.file)))).collect()
     }
 
     /// Ends the use of the files that wait for entries.
@@ -357,7 +328,7 @@ impl Files {
     fn free_unneeded(&mut self) {
         for UsedFile { number, file, .. } in self.used.extract_if(.., |file| !file.is_current && file.needs.is_empty())
         {
-            match file.filter(|file| self.is_direct || file.block_bytes.is_none()) {
+            match file {
                 Some(file) => self.free.push(FreeFile { number, file, is_new: false }),
                 None => self.spoiled.push(number),
             }

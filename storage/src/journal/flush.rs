@@ -2,19 +2,9 @@
 //!
 //! Flushes that overlap use different files. The system flushes a file as a whole, so they would otherwise wait for
 //! each other's pages, and one could receive the write error of another.
-//!
-//! A direct write is padded to whole blocks, and the next one begins a new block. So a crash that tears it cannot reach
-//! an entry that was acknowledged:
-//!
-//! ```text
-//! | block          | block          | block          |
-//! | a1 b1 0 0 0 0  | a2 c1 ......... b2 0 0 0 0 0 0  |
-//!   first flush      second flush
-//! ```
 
 use super::files::{NoRoom, Room};
 use super::{Append, Journal};
-use crate::disk::blocks::Blocks;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
 /// Room for the entries of one flush. No other flush uses its file until [`Journal::write`] has returned.
@@ -46,13 +36,10 @@ impl Journal {
     /// segments must be flushed.
     pub(crate) fn write<'a>(&self, claim: Claim, appends: impl Iterator<Item = &'a Append> + Clone) -> bool {
         let Claim { room, count, bytes } = claim;
-        let padded = bytes.next_multiple_of(room.file.block_bytes.unwrap_or(1));
-        let mut blocks = Blocks::new(padded as usize, |buffer| {
-            let start = buffer.len();
-            appends.clone().for_each(|append| append.entry().encode(buffer));
-            assert_eq!((buffer.len() - start) as u64, bytes, "the room was claimed for other entries");
-        });
-        let flushed = room.file.handle.write_and_sync_first(blocks.bytes(), room.position);
+        let mut entries = Vec::with_capacity(bytes as usize);
+        appends.clone().for_each(|append| append.entry().encode(&mut entries));
+        assert_eq!(entries.len() as u64, bytes, "the room was claimed for other entries");
+        let flushed = room.file.write_at(&entries, room.position).and_then(|()| room.file.sync_data_first());
         let mut state = self.state();
         if !state.files.is_current(room.number) {
             // A renewal has retired the file meanwhile, and may have removed it.
@@ -70,17 +57,10 @@ impl Journal {
             );
             return false;
         }
-        state.files.written(&room, padded, appends.map(|append| (&append.segment, append.entry().end())));
+        state.files.written(&room, bytes, appends.map(|append| (&append.segment, append.entry().end())));
         state.metrics.flushes += 1;
         state.metrics.overlaps += u64::from(room.overlaps);
         state.metrics.entries += count as u64;
-        if state.files.end_direct_if_costly(&room) {
-            drop(state);
-            tracing::info!(
-                "the journal is written through the page cache from its next files on: with so many busy partitions, \
-                 the padding of direct writes would cause more flushes"
-            );
-        }
         true
     }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::files::{FILES_MAX, OpenFile};
+use super::files::FILES_MAX;
 use super::segment::JournaledSegment;
 use super::{Journal, State, lock};
 use crate::disk::{DiskFile, OpenMode};
@@ -47,8 +47,7 @@ impl State {
 impl Journal {
     /// Returns whether the caller must run [`Self::keep_up`]. Ask after flushes of logs. Does not wait for the disk.
     pub fn begin_upkeep(&self) -> bool {
-        // Every shard asks in every round with a flush. Work is due well before it is needed, so the next may find it.
-        let Ok(mut state) = self.state.try_lock() else { return false };
+        let mut state = self.state();
         if state.is_upkeep_running {
             return false;
         }
@@ -116,7 +115,7 @@ impl Journal {
 
     /// Creates a durable file of zeros, because overwriting is flushed faster than appending. Returns `None` if the
     /// disk has little space: the journal must not be what fills it.
-    fn create_file(&self, number: u64) -> io::Result<Option<OpenFile>> {
+    fn create_file(&self, number: u64) -> io::Result<Option<Arc<dyn DiskFile>>> {
         let (bytes, kept_free) = {
             let state = self.state();
             (state.files.file_bytes(), state.admission.headroom_bytes())
@@ -136,21 +135,6 @@ impl Journal {
                 self.disk.sync_dir(&self.root)?;
             }
         }
-        Ok(Some(OpenFile { block_bytes: self.make_direct(&*file), handle: file }))
-    }
-
-    /// Has a new file written directly, if that is wanted and possible. Returns the size of its blocks.
-    fn make_direct(&self, file: &dyn DiskFile) -> Option<u64> {
-        if !self.state().files.is_direct() {
-            return None;
-        }
-        let refused = |error: &io::Error| {
-            self.state().files.set_direct(false);
-            tracing::info!(
-                path = %self.dir().display(), reason = %error,
-                "the journal is written through the page cache, as direct writes are not possible here"
-            );
-        };
-        file.write_directly().inspect_err(refused).ok()
+        Ok(Some(file))
     }
 }

@@ -3,7 +3,6 @@
 //! Each file has two images: what programs see (the page cache), and what would survive a power failure. A flush copies
 //! the cached image to the durable one. A power failure has these effects:
 //! - Every 512-byte sector written since the last flush is kept or lost at random.
-//! - A sector that was [written directly](DiskFile::write_directly) may also be torn: it then has neither content.
 //! - If a file's length changed since the last flush, the file gets the old length, the new length or one in between.
 //! - Every change of a directory since its last flush is kept or lost.
 //!
@@ -25,7 +24,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use flowstone_random::Random;
 
-use crate::disk::blocks::DIRECT_BLOCK_BYTES;
 use crate::disk::{DirLock, Disk, DiskFile, FileSystem, OpenMode};
 
 /// Size of a disk sector in bytes. A sector is written as a whole or not at all.
@@ -125,7 +123,6 @@ struct DiskState {
     crashed: bool,
     bytes_max: Option<u64>,
     is_copy_on_write: bool,
-    refuses_direct_writes: bool,
     /// Pending injected faults: the kind of operation to fail, and how many of that kind succeed first.
     faults: Vec<(Operation, u64)>,
     /// Unreadable byte ranges of files, each with the file's inode number. Reading them fails with EIO.
@@ -193,8 +190,6 @@ struct File {
     operation: u64,
     /// Number of bytes, from the start of the simulated file, for which disk space is allocated.
     allocated: u64,
-    /// Whether its writes go past the page cache, until the process ends.
-    is_direct: bool,
 }
 
 impl File {
@@ -272,9 +267,6 @@ impl File {
                 self.sector_to(&mut image, sector);
                 kept += 1;
             } else {
-                if self.is_direct && random.below(2) == 0 {
-                    image.iter_mut().skip(sector as usize * SECTOR_BYTES).take(SECTOR_BYTES).for_each(|it| *it = !*it);
-                }
                 lost += 1;
             }
         }
@@ -303,7 +295,6 @@ impl SimDisk {
                 crashed: false,
                 bytes_max: None,
                 is_copy_on_write: false,
-                refuses_direct_writes: false,
                 faults: Vec::new(),
                 unreadable: Vec::new(),
                 cold: false,
@@ -372,7 +363,6 @@ impl SimDisk {
             state.lose_power();
         }
         state.drop_nameless();
-        state.files.values_mut().for_each(|file| file.is_direct = false);
         state.life += 1;
         state.crashed = false;
         state.crash_in = None;
@@ -409,11 +399,6 @@ impl SimDisk {
     /// can run out of space while it still reports some.
     pub fn set_copy_on_write(&self, is_copy_on_write: bool) {
         self.lock().is_copy_on_write = is_copy_on_write;
-    }
-
-    /// Makes [`DiskFile::write_directly`] fail from now on.
-    pub fn refuse_direct_writes(&self) {
-        self.lock().refuses_direct_writes = true;
     }
 
     /// Returns the total size of all files, including allocated space.
@@ -910,14 +895,6 @@ impl DiskState {
 impl DiskFile for SimFile {
     fn write_vectored_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         let mut state = self.writable()?;
-        let is_aligned = |part: &IoSlice<'_>| {
-            part.len().is_multiple_of(SECTOR_BYTES) && part.as_ptr().addr().is_multiple_of(DIRECT_BLOCK_BYTES)
-        };
-        assert!(
-            !state.file_mut(self.number).is_direct
-                || (position.is_multiple_of(SECTOR_BYTES as u64) && parts.iter().all(is_aligned)),
-            "a direct write at {position} is not aligned"
-        );
         let is_last = state.change()?;
         let mut bytes = Vec::with_capacity(parts.iter().map(|part| part.len()).sum());
         parts.iter().for_each(|part| bytes.extend_from_slice(part));
@@ -944,15 +921,6 @@ impl DiskFile for SimFile {
         }
         state.file_mut(self.number).write(&bytes, position);
         Ok(())
-    }
-
-    fn write_directly(&self) -> io::Result<u64> {
-        let mut state = self.writable()?;
-        if state.refuses_direct_writes {
-            return Err(system_error(rustix::io::Errno::INVAL));
-        }
-        state.file_mut(self.number).is_direct = true;
-        Ok(SECTOR_BYTES as u64)
     }
 
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {

@@ -34,12 +34,8 @@ pub(crate) fn tp(number: usize) -> TopicPartition {
 }
 
 fn open_data(disk: Arc<dyn Disk>, root: &Path) -> DataDir {
-    open_data_with(disk, root, false)
-}
-
-fn open_data_with(disk: Arc<dyn Disk>, root: &Path, writes_directly: bool) -> DataDir {
     let data = DataDir::open_or_create(disk, root, DirectoryId::new(1), 1).expect("a data directory");
-    data.enable_journal(JournalConfig { bytes_max: JOURNAL_BYTES, seed: 7, writes_directly });
+    data.enable_journal(JournalConfig { bytes_max: JOURNAL_BYTES, seed: 7 });
     data
 }
 
@@ -76,17 +72,6 @@ impl Writers {
 
     fn simulated(disk: &SimDisk, count: usize) -> Self {
         Self::new(disk.shared(), Path::new(ROOT), count, gates::JOURNAL.level())
-    }
-
-    fn direct(disk: Arc<dyn Disk>, root: &Path, count: usize) -> Self {
-        Self::on(open_data_with(disk, root, true), count, gates::JOURNAL.level())
-    }
-
-    /// Returns whether a flush of one small record takes a whole block of the journal.
-    fn pads(&mut self) -> bool {
-        let (before, group) = (self.data.journal().metrics().used_bytes, self.begin(0));
-        self.end(0, group).expect("flushed");
-        self.data.journal().metrics().used_bytes - before >= 512
     }
 
     /// Appends a record of `bytes` to a log, and returns its flush.
@@ -350,52 +335,6 @@ fn real_segments_get_back_what_only_the_journal_had() {
         assert_eq!(open_log(&data, number, last).expect("nothing is lost").last_index(), last);
     }
     assert_eq!(std::fs::read_dir(root.path().join("journal")).expect("the folder").count(), 0);
-}
-
-#[test]
-fn real_segments_get_back_what_was_written_directly() {
-    let root = tempfile::tempdir().expect("a folder");
-    let last = Writers::direct(Arc::new(RealDisk::default()), root.path(), 10).lose_rounds(30);
-    let data = open_data(Arc::new(RealDisk::default()), root.path());
-    (0..10).for_each(|number| assert_eq!(open_log(&data, number, last).expect("nothing is lost").last_index(), last));
-}
-
-#[test]
-fn torn_direct_write_spares_the_acknowledged_entries() {
-    for seed in 0..30 {
-        let disk = SimDisk::new(seed);
-        let mut writers = Writers::direct(disk.shared(), Path::new(ROOT), 3);
-        assert!(writers.pads());
-        let (acknowledged, torn) = (writers.logs[0].last_index(), writers.begin(1));
-        // The write succeeds, and the power fails during its flush.
-        disk.crash_after(1);
-        assert!(torn.run().is_err());
-        drop(writers);
-        disk.restart(Crash::Power);
-        let data = open_data(disk.shared(), Path::new(ROOT));
-        assert_eq!(open_log(&data, 0, acknowledged).expect("complete").last_index(), acknowledged);
-    }
-}
-
-#[test]
-fn journal_uses_the_page_cache_if_direct_writes_are_refused_or_turned_off() {
-    let disk = SimDisk::new(1);
-    disk.refuse_direct_writes();
-    assert!(!Writers::direct(disk.shared(), Path::new(ROOT), 3).pads());
-    assert!(!Writers::simulated(&SimDisk::new(1), 3).pads());
-}
-
-#[test]
-fn direct_writes_go_on_in_reused_files_unless_too_many_logs_share_them() {
-    // A file has 1 024 blocks.
-    for (logs, stays_direct) in [(128, true), (129, false)] {
-        let mut writers = Writers::direct(SimDisk::new(1).shared(), Path::new(ROOT), logs);
-        for _ in 0..60 {
-            assert_eq!(writers.round(1_000), logs);
-        }
-        assert!(writers.data.journal().metrics().reuses > 5);
-        assert_eq!(writers.pads(), stays_direct, "{logs} logs");
-    }
 }
 
 #[test]

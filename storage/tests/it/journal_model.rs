@@ -182,9 +182,7 @@ impl Run {
         let faults = self.disk.counts().faults;
         match DataDir::open_or_create(self.disk.shared(), Path::new(ROOT), DirectoryId::new(1), 1) {
             Ok(data) => {
-                let seed: u64 = self.random.random();
-                let writes_directly = seed.is_multiple_of(2);
-                data.enable_journal(JournalConfig { bytes_max: self.journal_bytes, seed, writes_directly });
+                data.enable_journal(JournalConfig { bytes_max: self.journal_bytes, seed: self.random.random() });
                 data.journal().set_slow(self.random.random_ratio(3, 4));
                 self.data = Some(data);
                 self.calm = self.random.random_range(0..600);

@@ -32,7 +32,7 @@ fn at(dir: Option<&str>, start: u64) -> JournalLocation {
 
 fn open_at(disk: Arc<dyn Disk>, root: &Path, id: u128, location: &JournalLocation) -> Result<DataDir, DataDirError> {
     let data = DataDir::open_with_journal(disk, root, DirectoryId::new(id), 1, location)?;
-    data.enable_journal(JournalConfig { bytes_max: JOURNAL_BYTES, seed: location.random, writes_directly: true });
+    data.enable_journal(JournalConfig { bytes_max: JOURNAL_BYTES, seed: location.random });
     Ok(data)
 }
 

@@ -251,8 +251,6 @@ impl SimBroker {
             journal: JournalConfig {
                 bytes_max: plan.journal_bytes,
                 seed: mix(mix(plan.seed ^ index as u64) ^ self.life),
-                // Smaller files have too few blocks for it.
-                writes_directly: plan.journal_bytes >= 256 << 10,
             },
             feature_level: plan.feature_level,
             boot_id: format!("boot {}", self.boots),

@@ -5,7 +5,7 @@ use std::io::{self, IoSliceMut};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use rustix::fs::{Advice, FallocateFlags, MemfdFlags, OFlags, fcntl_getfl, fcntl_setfl};
+use rustix::fs::{FallocateFlags, MemfdFlags, OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
 /// Magic numbers of ext4, XFS and Btrfs. Others, such as FUSE, may ignore `syncfs`.
@@ -58,25 +58,6 @@ pub fn is_copy_on_write(file: &File) -> bool {
 pub fn skip_access_times(file: &File) {
     // Only the file's owner may do this.
     let _ = fcntl_getfl(file).and_then(|flags| fcntl_setfl(file, flags | OFlags::NOATIME));
-}
-
-/// Makes the writes through `file` go past the page cache, and drops the file's flushed pages from it. `block` is memory
-/// with the alignment and the size that those writes will have. Changes nothing if the file system refuses that.
-pub fn write_directly(file: &File, block: &mut [u8]) -> io::Result<()> {
-    // Such a file system allocates for each write, and some only pretend to leave the cache out.
-    if is_copy_on_write(file) {
-        return Err(io::Error::new(io::ErrorKind::Unsupported, "the file system copies on write"));
-    }
-    let flags = fcntl_getfl(file)?;
-    fcntl_setfl(file, flags | OFlags::DIRECT)?;
-    // Only an attempt shows on every kernel whether the alignment is enough.
-    if let Err(error) = retry_on_intr(|| rustix::io::pread(file, &mut *block, 0)) {
-        fcntl_setfl(file, flags)?;
-        return Err(error.into());
-    }
-    // Otherwise each write drops its own pages, which only takes longer.
-    let _ = rustix::fs::fadvise(file, 0, None, Advice::DontNeed);
-    Ok(())
 }
 
 /// Returns whether [`sync_file_system`] is as reliable as flushing each file.

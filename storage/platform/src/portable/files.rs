@@ -27,11 +27,6 @@ pub fn is_copy_on_write(_file: &File) -> bool {
 /// Does nothing: access times are an option of the mount.
 pub fn skip_access_times(_file: &File) {}
 
-/// Fails, so the caller writes through the page cache.
-pub fn write_directly(_file: &File, _block: &mut [u8]) -> io::Result<()> {
-    Err(io::Error::new(io::ErrorKind::Unsupported, "only Linux has direct writes"))
-}
-
 /// Returns false, so the caller flushes each file. `sync` may return early, and reports no errors.
 pub fn can_sync_file_system(_dir: &File) -> bool {
     false
