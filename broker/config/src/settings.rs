@@ -82,8 +82,8 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     /// Rack or other failure domain of the broker; may be empty.
     pub rack: String,
-    /// Number of threads that serve connections; 0 stands for half of the machine's cores. Whoever creates the broker's
-    /// runtime applies it.
+    /// Number of threads that serve connections; 0 stands for half of the machine's cores. The broker does not create
+    /// its runtime, so the program that starts it must apply this number.
     pub socket_threads: usize,
 }
 

@@ -95,23 +95,23 @@ impl SharedFile {
             return state.file.append(unwritten).and_then(|()| state.flush_here()).map_err(|error| error.to_string());
         }
         let open = || HardStateFile::open(Arc::clone(disk), dir, self.number).map_err(|it: OpenError| it.to_string());
-        let (mut anew, _, rot) = open()?;
+        let (mut reopened, _, rot) = open()?;
         if rot.is_some() {
             // The latest states are all in memory.
             let states = state.file.states().collect();
             HardStateFile::replace(disk, dir, self.number, &states).map_err(|error| error.to_string())?;
-            anew = open()?.0;
+            reopened = open()?.0;
         }
-        let stored: Vec<_> = anew.states().map(|(replica, _)| replica).collect();
+        let stored: Vec<_> = reopened.states().map(|(replica, _)| replica).collect();
         for replica in stored.into_iter().filter(|&replica| state.file.state(replica).is_none()) {
-            anew.forget(replica);
+            reopened.forget(replica);
         }
         // The file may contain older states than the memory. Sorted, so that the same states give the same bytes.
         let mut known: Vec<_> = state.file.states().collect();
         known.sort_unstable_by_key(|(replica, _)| *replica);
         known.extend(unwritten);
-        anew.append(&known).and_then(|()| anew.flush()).map_err(|error| error.to_string())?;
-        state.file = anew;
+        reopened.append(&known).and_then(|()| reopened.flush()).map_err(|error| error.to_string())?;
+        state.file = reopened;
         state.note_all_durable();
         Ok(())
     }

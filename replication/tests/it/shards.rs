@@ -194,7 +194,7 @@ fn each_waiting_reader_gets_small_new_records_once_without_a_read() {
     let stored = Some(format!("{stored:?}"));
     assert_eq!(taken.map(|answer| answer.map(|it| format!("{it:?}"))), [stored.clone(), stored, None]);
 
-    assert!(handle.new_records(&write(0, 100)).is_none(), "nobody has waited");
+    assert!(handle.new_records(&write(0, 100)).is_none(), "no reader has waited");
     let abandoned = handle.awaits_records(handle.status());
     assert!(handle.new_records(&write(0, 100)).is_some());
     assert!(handle.new_records(&write(0, 100)).is_none(), "a reader counts only until it is woken");

@@ -198,7 +198,7 @@ impl Priority {
             }
             state.at_window.insert(number, thread::current());
             drop(state);
-            // Nobody tells when the small flushes have stopped.
+            // No event marks the end of the small flushes, so the thread wakes by itself to check for it.
             thread::park_timeout(PAUSE_MAX.min(READ_WAIT_MAX - (now - began)));
             (state, now) = (self.lock(), Instant::now());
         };

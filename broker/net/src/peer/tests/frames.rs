@@ -182,6 +182,7 @@ async fn appends_take_as_many_links_as_both_brokers_can_use_and_stay_in_order() 
             // Small messages are written at once, and must not overtake the large ones in the queue.
             let bytes = if number % 10 == 3 { 200_000 } else { 100 };
             one.send(&two, (0..6).map(|partition| numbered(partition, number, bytes)).collect());
+            // The pauses let queues run empty, so that both ways of sending are used. No assertion depends on them.
             if number % 20 == 0 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
