@@ -74,6 +74,21 @@ for (const [look, options] of Object.entries({ wide: {}, 'narrow and dark': { na
   });
 }
 
+test('a heading keeps the focus if its text arrives before the first frame of the page', async ({ open }) => {
+  const page = await open('#/manual');
+  await page.locator('article').waitFor();
+  await page.evaluate((address) => {
+    const { promise: hasArrived, resolve } = Promise.withResolvers();
+    const [nextFrame, read] = [requestAnimationFrame, Response.prototype.text];
+    globalThis.requestAnimationFrame = (draw) => hasArrived.then(() => nextFrame(draw));
+    Response.prototype.text = function text() {
+      return read.call(this).finally(() => this.url.includes('/manual/pages/') && resolve());
+    };
+    location.hash = address;
+  }, manualHref('operate/console', 'records'));
+  await arrivedAt(page, 'Records');
+});
+
 test('the contents list the pages and the sections of the open one, and each page leads to the next', async ({ cluster, open }) => {
   const [start, second] = await fromManual(cluster, 'contents');
   const page = await open('#/topics');

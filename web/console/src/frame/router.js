@@ -41,8 +41,7 @@ export class Router {
       reportError(error);
       content = broken(error);
     }
-    // The focus begins in the page: screen readers announce it, and Tab does not pass the navigation again.
-    return h('main', { key: this.#visits, tabindex: -1, ref: (main) => main.focus({ preventScroll: true }) }, content);
+    return h('main', { key: this.#visits, tabindex: -1, ref: beginFocusIn }, content);
   }
 
   async #open() {
@@ -76,6 +75,15 @@ export class Router {
     this.#view = opening;
     this.page = undefined;
   }
+}
+
+/**
+ * The focus begins in the page: screen readers announce it, and Tab does not pass the navigation again. A page whose data
+ * has arrived before its first frame may have placed the focus already.
+ * @param {HTMLElement} main
+ */
+function beginFocusIn(main) {
+  if (!main.contains(document.activeElement)) main.focus({ preventScroll: true });
 }
 
 /** Puts `notice` below a page's header, its tabs and what is wrong. @param {Child} content @param {Child} notice */
