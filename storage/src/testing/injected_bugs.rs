@@ -330,9 +330,31 @@ pub enum Bug {
     DropOwedMarkers,
     /// Injected bug: a producer's later batches and markers do not wait for those that it owes to a partition.
     OvertakeOwedMarkers,
+    /// Injected bug: a follower accepts a reference although it no longer has the parcel's bytes.
+    AcceptLostReference,
+    /// Injected bug: a loader decrypts the sections of a parcel without checking their seals.
+    TrustUnsealed,
+    /// Injected bug: a broker names its parcels by a counter.
+    CountParcelNames,
+    /// Injected bug: a batch that needs no parcel overtakes earlier batches that wait for theirs.
+    OvertakeParcel,
+    /// Injected bug: a leader sends a reference each time that it sends a batch, and never the bytes.
+    RepeatReference,
+    /// Injected bug: batches wait for their parcel without a deadline.
+    NoParcelDeadline,
 }
 
 impl Bug {
+    /// The bugs that break a rule of parcels. The simulator's runs with parcels must find them.
+    pub const OF_PARCELS: [Self; 6] = [
+        Self::AcceptLostReference,
+        Self::TrustUnsealed,
+        Self::CountParcelNames,
+        Self::OvertakeParcel,
+        Self::RepeatReference,
+        Self::NoParcelDeadline,
+    ];
+
     /// The bugs that let a wrong clock decide. The simulator's runs with wrong clocks must find them.
     pub const OF_CLOCKS: [Self; 2] = [Self::DeleteByOwnClock, Self::RestartEndsClockWait];
 
