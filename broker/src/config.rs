@@ -4,8 +4,8 @@ pub use flowstone_broker_config::{
     Addresses, ArchiveConfig, ClusterConfig, Config, ConfigError, ConnectionLimit, ConnectionLimits, Explained,
     GroupConfig, HistoryConfig, HttpConfig, KEYS, KafkaAddress, KafkaConfig, Key, KeyIndexConfig, LimitSource,
     LimitsConfig, ListenerLimits, LocalSocket, LogConfig, LogFormat, Machine, Network, NodeConfig, OidcConfig, Origin,
-    ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TlsMode, TransactionConfig, UpgradeConfig, WebAddress,
-    data_dir_warning, expand_home, resolve_data_dir,
+    ParcelsConfig, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TlsMode, TransactionConfig, UpgradeConfig,
+    WebAddress, data_dir_warning, expand_home, resolve_data_dir,
 };
 
 /// Returns the resources that a broker with `config` would find if this process started it. See [`Config::fit_to`].

@@ -89,6 +89,7 @@ impl Config {
         self.check_tls()?;
         self.check_oidc()?;
         self.check_archive()?;
+        self.check_parcels()?;
         let topics = TopicConfig::resolve(&self.topic, &TopicOverrides::new())
             .and_then(|topics| topics.check(1, self.batch_bytes_max()));
         topics.map_err(|error| ConfigError::Conflict(format!("section [topic]: {}", error.message)))

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::archive::ArchiveConfig;
 use super::check_security::is_off_loopback;
 use super::http::WebAddress;
 use super::origin::ConfigError;
@@ -23,50 +24,55 @@ impl Config {
             let text = "topic.remote.storage.enable cannot be set in a broker's file; run `flowstone archive enable`";
             return conflict(text.to_owned());
         }
-        if !archive.is_bucket() {
-            return self.check_without_bucket();
+        self.check_store("archive", archive)
+    }
+
+    /// Checks the keys of `section` that name a bucket or a directory.
+    pub(super) fn check_store(&self, section: &str, store: &ArchiveConfig) -> Result<(), ConfigError> {
+        if !store.is_bucket() {
+            return self.check_without_bucket(section, store);
         }
-        if archive.credentials.is_empty() {
-            return conflict(format!(
-                "archive.credentials is not set, but the bucket {} needs it; name a file with the keys, or write \
+        if store.credentials.is_empty() {
+            return Err(ConfigError::Conflict(format!(
+                "{section}.credentials is not set, but the bucket {} needs it; name a file with the keys, or write \
                  `environment`, or `platform` for the identity that the cloud gives this machine",
-                archive.url
-            ));
+                store.url
+            )));
         }
-        let is_plain = archive.endpoint.starts_with("http://") && !self.security.insecure;
-        if is_plain && archive.endpoint.parse::<WebAddress>().is_ok_and(|url| is_off_loopback(url.host())) {
-            return conflict(format!(
-                "archive.endpoint = `{}` would send records unencrypted to another machine; use https://, or set \
+        let is_plain = store.endpoint.starts_with("http://") && !self.security.insecure;
+        if is_plain && store.endpoint.parse::<WebAddress>().is_ok_and(|url| is_off_loopback(url.host())) {
+            let sent = if section == "archive" { "records" } else { "signed requests" };
+            return Err(ConfigError::Conflict(format!(
+                "{section}.endpoint = `{}` would send {sent} unencrypted to another machine; use https://, or set \
                  security.insecure = true",
-                archive.endpoint
-            ));
+                store.endpoint
+            )));
         }
         Ok(())
     }
 
-    fn check_without_bucket(&self) -> Result<(), ConfigError> {
-        let archive = &self.archive;
+    fn check_without_bucket(&self, section: &str, store: &ArchiveConfig) -> Result<(), ConfigError> {
         let for_buckets = [
-            ("endpoint", archive.endpoint.is_empty()),
-            ("region", archive.region.is_empty()),
-            ("virtual_hosted", !archive.virtual_hosted),
-            ("kms_key", archive.kms_key.is_empty()),
-            ("ca", archive.ca.as_os_str().is_empty()),
-            ("credentials", archive.credentials.is_empty()),
+            ("endpoint", store.endpoint.is_empty()),
+            ("region", store.region.is_empty()),
+            ("virtual_hosted", !store.virtual_hosted),
+            ("kms_key", store.kms_key.is_empty()),
+            ("ca", store.ca.as_os_str().is_empty()),
+            ("credentials", store.credentials.is_empty()),
         ];
         if let Some((key, _)) = for_buckets.iter().find(|(_, is_empty)| !is_empty) {
             return Err(ConfigError::Conflict(format!(
-                "archive.{key} is set, but archive.url names no bucket; write it as s3://BUCKET/PREFIX, gs://… or \
-                 az://…, or remove archive.{key}"
+                "{section}.{key} is set, but {section}.url names no bucket; write it as s3://BUCKET/PREFIX, gs://… or \
+                 az://…, or remove {section}.{key}"
             )));
         }
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        match archive.directory() {
+        match store.directory() {
             Some(directory) if absolute(directory).starts_with(absolute(&self.node.data_dir)) => {
                 Err(ConfigError::Conflict(format!(
-                    "archive.url = `{}` is inside node.data_dir, and would be lost with it; choose a directory on \
+                    "{section}.url = `{}` is inside node.data_dir, and would be lost with it; choose a directory on \
                      another disk, which all brokers share",
-                    archive.url
+                    store.url
                 )))
             }
             _ => Ok(()),

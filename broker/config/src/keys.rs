@@ -7,6 +7,7 @@ use flowstone_coordination::config::units::{parse_bytes, parse_duration};
 use super::archive::{archive_url, credentials, endpoint};
 use super::http::{http_addresses, list, origins, registry_url, scopes};
 use super::kafka_addresses::{listened, shown as shown_addresses, told};
+use super::parcels::parcels_url;
 use super::settings::Config;
 use super::values::{
     address, addresses, advertised, assignor, broker_id, certificate_field, choice, connections, decompressed_size,
@@ -521,6 +522,70 @@ pub const KEYS: &[Key] = &[
          `platform`, the identity that the cloud gives this machine."
     ),
     key!(
+        "parcels.url",
+        since = "0.5.0",
+        "",
+        parcels.store.url,
+        parcels_url,
+        shown,
+        "Where [parcels](../operate/zones.md) go, the same on all brokers, written as `archive.url`. It needs a bucket \
+         or a directory of its own."
+    ),
+    key!(
+        "parcels.endpoint",
+        since = "0.5.0",
+        "",
+        parcels.store.endpoint,
+        endpoint,
+        shown,
+        "As `archive.endpoint`, for the bucket of parcels."
+    ),
+    key!(
+        "parcels.region",
+        since = "0.5.0",
+        "",
+        parcels.store.region,
+        text,
+        shown,
+        "As `archive.region`, for the bucket of parcels."
+    ),
+    key!(
+        "parcels.virtual_hosted",
+        since = "0.5.0",
+        "false",
+        parcels.store.virtual_hosted,
+        parsed,
+        shown,
+        "As `archive.virtual_hosted`, for the bucket of parcels."
+    ),
+    key!(
+        "parcels.kms_key",
+        since = "0.5.0",
+        "",
+        parcels.store.kms_key,
+        text,
+        shown,
+        "As `archive.kms_key`. Parcels are encrypted anyway, and KMS charges for each one."
+    ),
+    key!(
+        "parcels.ca",
+        since = "0.5.0",
+        "",
+        parcels.store.ca,
+        optional_path,
+        shown_path,
+        "As `archive.ca`, for the bucket of parcels."
+    ),
+    key!(
+        "parcels.credentials",
+        since = "0.5.0",
+        "",
+        parcels.store.credentials,
+        credentials,
+        shown,
+        "As `archive.credentials`, for the bucket of parcels."
+    ),
+    key!(
         "storage.shards",
         "0",
         storage.shards,
@@ -731,6 +796,16 @@ pub const KEYS: &[Key] = &[
         parse_bytes,
         size_u64,
         "Highest rate at which this broker uploads to the archive; 0: no limit."
+    ),
+    key!(
+        "limits.parcel_bytes",
+        since = "0.5.0",
+        "256 MiB",
+        parcels.memory_bytes,
+        size,
+        size_usize,
+        "Memory for parcels: half for this broker's own, half for those that it loads. When it is used up, batches \
+         go directly. At least 1 MiB."
     ),
     key!(
         "limits.streams_per_connection",

@@ -19,6 +19,7 @@ mod kafka_addresses;
 mod keys;
 mod machine;
 mod origin;
+mod parcels;
 mod paths;
 mod settings;
 mod sources;
@@ -37,6 +38,7 @@ pub use self::http::{HttpConfig, Network, WebAddress};
 pub use self::keys::{KEYS, Key};
 pub use self::machine::Machine;
 pub use self::origin::{ConfigError, Explained, Origin};
+pub use self::parcels::ParcelsConfig;
 pub use self::paths::{data_dir_warning, expand_home, resolve_data_dir};
 pub use self::settings::{
     Addresses, ClusterConfig, Config, GroupConfig, HistoryConfig, KafkaAddress, KafkaConfig, KeyIndexConfig,

@@ -14,6 +14,7 @@ use super::archive::ArchiveConfig;
 use super::http::HttpConfig;
 use super::machine::Machine;
 use super::origin::Origin;
+use super::parcels::ParcelsConfig;
 
 /// Configuration of a broker. [`Config::load`] and [`Config::dev`] create it. A program that embeds a broker may then
 /// change the fields. The broker checks them again when it starts.
@@ -36,6 +37,8 @@ pub struct Config {
     pub history: HistoryConfig,
     /// Section `[archive]`, plus related limits: where backups and old records go.
     pub archive: ArchiveConfig,
+    /// Section `[parcels]`, plus its limit: the bucket through which batches reach other racks.
+    pub parcels: ParcelsConfig,
     /// Settings of the indexes of topics with `flowstone.key.index=true`.
     pub key_index: KeyIndexConfig,
     /// Settings that all queues share.

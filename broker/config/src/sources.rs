@@ -85,6 +85,7 @@ impl Config {
         }
         config.check()?;
         warnings.extend(data_dir_warning(&config.node.data_dir));
+        warnings.extend(config.shared_bucket_warning());
         Ok((config, warnings))
     }
 
@@ -153,6 +154,7 @@ impl Config {
             http: HttpConfig::default(),
             history: HistoryConfig::default(),
             archive: ArchiveConfig::default(),
+            parcels: Default::default(),
             key_index: KeyIndexConfig::default(),
             queues: QueuesConfig::default(),
             cluster: ClusterConfig::default(),

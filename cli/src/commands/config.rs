@@ -85,7 +85,8 @@ impl Row for Explained {
 /// if it is set, so that scripts for that release see the same names.
 // COMPAT(0.1.0): Its scripts expect a fixed list of keys.
 pub(crate) fn is_new_key(key: &str) -> bool {
-    let new_prefixes = ["archive.", "autopilot.", "backup.", "topic.local.retention.", "topic.remote.storage."];
+    let new_prefixes =
+        ["archive.", "autopilot.", "backup.", "parcels.", "topic.local.retention.", "topic.remote.storage."];
     let new_keys = [
         "topic.flush.messages",
         "topic.flush.ms",

@@ -68,7 +68,10 @@ const CATALOG_PROPERTIES: [&str; 1] = ["client.region"];
 const FILE_ENDINGS: [&str; 12] =
     [".js", ".json", ".rs", ".toml", ".md", ".sock", "ca.crt", "ca.key", ".password", ".mjs", ".properties", ".proto"];
 /// Configuration keys that exist only in the cluster-wide configuration, not in a broker's own configuration.
-const CLUSTER_KEYS: [&str; 18] = [
+const CLUSTER_KEYS: [&str; 21] = [
+    "parcels.gather",
+    "parcels.deadline",
+    "parcels.sweep_interval",
     "undelete.window",
     "delete.topic.enable",
     "clock.confirmation",
@@ -89,7 +92,8 @@ const CLUSTER_KEYS: [&str; 18] = [
     "archive.sweep_interval",
 ];
 /// Settings of a topic for which a broker has no default.
-const OWN_TOPIC_KEYS: [&str; 11] = [
+const OWN_TOPIC_KEYS: [&str; 12] = [
+    "flowstone.replication",
     "flowstone.protected",
     "flowstone.key.index",
     "flowstone.key.partitioner",

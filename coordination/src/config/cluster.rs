@@ -14,6 +14,7 @@ use super::archive::{BACKUP_INTERVAL, BACKUP_RETENTION, INTERVALS, Interval, SWE
 use super::autopilot;
 use super::clock;
 use super::log_level;
+use super::parcels::{self, ParcelTimes};
 use super::protection::{self, DELETE_TOPIC_ENABLE, PROTECTED};
 use super::queue::{self, QueueConfigs};
 use super::queue_defaults;
@@ -130,6 +131,15 @@ impl ClusterConfig {
         self.interval(&SWEEP_INTERVAL)
     }
 
+    /// Returns the settings `parcels.*`.
+    pub fn parcel_times(&self) -> ParcelTimes {
+        ParcelTimes {
+            gather: self.interval(&parcels::GATHER),
+            deadline: self.interval(&parcels::DEADLINE),
+            sweep_interval: self.interval(&parcels::SWEEP_INTERVAL),
+        }
+    }
+
     /// Returns the setting `undelete.window`; `None` if the cluster's own default applies.
     pub fn undelete_window(&self) -> Option<Duration> {
         self.settings.contains_key(undelete::WINDOW_KEY).then(|| self.interval(&undelete::WINDOW))
@@ -190,7 +200,7 @@ fn keys() -> impl Iterator<Item = (String, &'static str)> {
         .chain(topics)
         .chain(autopilot::KEYS.iter().map(|key| (key.name.to_owned(), key.default)))
         .chain(SIZES.map(|key| (key.to_owned(), "")))
-        .chain(INTERVALS.iter().map(|key| (key.name.to_owned(), key.default)))
+        .chain(INTERVALS.iter().chain(&parcels::INTERVALS).map(|key| (key.name.to_owned(), key.default)))
         .chain([(COPY_LIMIT.to_owned(), "")])
         .chain(Limit::ALL.iter().filter(|limit| limit.is_setting()).map(|limit| (limit.name().to_owned(), "")))
         .chain([(undelete::WINDOW_KEY.to_owned(), undelete::WINDOW.default)])
@@ -219,6 +229,9 @@ pub fn check_key(key: &str, broker_keys: &[&str]) -> Result<(), Error> {
     }
     if key.strip_prefix(TOPIC).unwrap_or(key) == PROTECTED {
         return Err(protection::as_default());
+    }
+    if key.strip_prefix(TOPIC).unwrap_or(key) == parcels::REPLICATION {
+        return Err(parcels::as_default());
     }
     if super::validation::is_key(key.strip_prefix(TOPIC).unwrap_or(key)) {
         return Err(super::validation::as_default(key));
@@ -289,7 +302,7 @@ pub fn canonical_value(key: &str, value: &str, broker_keys: &[&str]) -> Result<S
         topic::check_length(key, value)?;
         return undelete::WINDOW.canonical(value.trim());
     }
-    if let Some(interval) = Interval::named(key) {
+    if let Some(interval) = Interval::named(key).or_else(|| parcels::interval(key)) {
         topic::check_length(key, value)?;
         return interval.canonical(value.trim());
     }
@@ -388,7 +401,8 @@ mod tests {
         let entries: Vec<_> = config.entries().collect();
         let of_topics = inheritable_keys().filter(|key| !topic::guard_values::is_guard(key.name));
         let single = [LOG_LEVEL, undelete::WINDOW_KEY];
-        assert_eq!(entries.len(), single.len() + autopilot::KEYS.len() + of_topics.count() + INTERVALS.len());
+        let intervals = INTERVALS.len() + parcels::INTERVALS.len();
+        assert_eq!(entries.len(), single.len() + autopilot::KEYS.len() + of_topics.count() + intervals);
         assert!(entries.is_sorted());
         let of =
             |key: &str| entries.iter().find(|(known, ..)| known == key).map(|(_, value, is_set)| (*value, *is_set));

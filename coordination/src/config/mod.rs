@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod given;
 pub mod guards;
 pub mod log_level;
+pub mod parcels;
 pub mod protection;
 pub mod queue;
 pub mod queue_defaults;

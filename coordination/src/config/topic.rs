@@ -15,6 +15,7 @@ use flowstone_protocol::{Compression, Error, ErrorCode};
 use flowstone_storage::CompactionConfig;
 
 use crate::config::archive::{self, AS_RETENTION, ENABLE, LOCAL_BYTES, LOCAL_MS};
+use crate::config::parcels::{self, REPLICATION};
 use crate::config::protection::{self, PROTECTED};
 use crate::config::units;
 use crate::config::validation::{self, Validation};
@@ -98,6 +99,8 @@ pub struct TopicConfig {
     pub min_insync_replicas: u32,
     /// Whether a replica must flush a batch to disk before it counts as having the batch.
     pub flush: FlushPolicy,
+    /// Whether the topic has `flowstone.replication=bucket`: its batches may reach other racks in parcels.
+    pub uses_parcels: bool,
     /// Whether each replica keeps an index of the records' keys.
     pub key_index: bool,
     /// The function that gives each key its partition.
@@ -206,6 +209,14 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         doc: "With `true`, nobody can delete or trim the topic, shorten its retention, lower its replicas or change \
               how it is cleaned. It cannot be a default of all topics, and is listed only where it is set.",
         canonical: boolean,
+    },
+    TopicKey {
+        name: REPLICATION,
+        default: parcels::DIRECT,
+        doc: "How batches reach the replicas in other racks: `direct`, or through the `bucket` of the brokers' section \
+              `[parcels]`, which saves the charge for traffic between zones and delays each write. It cannot be a \
+              default of all topics, and is listed only where it is set.",
+        canonical: replication,
     },
     TopicKey {
         name: validation::FORMATS,
@@ -366,9 +377,8 @@ pub type TopicOverrides = BTreeMap<String, String>;
 
 /// Returns the settings that can be a default of all topics.
 pub fn inheritable_keys() -> impl Iterator<Item = &'static TopicKey> {
-    TOPIC_KEYS
-        .iter()
-        .filter(|key| ![KEY_INDEX, KEY_PARTITIONER, PROTECTED].contains(&key.name) && !validation::is_key(key.name))
+    let own = [KEY_INDEX, KEY_PARTITIONER, PROTECTED, REPLICATION];
+    TOPIC_KEYS.iter().filter(move |key| !own.contains(&key.name) && !validation::is_key(key.name))
 }
 
 /// Returns the settings that the description of a topic with these settings of its own lists.
@@ -379,7 +389,7 @@ pub fn listed_keys(overrides: &TopicOverrides) -> impl Iterator<Item = &'static 
 /// Returns whether a topic lists the setting `name` only if it sets it. Tools copy every listed value, also to older
 /// clusters.
 pub fn is_listed_if_set(name: &str) -> bool {
-    name == PROTECTED || validation::LISTED_IF_SET.contains(&name)
+    name == PROTECTED || name == REPLICATION || validation::LISTED_IF_SET.contains(&name)
 }
 
 /// Returns the topic setting with this name; `None` if there is none.
@@ -543,6 +553,7 @@ impl TopicConfig {
             },
             min_insync_replicas: number("min.insync.replicas", value("min.insync.replicas"))?,
             flush: flush_policy(defaults, overrides),
+            uses_parcels: parcels::uses_parcels(overrides),
             key_index: has_key_index(overrides),
             partitioner: key_partitioner(overrides),
             validation: Validation::of(overrides),
@@ -552,6 +563,9 @@ impl TopicConfig {
         }
         if defaults.contains_key(PROTECTED) {
             return Err(protection::as_default());
+        }
+        if defaults.contains_key(REPLICATION) {
+            return Err(parcels::as_default());
         }
         config.check_key_index(defaults, overrides)?;
         if let Some(lag_max) = lag_max.filter(|lag_max| compacts && *lag_max < compaction.lag_min) {
@@ -763,6 +777,10 @@ fn compression_type(value: &str) -> Result<String, String> {
 
 fn flush(value: &str) -> Result<String, String> {
     one_of(value, &["quorum", "relaxed"])
+}
+
+fn replication(value: &str) -> Result<String, String> {
+    one_of(value, &[parcels::DIRECT, parcels::BUCKET])
 }
 
 fn partitioner(value: &str) -> Result<String, String> {

@@ -40,6 +40,7 @@ const FEATURES: &[(FeatureGate, &str)] = &[
     (gates::USAGE_HISTORY, "a history of who uses which topic"),
     (gates::WORK_QUOTAS, "quotas on changes of partitions and on a broker's time"),
     (gates::MIXED_GROUPS, "groups that change their protocol while they run"),
+    (gates::PARCELS, "replication through a bucket"),
 ];
 
 /// Checks that the cluster has the feature level of `gate`. `what` names the feature, in the singular.

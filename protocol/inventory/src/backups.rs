@@ -114,5 +114,6 @@ pub(crate) fn restored_setting(group: SettingGroup) -> Answer {
         | SettingGroup::Validation
         | SettingGroup::Archive
         | SettingGroup::Protection => Carried,
+        SettingGroup::Parcels => Partly("it has no effect until the new brokers have the section `[parcels]`"),
     }
 }

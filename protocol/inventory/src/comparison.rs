@@ -37,6 +37,7 @@ pub(crate) fn setting(group: SettingGroup) -> Answer {
         | SettingGroup::Validation
         | SettingGroup::Durability
         | SettingGroup::Archive
+        | SettingGroup::Parcels
         | SettingGroup::Protection => Carried,
     }
 }

@@ -75,6 +75,7 @@ pub(crate) fn setting(group: SettingGroup) -> Answer {
             "`everything = true` in the copier's file copies them, and lowers `min.insync.replicas` to a majority",
         ),
         SettingGroup::Archive => LeftOut("each cluster has its own archive; `topic` in the copier's file sets them"),
+        SettingGroup::Parcels => LeftOut("each cluster has its own racks; `topic` in the copier's file sets it"),
         SettingGroup::Protection => Partly("the copier turns it on, but never off, since that may begin the disaster"),
     }
 }

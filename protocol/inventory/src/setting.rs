@@ -15,6 +15,8 @@ pub enum SettingGroup {
     Durability,
     /// What goes to the archive, and what stays on the disks.
     Archive,
+    /// Whether batches cross zones through a bucket.
+    Parcels,
     /// Whether requests that would remove records or replicas are refused.
     Protection,
 }
@@ -65,6 +67,7 @@ pub const TOPIC_SETTINGS: &[(SettingGroup, &[&str])] = &[
         SettingGroup::Archive,
         &["local.retention.bytes", "local.retention.ms", "remote.log.copy.disable", "remote.storage.enable"],
     ),
+    (SettingGroup::Parcels, &["flowstone.replication"]),
     (SettingGroup::Protection, &["flowstone.protected"]),
 ];
 
@@ -83,6 +86,7 @@ impl SettingGroup {
             SettingGroup::Validation => "validation",
             SettingGroup::Durability => "durability",
             SettingGroup::Archive => "the archive",
+            SettingGroup::Parcels => "parcels",
             SettingGroup::Protection => "protection",
         }
     }

@@ -236,3 +236,7 @@ pub const USAGE_HISTORY: FeatureGate = FeatureGate::at(6);
 /// From this level on, brokers send Raft's messages in plain frames, over several links. Older brokers would close
 /// such a connection, because it does not speak HTTP/2.
 pub const PEER_FRAMES: FeatureGate = FeatureGate::at(6);
+
+/// Allows the topic setting `flowstone.replication` and the cluster's settings `parcels.*`. Older brokers refuse keys
+/// that they do not know, and would take a reference to a parcel for an empty entry.
+pub const PARCELS: FeatureGate = FeatureGate::at(6);

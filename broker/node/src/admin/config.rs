@@ -6,7 +6,7 @@ use flowstone_coordination::config::cluster::{ClusterConfig, SECURITY_ACCESS, TO
 use flowstone_coordination::config::protection::DELETE_TOPIC_ENABLE;
 use flowstone_coordination::config::topic::{TopicOverrides, topic_key};
 use flowstone_coordination::config::units::show_duration;
-use flowstone_coordination::config::{given, queue_defaults, undelete};
+use flowstone_coordination::config::{given, parcels, queue_defaults, undelete};
 use flowstone_coordination::metadata::commands::{AlterClusterConfig, MetadataCommand, MetadataReply};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, pb};
@@ -167,7 +167,7 @@ fn about(key: &str) -> (&'static str, &'static str) {
     if let Some(setting) = queue_defaults::key_of(key) {
         return (setting.default, setting.doc);
     }
-    if let Some(interval) = Interval::named(key) {
+    if let Some(interval) = Interval::named(key).or_else(|| parcels::interval(key)) {
         return (interval.default, interval.doc);
     }
     match key {

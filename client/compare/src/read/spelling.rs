@@ -21,13 +21,14 @@ pub(super) fn maybe_hidden(things: &str, why: &str) -> String {
 }
 
 pub(super) fn topic_setting(facts: &mut Facts, view: View<'_>, [topic, key, value]: [&str; 3], is_default: bool) {
-    // A topic that was never protected does not list the setting.
-    if key == PROTECTED && value == "false" {
+    // A topic that never had these settings does not list them.
+    if matches!((key, value), (PROTECTED, "false") | ("flowstone.replication", "direct")) {
         return;
     }
     let has_one_meaning = match SettingGroup::of(key) {
         Some(SettingGroup::Keeping | SettingGroup::Tuning | SettingGroup::Validation) => true,
         Some(SettingGroup::Keys | SettingGroup::Durability | SettingGroup::Archive | SettingGroup::Protection)
+        | Some(SettingGroup::Parcels)
         | None => false,
     };
     if view.meets_kafka && !has_one_meaning {

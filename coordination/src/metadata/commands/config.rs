@@ -21,7 +21,7 @@ use crate::config::cluster::{
 use crate::config::guards::{self, Guard};
 use crate::config::protection::{DELETE_TOPIC_ENABLE, PROTECTED};
 use crate::config::topic::{KEY_INDEX, TopicConfig, TopicOverrides, is_archived};
-use crate::config::{archive, autopilot, given, validation};
+use crate::config::{archive, autopilot, given, parcels, validation};
 use crate::limits::Limit;
 
 pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result<Decided, Error> {
@@ -36,6 +36,9 @@ pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result
         access::check_mode_change(table.access(), after.access_mode(), alter.authority)?;
     }
     check_sizes(table, &set, &after)?;
+    if after.parcel_times() != before.parcel_times() {
+        after.parcel_times().check()?;
+    }
     if after.topic_defaults() != before.topic_defaults() || after.replication_factor() != before.replication_factor() {
         table.topics().try_for_each(|topic| check_stays_archived(topic, after.topic_defaults(), &topic.overrides))?;
         check_defaults(table, after.topic_defaults())?;
@@ -154,6 +157,7 @@ fn check_key_level(table: &MetadataTable, key: &str) -> Result<(), Error> {
         KEY_PARTITIONER => gates::KEY_PARTITIONER,
         validation::FORMATS => gates::SCHEMA_OPTIONS,
         _ if key == crate::config::undelete::WINDOW_KEY => gates::UNDELETE,
+        _ if key == parcels::REPLICATION || parcels::interval(key).is_some() => gates::PARCELS,
         _ if Limit::set_by(key).is_some() => gates::SHARED_LIMITS,
         _ if Guard::named(key.strip_prefix(TOPIC).unwrap_or(key)).is_some() => gates::GUARDS,
         _ if validation::is_key(key) => gates::SCHEMAS,

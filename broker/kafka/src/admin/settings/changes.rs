@@ -7,6 +7,7 @@ use bytestring::ByteString;
 use flowstone_broker_node::admin::config::Changes;
 use flowstone_broker_node::names::repeated;
 use flowstone_broker_node::node::Node;
+use flowstone_coordination::config::parcels::REPLICATION;
 use flowstone_coordination::config::units::did_you_mean;
 use flowstone_coordination::config::{given, validation};
 use flowstone_kafka::messages::IncrementalAlterableConfig;
@@ -130,6 +131,7 @@ impl<'a> Translator<'a> {
             || validation::is_key(&setting) && !gates::SCHEMAS.is_open_at(level())
             || setting == validation::FORMATS && !gates::SCHEMA_OPTIONS.is_open_at(level())
             || setting == PROTECTED && !gates::PROTECTION.is_open_at(level())
+            || setting == REPLICATION && !gates::PARCELS.is_open_at(level())
         {
             return None;
         }

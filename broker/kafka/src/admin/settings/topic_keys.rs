@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use flowstone_coordination::config::archive::{ENABLE, LOCAL_BYTES, LOCAL_MS};
 use flowstone_coordination::config::cluster::{NUM_PARTITIONS, REPLICATION_FACTOR};
 use flowstone_coordination::config::guards::{self, Guard};
+use flowstone_coordination::config::parcels::REPLICATION;
 use flowstone_coordination::config::topic::{KEY_INDEX, TOPIC_KEYS, TopicKey, is_listed_if_set};
 use flowstone_coordination::config::validation::{self, CONFLUENT_KEY, CONFLUENT_VALUE};
 use flowstone_protocol::partitioner::KEY_PARTITIONER;
@@ -69,7 +70,8 @@ fn of_topics(key: &'static TopicKey) -> Key {
         "segment.ms" => ("log.roll.ms", Long),
         same => (same, Text),
     };
-    let is_own = [ENABLE, KEY_INDEX, KEY_PARTITIONER, PROTECTED].contains(&key.name) || validation::is_key(key.name);
+    let is_own = [ENABLE, KEY_INDEX, KEY_PARTITIONER, PROTECTED, REPLICATION].contains(&key.name)
+        || validation::is_key(key.name);
     Key {
         in_topic: Some(key.name),
         // Kafka has no default of brokers for archiving, and a client that replaces their settings must not stop it.

@@ -39,6 +39,7 @@ const CHOICES = new Map(Object.entries({
   'flowstone.key.partitioner': ['murmur2', 'crc32', 'fnv1a'],
   'flowstone.order': ['none', 'key'],
   'flowstone.protected': ['true', 'false'],
+  'flowstone.replication': ['direct', 'bucket'],
   'flowstone.schema.formats': ['ignore', 'check'],
   'flowstone.schema.key': ['none', 'id', 'full'],
   'flowstone.schema.subjects': ['topic', 'record', 'topic-record'],
