@@ -151,6 +151,9 @@ pub struct TopicDescription {
     pub protected: bool,
     /// Whether the cluster has `delete.topic.enable=false`, so that no topic can be deleted.
     pub deletion_disabled: bool,
+    /// Why the topic's `flowstone.replication=bucket` has no effect, as a sentence for people.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parcels_unused: Option<String>,
 }
 
 /// The effective value of a configuration key.
@@ -725,6 +728,7 @@ fn description(topic: Option<pb::TopicDescription>) -> Result<TopicDescription> 
         frozen: topic.frozen,
         protected: topic.protected,
         deletion_disabled: topic.deletion_disabled,
+        parcels_unused: Some(topic.parcels_unused).filter(|why| !why.is_empty()),
         name: topic.name,
         replication_factor: topic.replication_factor,
         internal: topic.internal,

@@ -1,6 +1,7 @@
 //! Notes in the cluster's health: what an operator should know, although it does not make the cluster unhealthy.
 
 use flowstone_coordination::metadata::table::{METADATA_TOPIC, MetadataTable};
+use flowstone_protocol::peer::BrokerNote;
 use flowstone_protocol::{Advice, PartitionId, pb};
 use parking_lot::RwLock;
 
@@ -12,19 +13,32 @@ const NAMED_TOPICS_MAX: usize = 5;
 const NAMED_PARTITIONS_MAX: usize = 12;
 
 type Source = Box<dyn Fn(&MetadataTable) -> Vec<pb::HealthNote> + Send + Sync>;
+type OwnSource = Box<dyn Fn() -> Vec<BrokerNote> + Send + Sync>;
 
 /// The functions that supply the notes of crates above this one.
 #[derive(Default)]
-pub struct NoteSources(RwLock<Vec<Source>>);
+pub struct NoteSources {
+    of_cluster: RwLock<Vec<Source>>,
+    own: RwLock<Vec<OwnSource>>,
+}
 
 impl NoteSources {
     /// Adds a function that the controller calls for each report of the health. It must not hold the node.
     pub fn add(&self, source: impl Fn(&MetadataTable) -> Vec<pb::HealthNote> + Send + Sync + 'static) {
-        self.0.write().push(Box::new(source));
+        self.of_cluster.write().push(Box::new(source));
+    }
+
+    /// Adds a function with notes about this broker, which reports them to the controller. It must not hold the node.
+    pub fn add_own(&self, source: impl Fn() -> Vec<BrokerNote> + Send + Sync + 'static) {
+        self.own.write().push(Box::new(source));
+    }
+
+    pub(crate) fn own(&self) -> Vec<BrokerNote> {
+        self.own.read().iter().flat_map(|source| source()).collect()
     }
 
     pub(crate) fn gather(&self, table: &MetadataTable) -> Vec<pb::HealthNote> {
-        self.0.read().iter().flat_map(|source| source(table)).collect()
+        self.of_cluster.read().iter().flat_map(|source| source(table)).collect()
     }
 }
 

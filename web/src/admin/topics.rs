@@ -53,6 +53,8 @@ struct Topic {
     frozen: bool,
     protected: bool,
     deletion_disabled: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parcels_unused: Option<String>,
     allowed: Vec<Operation>,
     /// Only in the dry run of a change.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -77,6 +79,7 @@ impl Topic {
             frozen: topic.frozen,
             protected: topic.protected,
             deletion_disabled: topic.deletion_disabled,
+            parcels_unused: topic.parcels_unused,
             losses: None,
             warning: None,
         }

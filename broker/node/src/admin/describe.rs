@@ -147,6 +147,7 @@ fn without_configs(
         frozen: topic.is_frozen,
         protected: is_protected(&topic.overrides),
         deletion_disabled: node.table.with(|table| is_deletion_disabled(table.config().settings())),
+        parcels_unused: super::parcels_unused::reason(node, topic).unwrap_or_default(),
         key_partitioner: partitioner_for_clients(&topic.overrides),
     }
 }

@@ -27,6 +27,7 @@ pub mod move_list;
 pub mod moves;
 pub mod mutations;
 pub mod ownership;
+mod parcels_unused;
 pub mod partitions;
 mod protection;
 pub mod reassignments;

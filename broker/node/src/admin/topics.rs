@@ -341,6 +341,7 @@ pub async fn describe_named(
 fn visible(caller: &Caller, mut topic: pb::TopicDescription) -> pb::TopicDescription {
     if !caller.may(Operation::DescribeConfigs, Resource::Topic(&topic.name)) {
         topic.configs.clear();
+        topic.parcels_unused.clear();
     }
     topic
 }

@@ -124,6 +124,7 @@ fn notes(node: &Node) -> Vec<BrokerNote> {
     let mut notes = refused_connections(node);
     notes.extend(super::clocks::notes::reported(&node.control.clocks, node.id));
     notes.extend(node.vanished.note(node.id));
+    notes.extend(node.health_notes.own());
     notes
 }
 

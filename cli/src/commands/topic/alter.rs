@@ -98,6 +98,7 @@ async fn in_place(admin: &Admin, changes: Vec<Change>, args: &AlterArgs, format:
             ));
         }
         retention::warn_of_small_local_limit(&after);
+        super::describe::warn_of_unused_parcels(&after);
         super::validation::warn_of_unchecked_formats(&after);
         altered.push(Altered { after, losses });
     }

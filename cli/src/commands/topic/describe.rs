@@ -38,6 +38,7 @@ pub(super) async fn describe(client: &Client, name: &str) -> Outcome<Described> 
         }
     }
     warn_of_misplaced(name, &key_indexes);
+    warn_of_unused_parcels(&topic);
     let has_choice = topic.partitions.len() > 1 && topic.partitions.iter().any(|partition| partition.records > 0);
     let sampled = if has_choice && !topic.internal { Some(client.admin().placement(name).await) } else { None };
     let (placement, why_not_sampled) = match sampled.transpose() {
@@ -48,6 +49,13 @@ pub(super) async fn describe(client: &Client, name: &str) -> Outcome<Described> 
         say(format_args!("warning: topic {name}: {}", placement.advice()));
     }
     Ok(Described { topic, key_indexes, placement, why_not_sampled })
+}
+
+/// Warns if the topic asks for replication through a bucket, and gets none.
+pub(super) fn warn_of_unused_parcels(topic: &TopicDescription) {
+    if let Some(why) = &topic.parcels_unused {
+        say(format_args!("warning: topic {}: {why}", topic.name));
+    }
 }
 
 impl Shown for Described {

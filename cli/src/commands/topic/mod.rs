@@ -340,6 +340,7 @@ async fn create(admin: &Admin, args: &CreateArgs, format: Format) -> Outcome {
                 warn_of_few_replicas(admin, name, new.replication_factor);
                 retention::warn_of_small_local_limit(&new);
                 validation::warn_of_unchecked_formats(&new);
+                describe::warn_of_unused_parcels(&new);
                 created.push(new);
             }
         }
