@@ -1,6 +1,7 @@
 //! `flowstone dev -n N`: starts each broker as a separate process. The brokers end when this process ends, even if it
 //! is killed.
 
+use super::directory::Stores;
 use super::greeting::{Address, Greeting};
 use super::secure::Secure;
 use super::{DevArgs, PORT, PORTS_APART, http_port, kafka_port, own_port};
@@ -21,6 +22,8 @@ use std::time::{Duration, Instant};
 const PORTS_EACH: usize = 4;
 /// Position of the Kafka listener's port in each broker's list of ports, counted from 0.
 const KAFKA: u16 = 3;
+/// Racks of the brokers with `--parcels`, in turn.
+const RACKS: [&str; 3] = ["a", "b", "c"];
 /// Time between two checks of the brokers' processes.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Time after which `flowstone dev` prints which brokers are not ready yet.
@@ -129,7 +132,7 @@ pub(super) async fn run(
     port: u16,
     mut signals: StopSignals,
     data_dir: &Path,
-    archive: Option<&Path>,
+    stores: Stores<'_>,
     greeting: Greeting,
 ) -> Outcome {
     let planned = plan(args, port, data_dir)?;
@@ -140,7 +143,7 @@ pub(super) async fn run(
         if let Some(secure) = &secure {
             planned.socket = secure.socket(planned.id, &planned.data_dir);
         }
-        write_config(&planned, &seeds.join(", "), &args.log, secure.as_ref(), archive)?;
+        write_config(&planned, &seeds.join(", "), &args.log, secure.as_ref(), stores)?;
         let child = start(&planned)?;
         processes.0.push(Process { planned, child, ended: None });
     }
@@ -249,21 +252,25 @@ fn plan(args: &DevArgs, first_port: u16, data_dir: &Path) -> Outcome<Vec<Planned
     Ok(planned)
 }
 
-fn write_config(planned: &Planned, seeds: &str, log: &str, secure: Option<&Secure>, archive: Option<&Path>) -> Outcome {
+fn write_config(planned: &Planned, seeds: &str, log: &str, secure: Option<&Secure>, stores: Stores<'_>) -> Outcome {
     let data_dir = planned.data_dir.to_string_lossy();
     let mut security = String::new();
     if let Some(secure) = secure {
         security = format!("local = {}\n[tls]\n", toml_string(&planned.socket.to_string_lossy()));
         security.extend(secure.tls_section().map(|(key, value)| format!("{key} = {}\n", toml_string(&value))));
     }
-    let section = |path: &Path| format!("[archive]\nurl = {}\n", toml_string(&path.to_string_lossy()));
-    let archive = archive.map(section).unwrap_or_default();
+    let section = |name: &str, path: Option<&Path>| {
+        path.map(|path| format!("[{name}]\nurl = {}\n", toml_string(&path.to_string_lossy()))).unwrap_or_default()
+    };
+    let (archive, parcels) = (section("archive", stores.archive), section("parcels", stores.parcels));
+    let rack = stores.parcels.map(|_| format!("rack = {:?}\n", RACKS[(planned.id - 1) % RACKS.len()]));
+    let rack = rack.unwrap_or_default();
     let text = format!(
-        "# Written by `flowstone dev -n`.\n[node]\nid = {}\ndata_dir = {}\n[listen]\nclient = {:?}\npeer = {:?}\n\
+        "# Written by `flowstone dev -n`.\n[node]\nid = {}\ndata_dir = {}\n{rack}[listen]\nclient = {:?}\npeer = {:?}\n\
          admin = {:?}\nkafka = {:?}\nhttp = {:?}\n{security}[advertise]\nclient = {}\nkafka = {}\nhttp = {}\n\
          [kafka]\nauto_create_topics = true\n[cluster]\nseeds = [{seeds}]\nupgrade_wait = \"0\"\n\
          undelete_window = \"0\"\n[security]\ninsecure = {}\n\
-         [group]\ninitial_delay = \"0\"\n[log]\nlevel = {}\n{archive}",
+         [group]\ninitial_delay = \"0\"\n[log]\nlevel = {}\n{archive}{parcels}",
         planned.id,
         toml_string(&data_dir),
         planned.listens.to_string(),

@@ -1,5 +1,6 @@
 //! What `flowstone dev` prints once its brokers are ready: their addresses, and commands that the user can try.
 
+use super::directory::Stores;
 use super::secure::{Access, Secure};
 use crate::command_line::args::VERSION;
 use crate::failure::{Failure, Outcome};
@@ -44,6 +45,7 @@ pub(super) struct Greeting {
     /// Whether the data directory is removed when the command ends.
     is_temporary: bool,
     archive: Option<PathBuf>,
+    parcels: Option<PathBuf>,
     /// `None` for one line of JSON.
     format: Option<Format>,
     began: Instant,
@@ -66,6 +68,8 @@ struct Ready<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     archive: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    parcels: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     security: Option<&'a Access>,
     #[serde(skip)]
     took_ms: u128,
@@ -75,11 +79,12 @@ impl Greeting {
     pub(super) fn new(
         data_dir: &Path,
         is_temporary: bool,
-        archive: Option<&Path>,
+        stores: Stores<'_>,
         format: Option<Format>,
         began: Instant,
     ) -> Self {
-        Greeting { data_dir: data_dir.to_owned(), is_temporary, archive: archive.map(Path::to_owned), format, began }
+        let (archive, parcels) = (stores.archive.map(Path::to_owned), stores.parcels.map(Path::to_owned));
+        Greeting { data_dir: data_dir.to_owned(), is_temporary, archive, parcels, format, began }
     }
 
     pub(super) fn is_temporary(&self) -> bool {
@@ -116,6 +121,7 @@ impl Greeting {
             data_dir: self.data_dir.display().to_string(),
             temporary: self.is_temporary,
             archive: self.archive.as_ref().map(|path| path.display().to_string()),
+            parcels: self.parcels.as_ref().map(|path| path.display().to_string()),
             took_ms: self.began.elapsed().as_millis(),
         };
         let _ = match self.format {
@@ -175,7 +181,7 @@ impl Shown for Ready<'_> {
              \n  Kafka       {kafka}{listening}\
              \n  console     {consoles}\
              \n  registry    {registry}\
-             \n  data        {data} ({kept}){archive}{login}\n\
+             \n  data        {data} ({kept}){archive}{parcels}{login}\n\
              \nTry, in another terminal:\n\
              \n  {binary} topic create greetings{server}\
              \n  {binary} produce greetings /etc/hosts{server}\
@@ -186,6 +192,7 @@ impl Shown for Ready<'_> {
             took = self.took_ms,
             trial = if env!("FLOWSTONE_OPT_LEVEL") == "0" { NOT_OPTIMIZED } else { "" },
             archive = self.archive.as_ref().map(|path| format!("\n  archive     {path}")).unwrap_or_default(),
+            parcels = self.parcels.as_ref().map(|path| format!("\n  parcels     {path}")).unwrap_or_default(),
             consoles = self.brokers.iter().map(|broker| broker.console.as_str()).collect::<Vec<_>>().join("  "),
             registry = self.registry.unwrap_or_default(),
             clients = self.server,

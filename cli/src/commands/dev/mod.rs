@@ -2,6 +2,7 @@
 
 mod archive;
 mod cluster;
+mod directory;
 mod greeting;
 mod http_port;
 mod kafka_port;
@@ -18,6 +19,7 @@ use crate::output::stdio::{say, waiting_for};
 use crate::signals::StopSignals;
 use crate::web::start_broker;
 use clap::Args;
+use directory::{Directory, Stores};
 use flowstone_broker::config::{KafkaAddress, LocalSocket};
 use flowstone_broker::{Config, StartError};
 use greeting::{Address, Greeting};
@@ -41,6 +43,7 @@ Examples:
   flowstone dev -n 3                     A cluster of three
   flowstone dev --secure                 With TLS, a login and permissions, and a profile to connect
   flowstone dev --archive                With backups, in a folder beside the data
+  flowstone dev -n 3 --parcels           Three racks, and a folder as the bucket between them
   flowstone dev --for-tests              For a test suite: free ports, a line of JSON, and an end with stdin
   flowstone dev --listen 0.0.0.0         Reachable from outside of a container, as with docker run -p 7070:7070";
 
@@ -69,6 +72,11 @@ pub(crate) struct DevArgs {
     /// if they are
     #[arg(long, value_name = "DIR", num_args = 0..=1)]
     archive: Option<Option<PathBuf>>,
+
+    /// Spread the brokers over the racks a, b and c, and use this folder as the bucket of topics with
+    /// flowstone.replication=bucket. Without DIR: a folder beside the data
+    #[arg(long, value_name = "DIR", num_args = 0..=1)]
+    parcels: Option<Option<PathBuf>>,
 
     /// Port for clients. The next three ports are for peers, admin HTTP and the console. Each further broker adds 100
     /// to all four. With 0, any free ports are used [env: FLOWSTONE_DEV_PORT] [default: 7070]
@@ -177,6 +185,9 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
         None if args.for_tests => 0,
         None => port_of_variable(std::env::var(PORT_VARIABLE).ok().as_deref())?.unwrap_or(PORT),
     };
+    if args.parcels.is_some() && args.brokers == 1 {
+        return Err(Failure::usage("--parcels needs brokers in several racks; add -n 3"));
+    }
     // Install the handlers before the first file is created, so that an early Ctrl-C also cleans up.
     let signals = StopSignals::new()?;
     if flowstone_platform::IS_PORTABLE {
@@ -195,13 +206,18 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
             temporary.path().to_owned()
         }
     };
-    let create = |given: &Option<PathBuf>| archive::Directory::create(given.as_deref(), args.data_dir.as_deref());
-    let archive = args.archive.as_ref().map(create).transpose()?;
-    let archive = archive.as_ref().map(|directory| directory.path.as_path());
+    let create = |flag: &str, asked: &Option<Option<PathBuf>>| {
+        asked.as_ref().map(|given| Directory::create(flag, given.as_deref(), args.data_dir.as_deref())).transpose()
+    };
+    let (archive, parcels) = (create("archive", &args.archive)?, create("parcels", &args.parcels)?);
+    let stores = Stores {
+        archive: archive.as_ref().map(|directory| directory.path.as_path()),
+        parcels: parcels.as_ref().map(|directory| directory.path.as_path()),
+    };
     let format = (!args.for_tests).then_some(common.output);
-    let greeting = Greeting::new(&data_dir, args.data_dir.is_none(), archive, format, began);
+    let greeting = Greeting::new(&data_dir, args.data_dir.is_none(), stores, format, began);
     if args.brokers > 1 {
-        return cluster::run(&args, port, signals, &data_dir, archive, greeting).await;
+        return cluster::run(&args, port, signals, &data_dir, stores, greeting).await;
     }
     if data_dir.join("broker-1.toml").exists() {
         return Err(Failure::failed(format!(
@@ -210,7 +226,7 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
         )));
     }
     let mut config = Config::dev(&data_dir, port);
-    config.archive.url = archive.map(|path| path.display().to_string()).unwrap_or_default();
+    config.archive.url = stores.archive.map(|path| path.display().to_string()).unwrap_or_default();
     let kafka_port = kafka_port::choose(args.listen, args.kafka_port, port == PORT, 0)?;
     let is_told = args.advertised().is_some();
     // The advertised address needs the port before the broker starts. So a free port is chosen here if the port is 0.
@@ -315,6 +331,7 @@ mod tests {
             for_tests: false,
             data_dir: None,
             archive: None,
+            parcels: None,
             port: None,
             kafka_port: None,
             listen: Ipv4Addr::UNSPECIFIED.into(),
