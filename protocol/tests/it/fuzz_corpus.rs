@@ -156,7 +156,8 @@ fn requests() -> [(&'static str, Vec<u8>); 7] {
         brokers: vec![1, 2, 3],
         ..Default::default()
     };
-    let entry = peer::Entry { index: 9, term: 3, control_type: 0, data: Bytes::from_static(b"a batch") };
+    let entry =
+        peer::Entry { index: 9, term: 3, control_type: 0, data: Bytes::from_static(b"a batch"), reference: None };
     let append = peer::Append { previous_index: 8, entries: vec![entry], ..Default::default() };
     let appends = peer::StreamMessage {
         messages: vec![peer::GroupMessage {

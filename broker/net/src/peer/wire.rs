@@ -373,7 +373,7 @@ fn entry_parts(entry: &LogEntry) -> (pb::Entry, &Bytes) {
         EntryBody::Batch(batch) => (0, batch),
         EntryBody::Control { ctype, payload } => (i32::from(ctype.id()), payload),
     };
-    (pb::Entry { index: entry.index.get(), term: entry.term.get(), control_type, data: Bytes::new() }, data)
+    (pb::Entry { index: entry.index.get(), term: entry.term.get(), control_type, ..Default::default() }, data)
 }
 
 /// Decoded content of one frame or gRPC message of the link on which another broker sends its Raft messages.
