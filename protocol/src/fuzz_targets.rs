@@ -176,6 +176,7 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         CopySpacesRequest,
         // Usage
         ListTopicClientsRequest, ListTopicUseRequest, SumSpaceUsageRequest, ListConnectionsRequest,
+        SumRackTrafficRequest,
     }
     peer {
         HelloRequest, StreamMessage, PullRequest, RegisterRequest, BrokerHeartbeatRequest, ForwardRequest, ReportRequest,

@@ -81,6 +81,8 @@ pub(super) async fn authenticate(access: &Access, connection: &ConnectionCalls, 
         connection.mark_authenticated();
     }
     caller.set_client_id(client_id(&call.headers).unwrap_or_default());
+    let rack = call.headers.get("client-rack").and_then(|rack| str::from_utf8(rack.as_bytes()).ok());
+    caller.set_rack(rack.unwrap_or_default());
     let wait = caller.throttle(Usage::Requests, 1);
     if !wait.is_zero() {
         tokio::time::sleep(if URGENT.contains(&call.uri.path()) { wait.min(URGENT_WAIT_MAX) } else { wait }).await;

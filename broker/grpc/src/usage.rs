@@ -5,7 +5,7 @@ use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::metrics::clients::{Port, Visit};
 use flowstone_broker_node::node::Node;
-use flowstone_broker_usage::{connections, spaces, topics};
+use flowstone_broker_usage::{connections, racks, spaces, topics};
 use http::Request;
 use http::header::USER_AGENT;
 use tonic::body::Body;
@@ -18,6 +18,7 @@ pub(crate) const CALLS: &[Call] = unary_calls! {
     ListTopicUseRequest => topics::list_use,
     SumSpaceUsageRequest => spaces::sum,
     ListConnectionsRequest => connections::list,
+    SumRackTrafficRequest => racks::sum,
 };
 
 /// Lists the connection of `call` under the call's sender. A call that needs no login has none.

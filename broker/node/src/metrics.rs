@@ -14,6 +14,7 @@ pub mod topics;
 pub mod traffic;
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Instant;
 
 use flowstone_broker_net::sockets::connections::ConnectionMetrics;
@@ -102,8 +103,8 @@ pub struct Metrics {
     pub(crate) transactions_committed: Counter,
     pub(crate) transactions_aborted: Counter,
     pub topics: TopicMetrics,
-    /// Who has used which topic in the current hour. It has too many rows for `/metrics`.
-    pub clients: Meter,
+    /// Who has used which topic in the current hour, and what other brokers have sent. It has too many rows for `/metrics`.
+    pub clients: Arc<Meter>,
     pub open_connections: OpenConnections,
     /// Latencies of produced batches, in finer buckets than those of `/metrics`.
     pub write_latencies: Latencies,
@@ -199,7 +200,7 @@ impl Default for Metrics {
             transactions_committed,
             transactions_aborted,
             topics: TopicMetrics::default(),
-            clients: Meter::new(flowstone_broker_config::now),
+            clients: Arc::new(Meter::new(flowstone_broker_config::now)),
             open_connections: OpenConnections::default(),
             write_latencies: Latencies::default(),
         }

@@ -170,6 +170,7 @@ impl Starting {
         let parallelism = shard_count(&self.config).min(Handle::current().metrics().num_workers());
         let config = PeerConfig { parallelism, ..config };
         let network = PeerNetwork::start(config, identity, book, Handle::current());
+        network.count_in(Arc::clone(&self.metrics.clients));
         self.life.network = Some(Arc::clone(&network));
         network
     }

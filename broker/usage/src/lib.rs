@@ -2,11 +2,12 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`topics`], [`spaces`], [`connections`] | answer the calls of clients |
+//! | [`topics`], [`spaces`], [`racks`], [`connections`] | answer the calls of clients |
 //! | `survey` | asks all brokers and the leader of `__usage`, and says what is missing |
 //! | `recorder` | ends a period each hour and at a stop, and has it stored |
 //! | `stored` | appends to `__usage` and reads it, on its leader |
 //! | `metrics` | the bytes of each space |
+//! | `rack_metrics` | the bytes by the other side's rack |
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "only the broker's other crates use this one")]
@@ -14,6 +15,8 @@
 mod broker_calls;
 pub mod connections;
 mod metrics;
+mod rack_metrics;
+pub mod racks;
 mod recorder;
 pub mod spaces;
 mod stored;
@@ -54,6 +57,7 @@ impl TopicUsage {
         let usage = Arc::new(Self { node: Arc::clone(node), recorder: Recorder::new(node), scans: Semaphore::new(1) });
         node.feature_calls.add(&usage, broker_calls::table());
         metrics::watch(node);
+        rack_metrics::watch(node);
         let own = Arc::clone(&usage);
         (usage, Box::pin(async move { own.recorder.run().await }))
     }

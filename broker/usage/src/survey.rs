@@ -11,14 +11,14 @@ use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::groups::calls::progress::subscribed_topics;
 use flowstone_broker_node::node::Node;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicId, pb};
-use flowstone_usage::{DAY_MS, Detail, Figures, Question, Row, Summary, known_since};
+use flowstone_usage::{DAY_MS, Detail, Figures, Question, Row, Span, Summary, known_since};
 use futures::future::join_all;
 
 use crate::broker_calls::{AppendPeriod, AskRecent, AskStored, Recent, TopicSize};
 use crate::{TopicUsage, stored};
 
 /// The longest window: the time for which `__usage` keeps its records.
-const WINDOW_DAYS_MAX: i64 = 90;
+pub(crate) const WINDOW_DAYS_MAX: i64 = 90;
 /// Time for which a broker's answer is awaited.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// Time for which the sums of `__usage` are awaited.
@@ -29,6 +29,7 @@ const BEHIND_MS_MAX: i64 = 600_000;
 /// What the cluster knows about a question.
 pub(crate) struct Survey {
     pub(crate) rows: Vec<Row>,
+    pub(crate) spans: Vec<Span>,
     pub(crate) groups: Vec<pb::TopicReaderGroup>,
     pub(crate) sizes: Vec<TopicSize>,
     pub(crate) coverage: pb::UsageCoverage,
@@ -77,7 +78,7 @@ pub(crate) async fn survey(node: &Node, mut question: Question) -> Survey {
         coverage.doubts.push(text.to_owned());
     }
     let coverage = pb::UsageCoverage { from_ms, to_ms, known_since_ms, ..coverage };
-    Survey { rows: figures.rows, groups, sizes, coverage, has_all_sources }
+    Survey { rows: figures.rows, spans: figures.spans, groups, sizes, coverage, has_all_sources }
 }
 
 /// Sends `call` to each broker. Returns the answers, and a coverage that names the other brokers.

@@ -67,7 +67,9 @@ fn client(topic: &str, row: Row) -> Option<pb::TopicClient> {
         Activity::Writes => pb::ClientActivity::Writes,
         Activity::Reads | Activity::Copies => pb::ClientActivity::Reads,
         Activity::Works => pb::ClientActivity::Works,
-        Activity::Appears => return None,
+        Activity::Appears | Activity::Replicates | Activity::Moves | Activity::Unpacks | Activity::Bypasses => {
+            return None;
+        }
     };
     let Row { user: principal, client_id, queue, last_ms, bytes, day_bytes, .. } = row;
     let (topic, activity) = (topic.to_owned(), activity.into());

@@ -1,4 +1,5 @@
-//! Who uses a topic: a broker's table of clients, the periods in which it is stored, and their sums.
+//! Who uses a topic, and which of its bytes cross racks: a broker's table, the periods in which it is stored, and their
+//! sums.
 //!
 //! ```text
 //!   requests --> Meter --each hour--> Ledger --> Period, in `__usage` --> Summary --> rows, and `known_since`
@@ -16,11 +17,13 @@ mod knowledge;
 mod ledger;
 mod meter;
 mod period;
+mod side;
 mod summary;
 
 pub use connections::{ListedConnection, OpenConnections};
 pub use knowledge::{known_since, verdict};
 pub use ledger::Ledger;
-pub use meter::{Meter, Tally, Use};
+pub use meter::{Meter, Tally, Total, Use};
 pub use period::{Activity, BROKER, DAY_MS, EndedRun, Ending, HOUR_MS, OTHER, Period, Row, Span};
+pub use side::Side;
 pub use summary::{Detail, Figures, Question, Summary};

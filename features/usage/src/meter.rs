@@ -2,7 +2,7 @@
 //!
 //! Finding a row takes a shared lock and one hash. Counting in it takes no lock, so a shard's thread may do that.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -14,8 +14,9 @@ use hashbrown::HashTable;
 use parking_lot::RwLock;
 
 use crate::period::{Activity, OTHER, Row, short_id, short_user};
+use crate::side::Side;
 
-/// Numbers of rows, of one topic and of all, from which a new row loses its client id. From twice as many, it loses
+/// Numbers of clients' rows, of one topic and of all, from which a new row loses its client id. From twice as many, it loses
 /// its user too. The limit for a topic keeps clients with random ids from filling the table for all.
 const TOPIC_ROWS_MAX: usize = 200;
 const ROWS_MAX: usize = 10_000;
@@ -33,14 +34,30 @@ pub struct Use<'a> {
     pub client_id: &'a str,
     /// The queue of a worker; otherwise empty.
     pub queue: &'a str,
+    /// Where the client or the other broker is.
+    pub side: Side,
+    /// As in [`Row`].
+    pub reason: &'static str,
 }
 
-/// The bytes and the latest use for each topic, user, client id and activity.
+impl Use<'_> {
+    /// Returns the key of a row without a client.
+    pub fn between_brokers(topic: TopicId, activity: Activity, side: Side) -> Self {
+        Self { topic, activity, user: "", client_id: "", queue: "", side, reason: "" }
+    }
+}
+
+/// What [`Meter::totals`] tells apart: the activity, the side and the reason.
+pub type Total = (Activity, Side, &'static str);
+
+/// The bytes and the latest use for each topic, user, client id, activity and side.
 #[derive(Debug)]
 pub struct Meter {
     clock: fn() -> Timestamp,
     /// Locked exclusively only to add a row, and to end a period.
     table: RwLock<Table>,
+    /// Number of periods that have ended.
+    periods: AtomicU64,
 }
 
 /// A handle that counts in one row. While it exists, its client uses the topic, with or without bytes.
@@ -50,7 +67,7 @@ pub struct Tally(Arc<Counters>);
 impl Meter {
     /// Creates an empty table.
     pub fn new(clock: fn() -> Timestamp) -> Self {
-        Self { clock, table: RwLock::default() }
+        Self { clock, table: RwLock::default(), periods: AtomicU64::new(0) }
     }
 
     /// Returns the handle of the row for `used`, or of the row that stands for it in a full table.
@@ -68,25 +85,49 @@ impl Meter {
         let (table, now) = (self.table.read(), (self.clock)());
         let row =
             |it: &Arc<Counters>| it.row(it.bytes.load(Ordering::Relaxed), (Arc::strong_count(it) > 1).then_some(now));
-        table.rows.iter().map(row).collect()
+        table.rows.iter().map(row).filter(is_worth_keeping).collect()
+    }
+
+    /// Returns the bytes of all periods so far, over all topics and clients. No sum ever falls.
+    pub fn totals(&self) -> BTreeMap<Total, u64> {
+        let table = self.table.read();
+        let mut totals = table.ended.clone();
+        table.rows.iter().for_each(|it| *totals.entry(it.total()).or_default() += it.bytes.load(Ordering::Relaxed));
+        totals
+    }
+
+    /// Returns a number that changes when a period ends. A cache of tallies drops them then, so that the rows of deleted
+    /// topics can go.
+    #[inline]
+    pub fn period(&self) -> u64 {
+        self.periods.load(Ordering::Relaxed)
     }
 
     /// Returns the rows, and begins a new period. A row that has a [`Tally`] stays, and begins again at 0 bytes.
     pub fn take(&self) -> Vec<Row> {
         let (mut guard, now, mut taken) = (self.table.write(), (self.clock)(), Vec::new());
-        let Table { rows, per_topic, .. } = &mut *guard;
-        per_topic.clear();
+        let Table { rows, clients, ended, .. } = &mut *guard;
+        *clients = ClientRows::default();
         rows.retain(|counters| {
             // Asked first: once a row has no tally, nobody can add to it.
             let is_held = Arc::get_mut(counters).is_none();
-            taken.push(counters.row(counters.bytes.swap(0, Ordering::Relaxed), is_held.then_some(now)));
+            let bytes = counters.bytes.swap(0, Ordering::Relaxed);
+            *ended.entry(counters.total()).or_default() += bytes;
+            taken.push(counters.row(bytes, is_held.then_some(now)));
             if is_held {
-                *per_topic.entry(counters.topic).or_default() += 1;
+                clients.note(counters);
             }
             is_held
         });
+        self.periods.fetch_add(1, Ordering::Relaxed);
+        taken.retain(is_worth_keeping);
         taken
     }
+}
+
+/// A client's row is evidence of a use even without bytes.
+fn is_worth_keeping(row: &Row) -> bool {
+    row.bytes > 0 || !row.activity().is_between_brokers()
 }
 
 impl Tally {
@@ -113,19 +154,40 @@ impl Drop for Tally {
 struct Table {
     hasher: RandomState,
     rows: HashTable<Arc<Counters>>,
+    clients: ClientRows,
+    /// The bytes of the periods that have ended.
+    ended: BTreeMap<Total, u64>,
+}
+
+/// Numbers of the rows that have a client. Only these need a limit: a topic has few others.
+#[derive(Debug, Default)]
+struct ClientRows {
+    all: usize,
     per_topic: HashMap<TopicId, usize>,
+}
+
+impl ClientRows {
+    fn note(&mut self, row: &Counters) {
+        if !row.activity.is_between_brokers() {
+            self.all += 1;
+            *self.per_topic.entry(row.topic).or_default() += 1;
+        }
+    }
 }
 
 impl Table {
     /// Returns the row that counts for `used`, or else the key of the row that is to be added for it.
     fn place<'a>(&self, used: Use<'a>) -> Result<Arc<Counters>, Use<'a>> {
+        if used.activity.is_between_brokers() {
+            return self.find(used).ok_or(used);
+        }
         let of_user = Use { client_id: OTHER, ..used };
         for (key, times) in [(used, 1), (of_user, 2)] {
             if let Some(found) = self.find(key) {
                 return Ok(found);
             }
-            let of_topic = self.per_topic.get(&used.topic).copied().unwrap_or_default();
-            if of_topic < times * TOPIC_ROWS_MAX && self.rows.len() < times * ROWS_MAX {
+            let of_topic = self.clients.per_topic.get(&used.topic).copied().unwrap_or_default();
+            if of_topic < times * TOPIC_ROWS_MAX && self.clients.all < times * ROWS_MAX {
                 return Err(key);
             }
         }
@@ -140,7 +202,7 @@ impl Table {
 
     fn insert(&mut self, counters: Counters) -> Arc<Counters> {
         let (counters, hasher) = (Arc::new(counters), &self.hasher);
-        *self.per_topic.entry(counters.topic).or_default() += 1;
+        self.clients.note(&counters);
         self.rows.insert_unique(hasher.hash_one(counters.key()), Arc::clone(&counters), |it| hasher.hash_one(it.key()));
         counters
     }
@@ -154,6 +216,8 @@ struct Counters {
     user: Box<str>,
     client_id: Box<str>,
     queue: Box<str>,
+    side: Side,
+    reason: &'static str,
     bytes: AtomicU64,
     /// When the latest tally was dropped.
     last_ms: AtomicI64,
@@ -169,6 +233,8 @@ impl Counters {
             user: key.user.into(),
             client_id: key.client_id.into(),
             queue: key.queue.into(),
+            side: key.side,
+            reason: key.reason,
             bytes: AtomicU64::new(0),
             last_ms: AtomicI64::new(clock().get()),
             clock,
@@ -176,8 +242,12 @@ impl Counters {
     }
 
     fn key(&self) -> Use<'_> {
-        let Self { topic, activity, user, client_id, queue, .. } = self;
-        Use { topic: *topic, activity: *activity, user, client_id, queue }
+        let Self { topic, activity, user, client_id, queue, side, reason, .. } = self;
+        Use { topic: *topic, activity: *activity, user, client_id, queue, side: *side, reason }
+    }
+
+    fn total(&self) -> Total {
+        (self.activity, self.side, self.reason)
     }
 
     /// `held_at` is the present time, if the row has a tally.
@@ -192,6 +262,8 @@ impl Counters {
             bytes,
             last_ms: held_at.map_or_else(|| self.last_ms.load(Ordering::Relaxed), Timestamp::get),
             day_bytes: 0,
+            side: self.side.into(),
+            reason: self.reason.to_owned(),
         }
     }
 }
@@ -209,8 +281,11 @@ mod tests {
     }
 
     fn reads(meter: &Meter, topic: usize, user: &str, client_id: &str) -> Tally {
-        let topic = TopicId::new(topic as u128);
-        meter.tally(Use { topic, activity: Activity::Reads, user, client_id, queue: "" }, "orders")
+        meter.tally(Use { user, client_id, ..key(topic, Activity::Reads, Side::Unknown) }, "orders")
+    }
+
+    fn key(topic: usize, activity: Activity, side: Side) -> Use<'static> {
+        Use::between_brokers(TopicId::new(topic as u128), activity, side)
     }
 
     fn figures(rows: &[Row]) -> Vec<(&str, u64, i64)> {
@@ -254,8 +329,8 @@ mod tests {
         let (meter, uses) = (meter(), 3 * ROWS_MAX);
         (0..uses).for_each(|user| reads(&meter, user % 100, &user.to_string(), "app").add(1));
         reads(&meter, 500, "late", "app").add(1);
-        let (topic, activity) = (TopicId::new(501), Activity::Copies);
-        meter.tally(Use { topic, activity, user: "late", client_id: "copier", queue: "" }, "orders").add(1);
+        let copies = Use { user: "late", client_id: "copier", ..key(501, Activity::Copies, Side::Unknown) };
+        meter.tally(copies, "orders").add(1);
         let rows = meter.take();
         assert_eq!(rows.len(), 2 * ROWS_MAX + 102);
         assert_eq!(rows.iter().map(|row| row.bytes).sum::<u64>(), uses as u64 + 2);
@@ -265,6 +340,32 @@ mod tests {
         assert_eq!(kept, [(OTHER, OTHER, Activity::Reads), (OTHER, OTHER, Activity::Copies)]);
         reads(&meter, 0, "late", "app").add(1);
         assert_eq!(meter.rows()[0].client_id, "app", "the next period has room again");
+    }
+
+    #[test]
+    fn traffic_between_brokers_takes_no_room_from_clients_and_is_not_kept_without_bytes() {
+        let meter = meter();
+        let links = Vec::from_iter(
+            (0..ROWS_MAX).map(|topic| meter.tally(key(topic, Activity::Replicates, Side::OtherRack), "")),
+        );
+        links[0].add(3);
+        reads(&meter, 0, "ann", "app").add(1);
+        assert_eq!(figures(&meter.take()), [("", 3, 0), ("app", 1, 0)]);
+        assert!(meter.rows().is_empty());
+    }
+
+    #[test]
+    fn totals_outlast_periods_and_keep_the_side_in_a_full_table() {
+        let meter = meter();
+        let far = key(1, Activity::Reads, Side::OtherRack);
+        let held = meter.tally(far, "orders");
+        held.add(5);
+        meter.take();
+        held.add(2);
+        (0..3 * TOPIC_ROWS_MAX).for_each(|user| meter.tally(Use { user: &user.to_string(), ..far }, "orders").add(1));
+        reads(&meter, 1, "ann", "app").add(4);
+        let expected = [(Side::Unknown, 4), (Side::OtherRack, 7 + 3 * TOPIC_ROWS_MAX as u64)];
+        assert_eq!(meter.totals(), expected.map(|(side, bytes)| ((Activity::Reads, side, ""), bytes)).into());
     }
 
     #[test]

@@ -4,6 +4,8 @@
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 
+use crate::side::Side;
+
 /// Length of a period that neither a start nor a stop cuts short.
 pub const HOUR_MS: i64 = 3_600_000;
 /// Length of a day.
@@ -18,7 +20,7 @@ const USER_BYTES_MAX: usize = 256;
 const CLIENT_ID_BYTES_MAX: usize = 128;
 
 /// What a row says of its topic. An unknown value is read as `Writes`, and so counts as a use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum Activity {
     /// A client writes to it.
@@ -31,9 +33,24 @@ pub enum Activity {
     Appears = 3,
     /// A mirror's copier reads it. A copier reads every topic, so this is no use.
     Copies = 4,
+    /// The broker receives its batches from a leader.
+    Replicates = 5,
+    /// The broker copies a log of it, for a move or a repair.
+    Moves = 6,
+    /// The broker takes its batches from parcels, where a leader has sent references.
+    Unpacks = 7,
+    /// The broker leads it, and sends batches directly although the topic asks for parcels.
+    Bypasses = 8,
 }
 
-/// One client's use of one topic.
+impl Activity {
+    /// Returns whether it is traffic between brokers. Such a row has no client and no topic's name, and is no use.
+    pub fn is_between_brokers(self) -> bool {
+        matches!(self, Self::Replicates | Self::Moves | Self::Unpacks | Self::Bypasses)
+    }
+}
+
+/// One client's use of one topic, or one kind of the topic's traffic between brokers.
 #[derive(Clone, PartialEq, Message)]
 pub struct Row {
     /// Tells the topic from earlier and later ones with its name.
@@ -63,6 +80,12 @@ pub struct Row {
     /// The part of `bytes` that belongs to the last day. Only sums have it.
     #[prost(uint64, tag = "9")]
     pub day_bytes: u64,
+    /// A [`Side`].
+    #[prost(enumeration = "Side", tag = "10")]
+    pub side: i32,
+    /// The word that says why, for [`Activity::Bypasses`]; otherwise empty.
+    #[prost(string, tag = "11")]
+    pub reason: String,
 }
 
 /// Why a period has ended.

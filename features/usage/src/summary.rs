@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 
-use crate::period::{Activity, DAY_MS, EndedRun, OTHER, Period, Row, Span};
+use crate::period::{Activity, DAY_MS, EndedRun, Ending, OTHER, Period, Row, Span};
 
 /// Number of sums from which a new one loses its client id. From twice as many, it loses its user too.
 const SUMS_MAX: usize = 20_000;
@@ -21,6 +21,9 @@ pub enum Detail {
     Topics = 1,
     /// The topic's name, the user and the activity, of the rows that have bytes.
     Users = 2,
+    /// The topic's id, the activity, the side and the reason, of the rows that have bytes. Only this detail has the
+    /// traffic between brokers. A period counts as a whole or not at all.
+    Racks = 3,
 }
 
 /// What is to be summed. It travels between brokers.
@@ -42,6 +45,13 @@ pub struct Question {
     /// ones are left out, in case they were stored meanwhile.
     #[prost(message, repeated, tag = "5")]
     pub summed_from: Vec<Span>,
+}
+
+impl Question {
+    /// Returns whether the period counts for [`Detail::Racks`].
+    pub fn includes(&self, span: &Span) -> bool {
+        span.to_ms > self.from_ms || span.ending() == Ending::Open
+    }
 }
 
 /// The sums of some periods. They travel between brokers.
@@ -76,6 +86,8 @@ struct Key {
     user: String,
     client_id: String,
     queue: String,
+    side: i32,
+    reason: String,
 }
 
 #[derive(Debug, Default)]
@@ -102,7 +114,7 @@ impl Summary {
         self.ended_runs.extend(ended_runs);
         let day_from_ms = self.question.now_ms.saturating_sub(DAY_MS);
         for row in rows {
-            if let Some(row) = self.reduced(row) {
+            if let Some(row) = self.reduced(row, &span) {
                 self.sum(Row { day_bytes: if row.last_ms >= day_from_ms { row.bytes } else { 0 }, ..row });
             }
         }
@@ -119,8 +131,9 @@ impl Summary {
 
     /// Returns the sums.
     pub fn finish(self) -> Figures {
-        let row = |(Key { topic_id, topic, activity, user, client_id, queue }, Sum { bytes, day_bytes, last_ms })| {
-            Row { topic_id, topic, activity, user, client_id, queue, bytes, last_ms, day_bytes }
+        let row = |(key, Sum { bytes, day_bytes, last_ms })| {
+            let Key { topic_id, topic, activity, user, client_id, queue, side, reason } = key;
+            Row { topic_id, topic, activity, user, client_id, queue, bytes, last_ms, day_bytes, side, reason }
         };
         Figures {
             rows: self.sums.into_iter().map(row).collect(),
@@ -135,12 +148,15 @@ impl Summary {
     }
 
     /// Returns what the question needs of `row`.
-    fn reduced(&self, row: Row) -> Option<Row> {
-        if row.last_ms < self.question.from_ms {
-            return None;
-        }
-        let (none, last_ms) = (Row::default(), row.last_ms);
+    fn reduced(&self, row: Row, span: &Span) -> Option<Row> {
+        let (none, last_ms, side) = (Row::default(), row.last_ms, row.side);
+        let row = Row { side: none.side, ..row };
         match self.question.detail() {
+            Detail::Racks => (row.bytes > 0 && self.question.includes(span)).then(|| {
+                let Row { topic_id, activity, reason, bytes, .. } = row;
+                Row { topic_id: Bytes::copy_from_slice(&topic_id), activity, side, reason, bytes, ..none }
+            }),
+            _ if last_ms < self.question.from_ms || row.activity().is_between_brokers() => None,
             // The id is that of the question, because a part of a decoded record would keep all of it in memory.
             Detail::Clients => {
                 let activity = if row.activity() == Activity::Copies { Activity::Reads.into() } else { row.activity };
@@ -163,8 +179,8 @@ impl Summary {
     }
 
     fn sum(&mut self, row: Row) {
-        let Row { topic_id, topic, activity, user, client_id, queue, bytes, last_ms, day_bytes } = row;
-        let mut key = Key { topic_id, topic, activity, user, client_id, queue };
+        let Row { topic_id, topic, activity, user, client_id, queue, bytes, last_ms, day_bytes, side, reason } = row;
+        let mut key = Key { topic_id, topic, activity, user, client_id, queue, side, reason };
         if self.question.detail() == Detail::Clients && self.lacks_room(&key, SUMS_MAX) {
             key.client_id = OTHER.to_owned();
         }
@@ -185,6 +201,7 @@ impl Summary {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Side;
 
     const NOW: i64 = 10 * DAY_MS;
 
@@ -235,6 +252,36 @@ mod tests {
         let copied = Row { activity: Activity::Copies.into(), ..row("copied", "copier", 9, 0) };
         summary.add(period(0, vec![copied, row("crowded", OTHER, 0, 1)]));
         assert_eq!(Vec::from_iter(summary.finish().rows.into_iter().map(|row| row.topic_id)), ["crowded"]);
+    }
+
+    #[test]
+    fn only_racks_tell_sides_apart_and_have_the_traffic_between_brokers() {
+        let far = Row { side: Side::OtherRack.into(), ..row("new", "app", 2, 0) };
+        let copied = Row { activity: Activity::Replicates.into(), ..row("new", "", 4, 0) };
+        let bytes = |detail| {
+            let (mut summary, mut period) =
+                (summary(detail, &[]), period(0, vec![row("new", "app", 1, 0), far.clone(), copied.clone()]));
+            period.span.to_ms = NOW;
+            summary.add(period);
+            let mut bytes = Vec::from_iter(summary.finish().rows.iter().map(|row| row.bytes));
+            bytes.sort_unstable();
+            bytes
+        };
+        assert_eq!([Detail::Clients, Detail::Users, Detail::Racks].map(bytes), [vec![3], vec![3], vec![1, 2, 4]]);
+        let mut summary = summary(Detail::Topics, &[]);
+        summary.add(period(0, vec![copied]));
+        assert!(summary.finish().rows.is_empty(), "replication is no use");
+    }
+
+    #[test]
+    fn racks_count_all_of_the_period_in_which_the_window_begins() {
+        let mut summary = summary(Detail::Racks, &[]);
+        for (sequence, days_ago, bytes) in [(0, 7, 1), (1, 6, 2), (2, 0, 4)] {
+            let mut period = period(sequence, vec![row("new", "app", bytes, 8)]);
+            period.span.to_ms = NOW - days_ago * DAY_MS;
+            summary.add(period);
+        }
+        assert_eq!(Vec::from_iter(summary.finish().rows.iter().map(|row| row.bytes)), [6]);
     }
 
     #[test]

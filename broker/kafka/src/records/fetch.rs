@@ -147,6 +147,7 @@ fn settings(call: &Call, request: &FetchRequest) -> PollSettings {
         wait_max: Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default()),
         committed: request.isolation_level == READ_COMMITTED,
         any_replica: call.version >= FOLLOWERS_SINCE,
+        side: call.node.side_of(&request.rack_id),
         nearer: nearer_brokers(&call.node, &request.rack_id, |broker| {
             broker.kafka_listeners.iter().any(|listener| *listener.name == *call.listener)
         }),

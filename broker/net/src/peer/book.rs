@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flowstone_protocol::{BrokerId, DirectoryId};
+use flowstone_usage::Side;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -38,6 +39,8 @@ struct Inner {
     /// Registered address and incarnation id of each broker. The incarnation id changes with every restart. The lock is
     /// held only briefly, never while waiting.
     processes: Mutex<HashMap<BrokerId, RegisteredProcess>>,
+    /// Whether each registered broker is in this one's rack. Locked like `processes`.
+    sides: Mutex<HashMap<BrokerId, Side>>,
     generations: Generations,
     /// Number of changes so far. Readers compare it to find out whether anything has changed.
     version: AtomicU64,
@@ -56,6 +59,7 @@ impl Default for PeerBook {
         let inner = Inner {
             entries: Mutex::new(HashMap::new()),
             processes: Mutex::default(),
+            sides: Mutex::default(),
             generations: Generations::default(),
             version: AtomicU64::new(0),
             changed: watch::Sender::new(0),
@@ -109,6 +113,16 @@ impl PeerBook {
         });
     }
 
+    /// Records whether `broker` is in this broker's rack.
+    pub fn set_side(&self, broker: BrokerId, side: Side) {
+        self.change(|_| self.inner.sides.lock().insert(broker, side).unwrap_or_default() != side);
+    }
+
+    /// Returns whether `broker` is in this broker's rack.
+    pub fn side_of(&self, broker: BrokerId) -> Side {
+        self.inner.sides.lock().get(&broker).copied().unwrap_or_default()
+    }
+
     /// Resets the address of `broker` in the address book to the address with which it is registered. Called when
     /// `broker` opens a Raft stream to the local broker. Does nothing unless `incarnation` is the incarnation id with
     /// which `broker` is registered.
@@ -137,6 +151,7 @@ impl PeerBook {
     /// Removes a broker. Its streams end, and no new connection to it is opened.
     pub fn remove(&self, broker: BrokerId) {
         self.inner.processes.lock().remove(&broker);
+        self.inner.sides.lock().remove(&broker);
         self.change(|entries| entries.remove(&broker).is_some());
     }
 

@@ -11,6 +11,7 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode};
 use tokio::sync::oneshot;
 
 use super::identity::{PeerIdentity, Trust, check_caller, check_directory};
+use super::link_tally::LinkTally;
 use super::shared::{Inlet, NetworkState};
 use super::wire::{Malformed, Received};
 use crate::sockets::connections::ConnectionCalls;
@@ -26,6 +27,7 @@ pub(crate) struct Inbound {
     inlet: Inlet,
     connection: Option<ConnectionCalls>,
     from: Option<Sender>,
+    tally: LinkTally,
 }
 
 /// The broker that opened a link, after its identity was verified.
@@ -43,7 +45,7 @@ struct Sender {
 
 impl Inbound {
     pub(crate) fn new(shared: Arc<NetworkState>, inlet: Inlet, connection: Option<ConnectionCalls>) -> Self {
-        Self { shared, inlet, connection, from: None }
+        Self { shared, inlet, connection, from: None, tally: LinkTally::default() }
     }
 
     /// Returns the broker that sends, once it is accepted.
@@ -87,6 +89,7 @@ impl Inbound {
         };
         self.shared.counters.received(messages.len(), bytes);
         if let (Some(from), Some(events), false) = (self.sender(), self.shared.events(), messages.is_empty()) {
+            self.tally.count_appends(&self.shared, from, &messages);
             events.deliver(from, messages);
         }
         Ok(answer)

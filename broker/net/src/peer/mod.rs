@@ -38,6 +38,7 @@ mod generations;
 mod identity;
 mod inbound;
 pub mod link;
+mod link_tally;
 mod network;
 mod packer;
 mod peer_links;

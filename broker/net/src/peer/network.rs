@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use flowstone_protocol::{BrokerId, ClusterId, Error, TopicPartition};
 use flowstone_replication::{GroupMessage, PeerTransport, PullAnswer, PullRequest, Reply};
+use flowstone_usage::Meter;
 use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -54,6 +55,7 @@ impl PeerNetwork {
             lost: watch::Sender::default(),
             stop: watch::Sender::new(false),
             counters: Counters::default(),
+            meter: OnceLock::new(),
             refusals: Mutex::default(),
         };
         Arc::new(Self { shared: Arc::new(shared) })
@@ -71,6 +73,11 @@ impl PeerNetwork {
     /// this once, before the first message is sent.
     pub fn set_shards(&self, shard_of: impl Fn(TopicPartition) -> usize + Send + Sync + 'static) {
         self.shared.shard_of.get_or_init(|| Box::new(shard_of));
+    }
+
+    /// Counts the batches that arrive from other brokers in `meter`. Call this once, before [`PeerNetwork::serve`].
+    pub fn count_in(&self, meter: Arc<Meter>) {
+        self.shared.meter.get_or_init(|| meter);
     }
 
     /// Switches the links from gRPC streams to frames, for good. All brokers of the cluster must support them.

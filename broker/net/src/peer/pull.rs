@@ -13,6 +13,7 @@ use flowstone_protocol::{
     BrokerId, Error, ErrorCode, ErrorKind, Offset, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition,
 };
 use flowstone_replication::{Cleanness, PullAnswer, PullRequest, PullWhat, Reply};
+use flowstone_usage::{Activity, Use};
 use pb::pull_request::What;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -62,6 +63,9 @@ async fn pull(shared: &Arc<NetworkState>, from: BrokerId, mut request: PullReque
         limit.received(charged, bytes, response.as_ref().ok().map(pb::PullResponse::writes));
     }
     shared.counters.pulled(bytes);
+    if let Some(meter) = shared.meter.get() {
+        meter.tally(Use::between_brokers(request.tp.topic, Activity::Moves, shared.book.side_of(from)), "").add(bytes);
+    }
     from_pb(from, request, response?)
 }
 

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use flowstone_protocol::peer as pb;
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
+use flowstone_usage::Meter;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
@@ -57,6 +58,8 @@ pub struct NetworkState {
     /// True once the peer network has stopped.
     pub stop: watch::Sender<bool>,
     pub(crate) counters: Counters,
+    /// Counts the batches that arrive from other brokers.
+    pub(super) meter: OnceLock<Arc<Meter>>,
     pub(super) refusals: Mutex<Refusals>,
 }
 

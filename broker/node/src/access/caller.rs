@@ -41,6 +41,8 @@ struct Client {
     identity: Identity,
     /// The id that the client has chosen; empty if it has sent none. It selects quotas, and proves nothing.
     id: String,
+    /// The rack that the client has named with its call; empty if none. It only says how its bytes are counted.
+    rack: String,
     origin: Origin,
     policy: Arc<Policy>,
     /// Counters of the user. Set when the client first transfers records or is throttled.
@@ -98,6 +100,7 @@ impl Caller {
         Self(Sender::Client(Arc::new(Client {
             identity,
             id: String::new(),
+            rack: String::new(),
             origin,
             policy,
             counters: OnceLock::new(),
@@ -122,6 +125,20 @@ impl Caller {
     /// Returns the id that the client has chosen; empty if it has sent none, and for a broker.
     pub fn client_id(&self) -> &str {
         self.as_client().map_or("", |client| &client.id)
+    }
+
+    /// Sets the rack that the client has named.
+    pub fn set_rack(&mut self, rack: &str) {
+        if let Sender::Client(client) = &mut self.0
+            && client.rack != rack
+        {
+            rack.clone_into(&mut Arc::make_mut(client).rack);
+        }
+    }
+
+    /// Returns the rack that the client has named; empty if it has named none, and for a broker.
+    pub fn rack(&self) -> &str {
+        self.as_client().map_or("", |client| &client.rack)
     }
 
     fn as_client(&self) -> Option<&Client> {

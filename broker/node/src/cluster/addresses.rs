@@ -11,6 +11,7 @@ use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_levels::gates;
 use flowstone_protocol::peer::{HelloResponse, KnownBroker};
 use flowstone_protocol::{BrokerId, Error, Offset};
+use flowstone_usage::Side;
 use futures::future::BoxFuture;
 
 use super::bootstrap::{MetadataMember, SeedResponse};
@@ -137,6 +138,7 @@ pub fn follow(
                 Some((at, entries))
             });
             if let Some((at, entries)) = changed {
+                table.with(|table| sides(table, me)).into_iter().for_each(|(broker, side)| book.set_side(broker, side));
                 for (broker, news) in entries.iter().filter(|(broker, news)| applied.get(broker) != Some(news)) {
                     let (entry, incarnation) = news;
                     book.set(*broker, entry.clone());
@@ -171,6 +173,12 @@ pub fn follow(
             }
         }
     })
+}
+
+/// Returns whether each registered broker is in the rack of broker `me`.
+fn sides(table: &MetadataTable, me: BrokerId) -> Vec<(BrokerId, Side)> {
+    let own = table.broker(me).map_or("", |broker| &broker.rack);
+    table.brokers().map(|broker| (broker.id, Side::between(own, &broker.rack))).collect()
 }
 
 /// Returns all registered brokers with their data directories. Returns an empty list in a single-broker cluster.

@@ -3,7 +3,7 @@
 use flowstone_broker_net::sockets::connections::ConnectionCalls;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{TopicId, pb};
-use flowstone_usage::{Activity, BROKER, Tally, Use};
+use flowstone_usage::{Activity, BROKER, Side, Tally, Use};
 
 use crate::access::Caller;
 use crate::clock::now;
@@ -28,23 +28,49 @@ pub struct Visit<'a> {
 impl Node {
     /// Returns the tally of what `caller` writes to the partition's topic.
     pub fn tally_writes(&self, caller: &Caller, partition: &OpenPartition) -> Tally {
-        self.tally(caller, (partition.tp.topic, &partition.topic), Activity::Writes, "")
+        self.tally(caller, (partition.tp.topic, &partition.topic), Activity::Writes, "", self.side_of(caller.rack()))
     }
 
     /// Returns the tally of what `caller` reads of the partition's topic.
     pub fn tally_reads(&self, caller: &Caller, partition: &OpenPartition) -> Tally {
+        self.tally_reads_from(caller, partition, self.side_of(caller.rack()))
+    }
+
+    /// The same, for a protocol in which each fetch names the client's rack.
+    pub(crate) fn tally_reads_from(&self, caller: &Caller, partition: &OpenPartition, side: Side) -> Tally {
         let activity = if caller.is_copier() { Activity::Copies } else { Activity::Reads };
-        self.tally(caller, (partition.tp.topic, &partition.topic), activity, "")
+        self.tally(caller, (partition.tp.topic, &partition.topic), activity, "", side)
     }
 
     /// Returns the tally of the jobs that `caller` gets from `topic` as a worker of `queue`.
     pub fn tally_work(&self, caller: &Caller, topic: &Topic, queue: &str) -> Tally {
-        self.tally(caller, (topic.id, &topic.name), Activity::Works, queue)
+        self.tally(caller, (topic.id, &topic.name), Activity::Works, queue, self.side_of(caller.rack()))
     }
 
-    fn tally(&self, caller: &Caller, (topic, name): (TopicId, &str), activity: Activity, queue: &str) -> Tally {
+    /// Counts batches that go to the followers directly, although their topic asks for parcels. Takes a shared lock, so
+    /// a shard's thread must not call it. `reason` becomes the label of a metric.
+    pub fn count_direct(&self, topic: TopicId, reason: &'static str, bytes: usize) {
+        let key = Use { reason, ..Use::between_brokers(topic, Activity::Bypasses, Side::Unknown) };
+        self.metrics.clients.tally(key, "").add(bytes);
+    }
+
+    /// Returns where a client is that names `rack`.
+    pub fn side_of(&self, rack: &str) -> Side {
+        Side::between(&self.config.node.rack, rack)
+    }
+
+    fn tally(
+        &self,
+        caller: &Caller,
+        (topic, name): (TopicId, &str),
+        activity: Activity,
+        queue: &str,
+        side: Side,
+    ) -> Tally {
         let user = Some(caller.principal()).filter(|principal| !principal.is_empty()).unwrap_or(BROKER);
-        self.metrics.clients.tally(Use { topic, activity, user, client_id: caller.client_id(), queue }, name)
+        self.metrics
+            .clients
+            .tally(Use { topic, activity, user, client_id: caller.client_id(), queue, side, reason: "" }, name)
     }
 
     /// Lists `connection` until it closes, with the sender of its latest request. `software` is the client's library

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_protocol::{BrokerId, Error};
+use flowstone_usage::Side;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep_until};
@@ -73,6 +74,8 @@ pub struct PollSettings {
     /// Brokers in the same rack as the fetching client. A partition's leader redirects the client to an in-sync replica
     /// on one of these brokers.
     pub nearer: Vec<BrokerId>,
+    /// Whether the client is in this broker's rack.
+    pub side: Side,
 }
 
 /// Reads records from the partitions in `positions`, and waits for new records if necessary. Returns one result for

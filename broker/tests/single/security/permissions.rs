@@ -90,6 +90,7 @@ fn data_cases(id: &Bytes) -> Vec<Case> {
         case("Log/ListOffsets", message!(ListOffsetsRequest, queries: [query]), &[(Describe, Topic)]),
         case("Usage/ListTopicClients", message!(ListTopicClientsRequest, topics: [NAME.to_owned()]), &[(Alter, Topic)]),
         filtered("Usage/ListTopicUse", (), &[(Describe, Topic)]),
+        filtered("Usage/SumRackTraffic", (), &[(Describe, Topic)]),
         case("Usage/SumSpaceUsage", (), &[]),
         case("Usage/ListConnections", (), &[]),
         case("Usage/ListConnections", message!(ListConnectionsRequest, principal: "User:x"), &[(Describe, Cluster)]),

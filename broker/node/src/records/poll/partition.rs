@@ -106,7 +106,7 @@ impl PolledPartition {
         let start =
             ReadFrom { offset: from.offset, last_epoch: None, any_replica, known_high_watermark: None, committed };
         previous.take_if(|tally| tally.topic() != from.tp.topic);
-        let tally = previous.get_or_insert_with(|| node.tally_reads(caller, &partition)).clone();
+        let tally = previous.get_or_insert_with(|| node.tally_reads_from(caller, &partition, settings.side)).clone();
         let reader = PartitionReader::new(Arc::clone(&partition), start).counting(tally);
         Ok(Self {
             partition,
