@@ -8,6 +8,7 @@ mod outbox;
 mod pacer;
 mod partitioner;
 pub(crate) mod sender;
+mod spacing;
 mod timers;
 mod window;
 
@@ -142,6 +143,9 @@ impl ProducerBuilder {
 
     /// Sets how long a batch waits for more records; 5 ms by default. A batch is sent at once if it is full, or if the
     /// program awaits the [`Ack`] of one of its records.
+    ///
+    /// On a topic with `flowstone.replication=bucket`, a batch that is not full may wait longer in both cases: a
+    /// partition's [batches in flight](Self::in_flight) are spread evenly over one round trip.
     pub fn linger(mut self, linger: Duration) -> Self {
         self.linger = linger.min(FOREVER);
         self
@@ -166,7 +170,8 @@ impl ProducerBuilder {
 
     /// Sets whether [`Producer::send`] waits while more records would only queue up; on by default. The producer finds
     /// out how many bytes it needs under way for full throughput, which keeps latency low under full load. Records for
-    /// partitions that do not answer can still fill the whole buffer.
+    /// partitions that do not answer can still fill the whole buffer, and so can those for a topic with
+    /// `flowstone.replication=bucket`.
     ///
     /// Turn this off if `send` must take a burst of records at once. [`Producer::try_send`] is never paced.
     pub fn paced(mut self, paced: bool) -> Self {

@@ -8,6 +8,7 @@ use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::admin::brokers::{NO_BROKER, broker_message, controller};
 use flowstone_broker_node::cluster_view::{ClusterView, PartitionView, Update, Watcher};
 use flowstone_broker_node::node::Node;
+use flowstone_coordination::config::parcels::uses_parcels;
 use flowstone_coordination::config::topic::{FlushPolicy, flush_policy, partitioner_for_clients};
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicName, pb};
@@ -45,6 +46,7 @@ pub(super) async fn metadata(
                 error: Some(error.to_detail()),
                 key_partitioner: String::new(),
                 relaxed: false,
+                uses_parcels: false,
             },
         };
         request.topics.iter().map(named).collect()
@@ -83,6 +85,7 @@ fn topic_metadata(node: &Node, view: &ClusterView, topic: &Topic) -> pb::TopicMe
         error: None,
         key_partitioner: partitioner_for_clients(&topic.overrides),
         relaxed: flush == FlushPolicy::Relaxed,
+        uses_parcels: uses_parcels(&topic.overrides),
     }
 }
 

@@ -33,6 +33,8 @@ pub(crate) struct TopicInfo {
     pub(crate) partitioner: KeyPartitioner,
     /// Whether the leaders answer a write at once: they wait neither for a flush nor for another replica.
     pub(crate) answers_at_once: bool,
+    /// Whether a write may wait for a parcel, which takes some hundred milliseconds.
+    pub(crate) uses_parcels: bool,
 }
 
 impl TopicInfo {
@@ -51,6 +53,7 @@ impl TopicInfo {
             internal: topic.internal,
             partitioner: KeyPartitioner::named(&topic.key_partitioner).unwrap_or_default(),
             answers_at_once: topic.relaxed && topic.partitions.iter().all(|partition| partition.replicas.len() == 1),
+            uses_parcels: topic.uses_parcels && topic.partitions.iter().any(|partition| partition.replicas.len() > 1),
         };
         for partition in &topic.partitions {
             let place = usize::try_from(partition.partition).ok().filter(|number| *number < count);
@@ -127,6 +130,10 @@ impl Snapshot {
     pub(crate) fn leader(&self, topic: &str, partition: i32) -> Option<i32> {
         let topic = self.topics.get(topic)?;
         *topic.leaders.get(usize::try_from(partition).ok()?)?
+    }
+
+    pub(crate) fn leader_epoch(&self, topic: &str, partition: i32) -> Option<i32> {
+        self.topics.get(topic)?.epochs.get(usize::try_from(partition).ok()?).copied()
     }
 
     pub(crate) fn address(&self, broker: i32) -> Option<&ServerAddress> {
@@ -238,7 +245,8 @@ impl Snapshot {
                     news |= info.leaders != known.leaders
                         || info.id != known.id
                         || info.partitioner != known.partitioner
-                        || info.answers_at_once != known.answers_at_once;
+                        || info.answers_at_once != known.answers_at_once
+                        || info.uses_parcels != known.uses_parcels;
                 }
                 None => news = true,
             }
@@ -268,6 +276,7 @@ impl Snapshot {
             error: None,
             key_partitioner: topic.key_partitioner.clone(),
             relaxed: false,
+            uses_parcels: topic.configs.iter().any(|it| it.key == "flowstone.replication" && it.value == "bucket"),
         };
         let mut info = TopicInfo::from_pb(&told);
         if let Some(known) = self.topics.get(&info.name) {

@@ -31,6 +31,7 @@ use flowstone_protocol::{
 use crate::error::{Error, ErrorCode};
 use crate::producer::ack::{Delivery, Outcome, SendNow};
 use crate::producer::pacer::Pacer;
+use crate::producer::spacing::Spacing;
 use crate::producer::window::{Route, STUCK_AFTER, Ticket};
 use crate::record::Record;
 use crate::retry::{REQUEST_DELAYS, shortened};
@@ -92,7 +93,7 @@ pub(crate) struct Batch {
     /// Bytes reserved for the batch in the producer's buffer.
     pub(crate) buffer_space: usize,
     pub(crate) records: i32,
-    /// The batch's place in the window of a paced producer. `None` while the batch is open.
+    /// The batch's place in the window of a paced producer. `None` while the batch is open, and with parcels.
     pub(crate) ticket: Option<Ticket>,
 }
 
@@ -201,6 +202,8 @@ pub(crate) struct PartitionBatches {
     partition: i32,
     send_now: SendNow,
     pacer: Option<Arc<Pacer>>,
+    /// Set while the topic uses parcels. Batches then stay outside the window of `pacer`.
+    spacing: Option<Spacing>,
     /// Time since which the partition has had closed batches, and none was acknowledged.
     waits_since: Option<Instant>,
     open: Option<Unbuilt>,
@@ -251,6 +254,7 @@ impl PartitionBatches {
             partition,
             send_now,
             pacer: None,
+            spacing: None,
             waits_since: None,
             open: None,
             ready: VecDeque::new(),
@@ -275,6 +279,11 @@ impl PartitionBatches {
     /// Sets the pacer that counts each batch from the moment it is closed.
     pub(crate) fn paced_by(self, pacer: Option<Arc<Pacer>>) -> Self {
         Self { pacer, ..self }
+    }
+
+    /// Notes whether the partition's writes may wait for parcels.
+    pub(crate) fn set_uses_parcels(&mut self, uses_parcels: bool) {
+        self.spacing = uses_parcels.then(|| self.spacing.take().unwrap_or_default());
     }
 
     /// Does what [`Self::append`] does in the usual case: the open batch has space for this record of at most `bytes`
@@ -377,7 +386,8 @@ impl PartitionBatches {
                 self.waits_since = Some(now);
             }
             let counts = self.fills_window(self.last_bytes, now);
-            open.batch.ticket = self.pacer.as_ref().map(|pacer| pacer.begin(self.last_bytes, counts, self.route, now));
+            let pacer = self.pacer.as_ref().filter(|_| self.spacing.is_none());
+            open.batch.ticket = pacer.map(|pacer| pacer.begin(self.last_bytes, counts, self.route, now));
             self.ready.push_back(open);
         }
     }
@@ -469,9 +479,16 @@ impl PartitionBatches {
             return Next::Idle;
         }
         if self.ready.is_empty() && self.open.as_ref().is_some_and(|open| self.is_due(open, now)) {
+            let turn = self.spacing.as_ref().and_then(|spacing| spacing.turn(in_flight, self.settings.in_flight_max));
+            if let Some(at) = turn.filter(|at| *at > now) {
+                return Next::At(at);
+            }
             self.seal_open(now);
         }
         let Some(mut unbuilt) = self.ready.pop_front() else { return Next::Idle };
+        if let Some(spacing) = &mut self.spacing {
+            spacing.sent(now);
+        }
         if let Some(identity) = self.identity {
             unbuilt.builder.set_producer(identity.producer_id, identity.epoch, self.next_sequence);
             self.next_sequence = self.next_sequence.plus(unbuilt.builder.record_count());
@@ -539,6 +556,9 @@ impl PartitionBatches {
                 self.retry_at = None;
                 self.waits_since = Some(now);
                 self.known = true;
+                if let Some(spacing) = &mut self.spacing {
+                    spacing.acknowledged(now.saturating_duration_since(self.sent[at].batch.created));
+                }
                 return self.end(at, Outcome::Stored { base_offset, log_append_time });
             }
             Err(error) => error.at(&self.topic, self.partition),
@@ -825,6 +845,9 @@ fn halves(bytes: &Bytes, settings: &BatchSettings) -> Option<(RecordBatchBuilder
     }
     (!first.is_empty() && !second.is_empty()).then_some((first, second))
 }
+
+#[cfg(test)]
+mod parcel_tests;
 
 #[cfg(test)]
 mod tests {

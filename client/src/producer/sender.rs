@@ -303,6 +303,7 @@ impl ProducerCore {
             self.drop_queues(&deleted, "the topic was deleted and created again");
         }
         for (queue, leader) in topic.queues.iter().zip(&topic.info.leaders) {
+            locked(&queue.state).batches.set_uses_parcels(topic.info.uses_parcels);
             self.set_leader(queue, *leader);
         }
         tracing::debug!(topic = %topic.info.name, "metadata changed");
@@ -357,8 +358,9 @@ impl ProducerCore {
                 }
             });
             let (name, identity) = (info.name.clone(), *locked(&self.identity));
-            let batches = PartitionBatches::new(self.batching.clone(), name, partition, send_now, identity)
+            let mut batches = PartitionBatches::new(self.batching.clone(), name, partition, send_now, identity)
                 .paced_by(self.pacer.clone());
+            batches.set_uses_parcels(info.uses_parcels);
             PartitionQueue {
                 topic: info.name.clone(),
                 topic_id: info.id.clone(),

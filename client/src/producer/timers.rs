@@ -23,7 +23,7 @@ struct TimerState {
     /// Batches that are waiting for more records, as (linger deadline, batch number, partition), oldest first. All
     /// batches have the same linger time, so the earliest deadline comes first.
     lingering: VecDeque<(Instant, u64, Arc<PartitionQueue>)>,
-    /// Partitions that are backing off after an error, each with the time of its retry. The list is short.
+    /// Partitions that are backing off after an error or spacing their batches, each with the time of its next batch.
     alarms: Vec<(Instant, Arc<PartitionQueue>)>,
     /// Deadline until which the producer's timer task sleeps. `None` if the task is running, or sleeps without a
     /// deadline.
