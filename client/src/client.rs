@@ -51,6 +51,7 @@ pub struct Client {
 pub struct ClientBuilder {
     servers: String,
     client_id: String,
+    rack: String,
     connect_timeout: Duration,
     request_timeout: Duration,
     keep_alive_timeout: Duration,
@@ -75,6 +76,7 @@ impl Client {
         ClientBuilder {
             servers: servers.into(),
             client_id: String::new(),
+            rack: String::new(),
             connect_timeout: Duration::from_secs(5),
             request_timeout: Duration::from_secs(10),
             keep_alive_timeout: Duration::from_secs(10),
@@ -215,6 +217,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Sets the rack in which this program runs. The brokers then know which of its bytes
+    /// [cross racks](Admin::sum_rack_traffic). It is also the default [rack](ConsumerBuilder::rack) of this client's
+    /// consumers and groups, which then read from replicas in that rack. Producers still write to the leaders.
+    pub fn rack(mut self, rack: impl AsRef<str>) -> Self {
+        rack.as_ref().clone_into(&mut self.rack);
+        self
+    }
+
     /// Encrypts all connections, and verifies that each broker's certificate is valid for its host.
     ///
     /// ```no_run
@@ -334,6 +344,7 @@ impl ClientBuilder {
         }
         let settings = ConnectionSettings {
             user_agent: user_agent(&self.client_id)?,
+            rack: self.rack.into(),
             connect_timeout: self.connect_timeout,
             keep_alive_timeout: self.keep_alive_timeout,
             message_bytes_max: self.message_bytes_max,

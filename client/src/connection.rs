@@ -21,7 +21,8 @@ use std::time::{Duration, Instant};
 use flowstone_protocol::pb::groups_client::GroupsClient;
 use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_protocol::pb::log_client::LogClient;
-use tonic::transport::Endpoint;
+use http::HeaderValue;
+use tonic::transport::{Channel, Endpoint};
 
 use self::any_call::{AnyAttempt, AnyCall};
 use crate::address::ServerAddress;
@@ -67,6 +68,8 @@ const TROUBLE_REMEMBERED: Duration = Duration::from_secs(10);
 pub(crate) struct ConnectionSettings {
     /// Value of the `user-agent` header, already checked to be valid.
     pub(crate) user_agent: String,
+    /// The rack in which this program runs; empty if it is not set.
+    pub(crate) rack: Arc<str>,
     pub(crate) connect_timeout: Duration,
     /// Time without an answer to a ping after which a connection counts as broken.
     pub(crate) keep_alive_timeout: Duration,
@@ -125,7 +128,7 @@ impl ConnectionSettings {
         };
         let channel = connected
             .map_err(|error| Error::find_in(&error).cloned().unwrap_or_else(|| Error::cannot_reach(address, error)))?;
-        Ok(BrokerChannel { channel, address: Arc::new(address.clone()), admission })
+        Ok(self.wrap(channel, address, admission))
     }
 
     /// Returns a gRPC channel for metadata, offset and admin requests. The channel connects when it is first used.
@@ -139,7 +142,13 @@ impl ConnectionSettings {
             Some(connector) => endpoint.connect_with_connector_lazy(connector),
             None => endpoint.connect_timeout(self.connect_timeout).connect_lazy(),
         };
-        Ok(BrokerChannel { channel, address: Arc::new(address.clone()), admission })
+        Ok(self.wrap(channel, address, admission))
+    }
+
+    fn wrap(&self, channel: Channel, address: &ServerAddress, admission: Admission) -> BrokerChannel {
+        // A name that no header can carry is left out, so the brokers count this client's rack as unknown.
+        let rack = HeaderValue::from_bytes(self.rack.as_bytes()).ok().filter(|rack| !rack.is_empty());
+        BrokerChannel { channel, address: Arc::new(address.clone()), admission, rack }
     }
 
     /// Returns a copy of these settings that connects directly to `address`, even if the client is configured to send

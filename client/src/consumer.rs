@@ -559,7 +559,7 @@ impl Consumer {
             });
             let stream = &mut self.streams[at];
             if !stream.is_open() {
-                stream.connect(self.settings.cluster.settings(), snapshot.address(broker));
+                stream.connect(self.settings.cluster.settings(), &self.settings.rack, snapshot.address(broker));
                 continue;
             }
             partition.session = partition.session.wrapping_add(1);

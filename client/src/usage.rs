@@ -1,4 +1,4 @@
-//! Who uses a topic, and who is connected. [`Admin`] has the calls.
+//! Who uses a topic, which of its bytes cross racks, and who is connected. [`Admin`] has the calls.
 //!
 //! Each answer has a [`Coverage`], which says what it may lack. A window may be up to 90 days long. Every call fails
 //! with `UNSUPPORTED` if the broker that answers has a release without it.
@@ -18,6 +18,7 @@
 //! ```
 
 mod answers;
+mod racks;
 
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ pub use answers::{
     Activity, Connection, Connections, Coverage, ReaderGroup, SpaceTraffic, SpaceUsage, TopicClient, TopicClients,
     TopicUse, TopicUses, UserTraffic, Verdict,
 };
+pub use racks::{DirectBytes, RackBytes, RackTraffic, TopicRackTraffic};
 
 impl Admin {
     /// Lists who has written and read `topics` within the last `window`, and the groups that read them. Needs the

@@ -25,6 +25,8 @@ pub(crate) struct BrokerChannel {
     /// Address of the broker that this channel's calls are meant to reach.
     pub(super) address: Arc<ServerAddress>,
     pub(super) admission: Admission,
+    /// Value of the header `client-rack`.
+    pub(super) rack: Option<HeaderValue>,
 }
 
 /// What a channel must do before it sends a call to its broker, such as getting a login token.
@@ -57,7 +59,10 @@ impl Service<Request<Body>> for BrokerChannel {
 
 impl BrokerChannel {
     /// Sends a request, and waits for the headers of its response.
-    pub(crate) async fn send(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
+    pub(crate) async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>, Status> {
+        if let Some(rack) = &self.rack {
+            request.headers_mut().insert("client-rack", rack.clone());
+        }
         if let Admission::Token(credentials) = &self.admission {
             return self.send_with_token(credentials, request).await;
         }

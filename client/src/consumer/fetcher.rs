@@ -3,6 +3,7 @@
 //! consumer has allowed the broker to send.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use flowstone_backoff::Backoff;
@@ -87,7 +88,7 @@ impl BrokerStream {
 
     /// Starts opening the fetch stream, unless it is already open, connecting or backing off. If the broker's `address`
     /// is not known (`None`), backs off as after a failed attempt.
-    pub(crate) fn connect(&mut self, settings: &ConnectionSettings, address: Option<&ServerAddress>) {
+    pub(crate) fn connect(&mut self, settings: &ConnectionSettings, rack: &Arc<str>, address: Option<&ServerAddress>) {
         if !self.is_idle() {
             return;
         }
@@ -96,7 +97,7 @@ impl BrokerStream {
                 StreamState::Waiting(Box::pin(tokio::time::sleep(jittered(self.backoff.failed(CONNECT_DELAYS)))));
             return;
         };
-        let settings = settings.clone();
+        let settings = ConnectionSettings { rack: Arc::clone(rack), ..settings.clone() };
         let credit_bytes = self.window_bytes as u64;
         self.owed_bytes = 0;
         self.state = StreamState::Connecting(Box::pin(async move {

@@ -129,6 +129,7 @@ pub struct ConsumerBuilder {
 impl ConsumerBuilder {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
         Self {
+            rack: Arc::clone(&cluster.settings().rack),
             cluster,
             topics: Vec::new(),
             partitions: Vec::new(),
@@ -137,7 +138,6 @@ impl ConsumerBuilder {
             on_out_of_range: OnOutOfRange::default(),
             prefetch_bytes: 8 << 20,
             decompressed_bytes_max: 256 << 20,
-            rack: Arc::from(""),
             isolation: Isolation::default(),
         }
     }

@@ -79,6 +79,7 @@ impl GroupBuilder {
     pub(crate) fn new(cluster: Arc<Cluster>, group: String, client_id: String) -> Self {
         let consumer = ConsumerBuilder::new(cluster.clone());
         Self {
+            rack: cluster.settings().rack.to_string(),
             cluster,
             group,
             client_id,
@@ -90,7 +91,6 @@ impl GroupBuilder {
             session_timeout: None,
             rebalance_timeout: None,
             commit_every: Some(COMMIT_EVERY),
-            rack: String::new(),
             standbys: 0,
             readiness: None,
             consumer,

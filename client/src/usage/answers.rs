@@ -215,7 +215,7 @@ impl Activity {
 }
 
 impl Coverage {
-    fn from_pb(coverage: Option<pb::UsageCoverage>) -> Self {
+    pub(super) fn from_pb(coverage: Option<pb::UsageCoverage>) -> Self {
         let pb::UsageCoverage { from_ms, to_ms, known_since_ms, silent_broker_ids, old_broker_ids, doubts } =
             coverage.unwrap_or_default();
         Self { from_ms, to_ms, known_since_ms, silent_brokers: silent_broker_ids, old_brokers: old_broker_ids, doubts }

@@ -387,6 +387,8 @@ fn usage(admin: Admin) {
         admin.list_topic_clients(&["t"], SOON).await?;
         admin.list_topic_use(SOON).await?;
         admin.sum_space_usage(SOON).await?;
+        admin.sum_rack_traffic(SOON).await?;
+        admin.measure_rack_traffic(SOON).await?;
         admin.list_connections(None).await
     });
 }

@@ -15,6 +15,7 @@ const LONG: Duration = Duration::from_secs(5);
 fn producer(delivery_timeout: Duration) -> Producer {
     let settings = ConnectionSettings {
         user_agent: "test".into(),
+        rack: "".into(),
         connect_timeout: LONG,
         keep_alive_timeout: LONG,
         message_bytes_max: 1 << 20,
