@@ -4,6 +4,7 @@ mod clock;
 pub(crate) mod compare;
 mod health;
 mod limits;
+mod traffic;
 mod upgrade;
 
 use crate::command_line::args::{Common, key_value};
@@ -39,6 +40,8 @@ Examples:
     /// Show the limits that clients share: how full each is, and who uses most
     #[command(after_help = limits::EXAMPLES)]
     Limits,
+    /// Show which bytes cross racks, for each topic, and why
+    Traffic(traffic::TrafficArgs),
     /// Show or change the configuration of all topics and brokers
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -166,6 +169,7 @@ pub(crate) async fn run(command: ClusterCommand, common: &Common) -> Outcome {
         }
         ClusterCommand::Health(args) => health::run(&args, common).await,
         ClusterCommand::Limits => limits::run(common).await,
+        ClusterCommand::Traffic(args) => traffic::run(&args, common).await,
         ClusterCommand::Config(command) => configure(command, common).await,
         ClusterCommand::Upgrade(args) => upgrade::run(args, common).await,
         ClusterCommand::Clock(command) => clock::run(command, common).await,

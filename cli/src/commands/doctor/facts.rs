@@ -3,6 +3,7 @@
 
 use super::certificates::{self, Expiry};
 use super::keys::{self, Samples};
+use super::readers::{self, FarReaders};
 use crate::command_line::args::{Common, SOCKET_PREFIX};
 use crate::connect;
 use crate::connect::http::{self, Answer};
@@ -51,6 +52,7 @@ pub(crate) struct Facts {
     pub(crate) few_replicas: FewReplicas,
     /// How the keys of topics are placed.
     pub(crate) keys: Samples,
+    pub(crate) far_readers: FarReaders,
     /// Whether the cluster is known to remove deleted topics at once only because it was upgraded.
     pub(crate) lacks_undelete_window: bool,
 }
@@ -262,6 +264,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
         status::during("waiting for the brokers' answers", asking).await;
     // Without a controller, the question would only use up another timeout.
     let lacks_undelete_window = health.is_ok() && lacks_undelete_window(&admin).await;
+    let far_readers = if health.is_ok() { readers::find(&admin, timeout).await } else { FarReaders::default() };
     let credentials = &common.login.credentials;
     let presented = brokers.iter().filter(|broker| broker.asked.told.is_ok()).map(|broker| {
         let days = broker.metric("flowstone_tls_certificate_expiry_days");
@@ -278,6 +281,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
         certificates,
         few_replicas,
         keys,
+        far_readers,
         lacks_undelete_window,
     })
 }

@@ -4,6 +4,7 @@ mod certificates;
 mod checks;
 pub(crate) mod facts;
 mod keys;
+mod readers;
 
 use crate::command_line::args::Common;
 use crate::connect::wrong_port;

@@ -7,6 +7,7 @@ mod findings;
 mod keys;
 mod machines;
 mod reach;
+mod readers;
 #[cfg(test)]
 mod tests;
 
@@ -31,6 +32,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     cluster::replicas(facts, &mut findings);
     cluster::notes(facts, &mut findings);
     keys::partitioners(facts, &mut findings);
+    readers::across_racks(facts, &mut findings);
     cluster::backups(facts, &mut findings);
     cluster::deletions(facts, &mut findings);
     brokers::restores(facts, &mut findings);
