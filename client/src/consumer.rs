@@ -6,6 +6,7 @@ mod batch;
 mod build;
 mod content;
 mod fetcher;
+mod followers;
 mod obstacles;
 mod partition;
 mod reader;
@@ -41,6 +42,7 @@ pub use settings::{ConsumerBuilder, Isolation, OnOutOfRange, StartAt, StopAt};
 
 use batch::{Aborted, WantedOffsets};
 use fetcher::{BrokerStream, FetchEvent};
+use followers::{Role, SilenceTimer};
 use obstacles::TransactionCheck;
 use partition::{Fetching, LEADERLESS_WAIT, Partition};
 use vanished::VanishedTopics;
@@ -101,6 +103,7 @@ pub struct Consumer {
     /// Notifies the application when a partition stays unreadable for long, and gives the reason.
     waiting: Waiting,
     transaction_look: TransactionCheck,
+    silence_timer: SilenceTimer,
     vanished: VanishedTopics,
 }
 
@@ -198,6 +201,7 @@ impl Consumer {
         partition.position = offset;
         partition.fetch_position = offset;
         partition.last_epoch = -1;
+        partition.confirmation = None;
         partition.failures = 0;
         partition.state = Fetching::Unset;
         partition.check_done();
@@ -251,6 +255,7 @@ impl Consumer {
             lookups: FuturesUnordered::new(),
             wake_at: None,
             transaction_look: TransactionCheck::default(),
+            silence_timer: None,
             vanished: VanishedTopics::default(),
             dirty: true,
         }
@@ -463,6 +468,7 @@ impl Consumer {
             let ended =
                 |partition: &Partition| matches!(partition.state, Fetching::Done | Fetching::Stopped | Fetching::Gone);
             let Poll::Ready((at, event)) = self.poll_streams(context) else {
+                self.leave_silent_followers(context);
                 if self.dirty {
                     continue;
                 }
@@ -478,7 +484,7 @@ impl Consumer {
                     let snapshot = self.settings.cluster.snapshot();
                     for index in 0..self.partitions.len() {
                         let partition = &mut self.partitions[index];
-                        let source = partition.source(&snapshot, &self.settings.rack, Instant::now());
+                        let source = partition.source(&snapshot, &self.settings, Instant::now());
                         let set = partition.state == Fetching::Set(broker);
                         let is_wanted = partition.state == Fetching::Unset && source == Some(broker);
                         let is_refused = is_wanted && !partition.paused && error.is_final();
@@ -545,7 +551,7 @@ impl Consumer {
             if partition.state != Fetching::Unset || partition.paused {
                 continue;
             }
-            let Some(broker) = partition.source(&snapshot, &self.settings.rack, now) else {
+            let Some(broker) = partition.source(&snapshot, &self.settings, now) else {
                 // Wait for the metadata to name a leader.
                 self.settings.cluster.mark_stale(&partition.topic);
                 let until = now + LEADERLESS_WAIT;
@@ -564,6 +570,12 @@ impl Consumer {
             }
             partition.session = partition.session.wrapping_add(1);
             partition.state = Fetching::Set(broker);
+            let (topic, number) = (&partition.topic, partition.partition);
+            partition.role = match self.settings.checks_followers() {
+                false => Role::Unchecked,
+                true if snapshot.leader(topic, number) != Some(broker) => Role::Follower { silent_ticks: 0 },
+                true => Role::Leader { epoch: snapshot.leader_epoch(topic, number).unwrap_or(-1) },
+            };
             sets.entry(broker).or_default().push(pb::FetchPartition {
                 fetch_id: index as u32,
                 session: partition.session,
@@ -571,8 +583,12 @@ impl Consumer {
                 partition: partition.partition,
                 offset: partition.fetch_position,
                 last_epoch: partition.last_epoch,
-                from_any_replica: !self.settings.rack.is_empty(),
-                known_high_watermark: partition.high_watermark.unwrap_or(-1),
+                from_any_replica: !self.settings.rack.is_empty() && !matches!(partition.role, Role::Leader { .. }),
+                // A follower that is checked must tell its own high watermark.
+                known_high_watermark: partition
+                    .high_watermark
+                    .filter(|_| partition.role == Role::Unchecked)
+                    .unwrap_or(-1),
                 isolation: self.settings.isolation.to_pb().into(),
             });
         }
@@ -599,11 +615,14 @@ impl Consumer {
         for index in 0..self.partitions.len() {
             let partition = &self.partitions[index];
             let known = partition.is_known(&snapshot);
-            let source = partition.source(&snapshot, &self.settings.rack, Instant::now());
+            let source = partition.source(&snapshot, &self.settings, Instant::now());
             match partition.state {
                 Fetching::Done | Fetching::Stopped | Fetching::Gone => {}
                 _ if !known => self.vanished(index),
-                Fetching::Set(broker) if source.is_some_and(|source| source != broker) => self.unset(index),
+                Fetching::Set(broker) if source.is_some_and(|source| source != broker) => {
+                    self.partitions[index].confirmation = None;
+                    self.unset(index);
+                }
                 // The new metadata may contain what the partition waits for.
                 Fetching::Waiting(_) if partition.failures == 0 => self.partitions[index].state = Fetching::Unset,
                 // Earlier refusals came from another leader, so the wait ends now.
@@ -637,7 +656,7 @@ impl Consumer {
 
     /// Handles a fetch response. Returns the partition's index in `self.partitions` and the records to deliver; `None`
     /// if there are no such records.
-    fn handle_response(&mut self, response: pb::FetchResponse, aborted: Aborted) -> Option<(usize, RecordBatch)> {
+    fn handle_response(&mut self, mut response: pb::FetchResponse, aborted: Aborted) -> Option<(usize, RecordBatch)> {
         let index = response.fetch_id as usize;
         let partition = self.partitions.get_mut(index)?;
         if partition.session != response.session || !matches!(partition.state, Fetching::Set(_)) {
@@ -648,11 +667,10 @@ impl Consumer {
             self.refused(index, Error::from_detail(detail));
             return None;
         }
-        partition.failures = 0;
-        partition.trouble = None;
-        partition.high_watermark = partition.high_watermark.max(Some(response.high_watermark));
-        partition.last_stable_offset = response.last_stable_offset;
-        partition.tombstones_removed_to = response.tombstones_removed_to;
+        let high_watermark = match partition.role {
+            Role::Unchecked => response.high_watermark,
+            _ => response.high_watermark.max(partition.high_watermark.unwrap_or(-1)),
+        };
         let wanted = WantedOffsets {
             from: partition.fetch_position,
             until: partition.until,
@@ -661,11 +679,21 @@ impl Consumer {
         let decoded = batch::decode(
             &partition.topic,
             (&partition.topic_id, partition.partition),
-            response.batches,
-            response.high_watermark,
+            std::mem::take(&mut response.batches),
+            high_watermark,
             wanted,
             aborted,
         );
+        if !partition.accepts(&response, decoded.last_epoch) {
+            self.unset(index);
+            self.dirty = true;
+            return None;
+        }
+        partition.failures = 0;
+        partition.trouble = None;
+        partition.high_watermark = partition.high_watermark.max(Some(high_watermark));
+        partition.last_stable_offset = response.last_stable_offset;
+        partition.tombstones_removed_to = response.tombstones_removed_to;
         self.undecoded = decoded.rest.map(|(batches, aborted)| (pb::FetchResponse { batches, ..response }, aborted));
         partition.fetch_position = decoded.batch.next_offset();
         if decoded.last_epoch >= 0 {
@@ -687,6 +715,9 @@ impl Consumer {
         if let Some(error) = decoded.failure {
             self.stop(index, error);
         }
+        if !self.settings.rack.is_empty() {
+            self.move_nearer(index);
+        }
         (self.of_reader || !decoded.batch.is_empty()).then_some((index, decoded.batch))
     }
 
@@ -696,6 +727,7 @@ impl Consumer {
     fn refused(&mut self, index: usize, error: Error) {
         let snapshot = self.settings.cluster.snapshot();
         let partition = &mut self.partitions[index];
+        partition.confirmation = None;
         let follower = match partition.state {
             Fetching::Set(broker) if snapshot.leader(&partition.topic, partition.partition) != Some(broker) => {
                 partition.avoid(broker);

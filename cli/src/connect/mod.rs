@@ -23,11 +23,16 @@ const SOCKET_HINT: &str = "the socket is admin.sock in the broker's data directo
 
 /// Connects to the cluster within the timeout that the flags set.
 pub(crate) async fn connect(common: &Common) -> Outcome<Client> {
-    wrong_port::watch(common, reach(common)).await
+    connect_with(common, builder(common)?).await
 }
 
-async fn reach(common: &Common) -> Outcome<Client> {
-    builder(common)?.connect().await.map_err(|error| {
+/// Like [`connect`], with a [`builder`] that has further settings.
+pub(crate) async fn connect_with(common: &Common, builder: ClientBuilder) -> Outcome<Client> {
+    wrong_port::watch(common, reach(common, builder)).await
+}
+
+async fn reach(common: &Common, builder: ClientBuilder) -> Outcome<Client> {
+    builder.connect().await.map_err(|error| {
         if !error.is_unreachable() {
             return Failure::from(error);
         }

@@ -25,6 +25,8 @@ mod login;
 #[cfg(feature = "net")]
 mod metadata;
 #[cfg(feature = "net")]
+mod nearby;
+#[cfg(feature = "net")]
 mod partitions;
 #[cfg(feature = "net")]
 mod queues;
@@ -47,6 +49,7 @@ pub(crate) use {
     census::Census,
     flowstone::Product,
     login::{Login, Mechanism},
+    nearby::Nearby,
     tokens::{Provider, Tokens},
 };
 #[cfg(feature = "net")]

@@ -116,7 +116,7 @@ impl Consumer {
             }
             Fetching::Unset => {
                 let snapshot = self.settings.cluster.snapshot();
-                let broker = partition.source(&snapshot, &self.settings.rack, Instant::now())?;
+                let broker = partition.source(&snapshot, &self.settings, Instant::now())?;
                 let address = snapshot
                     .address(broker)
                     .map_or_else(|| format!("an unknown address (broker {broker})"), ToString::to_string);

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::followers::{Confirmation, Role};
+use super::settings::ConsumerBuilder;
 use crate::cluster::metadata::{Snapshot, TopicInfo};
 use crate::error::Error;
 
@@ -40,6 +42,10 @@ pub(super) struct Partition {
     /// Broker to avoid after a failed fetch of this partition, as (broker id, deadline). Until the deadline, the
     /// consumer skips this broker when it chooses a replica in its own rack.
     pub(super) avoided: Option<(i32, Instant)>,
+    /// What a follower's answers must fit; `None` until the leader has accepted the position.
+    pub(super) confirmation: Option<Confirmation>,
+    /// Role of the broker in [`Fetching::Set`].
+    pub(super) role: Role,
     pub(super) state: Fetching,
 }
 
@@ -88,6 +94,8 @@ impl Partition {
             tombstones_removed_to: 0,
             is_held_up: false,
             avoided: None,
+            confirmation: None,
+            role: Role::Unchecked,
             state: Fetching::Unset,
         };
         partition.check_done();
@@ -102,12 +110,15 @@ impl Partition {
 
     /// Returns the broker from which to read this partition: a replica in the consumer's rack if there is one,
     /// otherwise the leader. Returns `None` if the topic is not known, or the partition has no leader.
-    pub(super) fn source(&self, snapshot: &Snapshot, rack: &str, now: Instant) -> Option<i32> {
+    pub(super) fn source(&self, snapshot: &Snapshot, settings: &ConsumerBuilder, now: Instant) -> Option<i32> {
         if !self.is_known(snapshot) {
             return None;
         }
         let leader = || snapshot.leader(&self.topic, self.partition);
-        if rack.is_empty() {
+        let is_confirmed =
+            |known: Confirmation| Some(known.leader_epoch) >= snapshot.leader_epoch(&self.topic, self.partition);
+        let rack = &*settings.rack;
+        if rack.is_empty() || settings.leader_checks && !self.confirmation.is_some_and(is_confirmed) {
             return leader();
         }
         let avoided = |broker| self.avoided.is_some_and(|(known, until)| known == broker && until > now);
@@ -116,7 +127,12 @@ impl Partition {
 
     /// Records that fetching this partition from `broker` failed, so that other replicas are preferred for a while.
     pub(super) fn avoid(&mut self, broker: i32) {
-        self.avoided = Some((broker, Instant::now() + AVOIDED_FOR));
+        self.avoid_for(broker, AVOIDED_FOR);
+    }
+
+    pub(super) fn avoid_for(&mut self, broker: i32, time: Duration) {
+        self.avoided = Some((broker, Instant::now() + time));
+        self.confirmation = None;
     }
 
     pub(super) fn check_done(&mut self) {

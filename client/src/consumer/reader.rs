@@ -43,13 +43,14 @@ pub struct Reader {
 }
 
 impl ConsumerBuilder {
-    /// Returns a reader without partitions. It ignores the builder's topics, partitions, start and stop.
+    /// Returns a reader without partitions. It ignores the builder's topics, partitions, start and stop, and always has
+    /// [`leader_checks`](Self::leader_checks).
     ///
     /// # Errors
     /// `INVALID_REQUEST` for invalid settings.
     pub fn reader(self) -> Result<Reader> {
         self.check()?;
-        Ok(Reader { consumer: Consumer { of_reader: true, ..Consumer::empty(self) } })
+        Ok(Reader { consumer: Consumer { of_reader: true, ..Consumer::empty(self.leader_checks(true)) } })
     }
 }
 

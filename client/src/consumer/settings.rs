@@ -123,6 +123,7 @@ pub struct ConsumerBuilder {
     pub(super) prefetch_bytes: usize,
     pub(super) decompressed_bytes_max: usize,
     pub(super) rack: Arc<str>,
+    pub(super) leader_checks: bool,
     pub(crate) isolation: Isolation,
 }
 
@@ -138,6 +139,7 @@ impl ConsumerBuilder {
             on_out_of_range: OnOutOfRange::default(),
             prefetch_bytes: 8 << 20,
             decompressed_bytes_max: 256 << 20,
+            leader_checks: false,
             isolation: Isolation::default(),
         }
     }
@@ -205,6 +207,21 @@ impl ConsumerBuilder {
     pub fn rack(mut self, rack: impl AsRef<str>) -> Self {
         self.rack = Arc::from(rack.as_ref());
         self
+    }
+
+    /// Sets whether a consumer with a [`rack`](Self::rack) has the leader check its positions; off by default. A follower
+    /// alone does not report `LOG_DIVERGED`, or a position beyond the log's end, and it may be far behind.
+    ///
+    /// With the checks, a partition's first answer comes from the leader, also after a seek, an election or a failure.
+    /// So up to the [prefetch](Self::prefetch_bytes) may cross racks each time. A follower that lags, or sends nothing
+    /// for five seconds, is left for a while.
+    pub fn leader_checks(mut self, leader_checks: bool) -> Self {
+        self.leader_checks = leader_checks;
+        self
+    }
+
+    pub(super) fn checks_followers(&self) -> bool {
+        self.leader_checks && !self.rack.is_empty()
     }
 
     /// Sets the transaction isolation level; [`Isolation::ReadCommitted`] by default.

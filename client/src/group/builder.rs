@@ -178,6 +178,12 @@ impl GroupBuilder {
         self
     }
 
+    /// Sets whether the leader checks the positions of a member with a rack: see [`ConsumerBuilder::leader_checks`].
+    pub fn leader_checks(mut self, leader_checks: bool) -> Self {
+        self.consumer = self.consumer.leader_checks(leader_checks);
+        self
+    }
+
     /// Sets how many bytes a broker may send before the program reads them: see [`ConsumerBuilder::prefetch_bytes`].
     pub fn prefetch_bytes(mut self, bytes: usize) -> Self {
         self.consumer = self.consumer.prefetch_bytes(bytes);

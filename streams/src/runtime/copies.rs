@@ -22,7 +22,7 @@ pub(super) async fn load(client: &Client, plan: &Arc<Plan>, tasks: &mut JoinSet<
     let bytes = Arc::new(AtomicIsize::new(0));
     for (index, copy) in plan.copies.iter().enumerate() {
         let settings = client.consumer().topic(&copy.topic).prefetch_bytes(PREFETCH_BYTES);
-        let settings = settings.on_out_of_range(OnOutOfRange::Earliest);
+        let settings = settings.on_out_of_range(OnOutOfRange::Earliest).leader_checks(true);
         let mut loading = settings.clone().stop_at(StopAt::End).build().await?;
         read(client, &mut loading, plan, index, &bytes).await?;
         let following = loading

@@ -27,7 +27,7 @@ pub(crate) async fn extents(client: &Client, partitions: &[(String, i32)], is_ex
 pub(crate) async fn newest_records(client: &Client, topic: &str, partition: i32) -> Result<Vec<OwnedRecord>> {
     let end = extents(client, &[(topic.to_owned(), partition)], true).await?.first().map_or(0, |extent| extent.end);
     let consumer = client.consumer().partition(topic, partition).stop_at(StopAt::Offset(end)).prefetch_bytes(1 << 20);
-    let (mut consumer, mut newest) = (consumer.build().await?, BTreeMap::new());
+    let (mut consumer, mut newest) = (consumer.leader_checks(true).build().await?, BTreeMap::new());
     while let Some(batch) = consumer.next_batch().await {
         let batch = batch?;
         let of_batch: BTreeMap<_, _> = batch.iter().map(|record| (record.key_bytes(), record)).collect();

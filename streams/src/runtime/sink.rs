@@ -83,7 +83,7 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
     async fn run(mut self, instance: String, mut stop: watch::Receiver<bool>) -> Result<()> {
         let joining = self.client.group(sink_group(&self.plan.name, &self.name)).topic(self.topic.name());
         let joining = joining.session_timeout(self.plan.settings.session_timeout).prefetch_bytes(PREFETCH_BYTES);
-        let joining = joining.instance_id(instance).commit_manually();
+        let joining = joining.instance_id(instance).commit_manually().leader_checks(true);
         let mut group = loop {
             let joined = tokio::select! {
                 joined = joining.clone().join() => joined,

@@ -4,8 +4,8 @@ use super::lake::LakeAccess;
 use super::run_many::{self, Selection};
 use super::writing::{interrupt, readiness_page};
 use crate::command_line::args::Common;
+use crate::connect;
 use crate::connect::registry::OtherRegistry;
-use crate::connect::{self, connect};
 use crate::failure::{Failure, Outcome};
 use crate::memory;
 use crate::output::status::LongWait;
@@ -101,6 +101,10 @@ pub(crate) struct RunArgs {
     /// Merge no files and expire no snapshots, because the catalog does
     #[arg(long, conflicts_with_all = ["keep", "keep_snapshots"])]
     no_upkeep: bool,
+
+    /// Read from replicas in this rack where there are any, rather than from the leaders
+    #[arg(long, value_name = "RACK")]
+    rack: Option<String>,
 
     /// Serve /metrics and /readyz at this address
     #[arg(long, value_name = "IP:PORT")]
@@ -222,9 +226,9 @@ pub(super) async fn run(args: &RunArgs, common: &Common) -> Outcome {
     let mut settings = args.settings(common)?;
     let selection = args.selection()?;
     let lake = args.access.lake(&args.to)?;
-    let client = connect(common).await?;
-    let source =
-        Source { registry: common.registry(&args.registry, &client)?, member: connect::builder(common)?, client };
+    let builder = connect::builder(common)?.rack(args.rack.clone().unwrap_or_default());
+    let client = connect::connect_with(common, builder.clone()).await?;
+    let source = Source { registry: common.registry(&args.registry, &client)?, member: builder, client };
     memory::return_at_once();
     tokio::spawn(memory::return_unused());
 

@@ -18,6 +18,7 @@ use crate::source::{Login, Mechanism, Provider, SourceSettings, Tokens};
 const SOURCE_KEYS: &[&str] = &[
     "kafka",
     "server",
+    "rack",
     "tls",
     "ca",
     "host_in_cn",
@@ -32,7 +33,7 @@ const SOURCE_KEYS: &[&str] = &[
 ];
 const OAUTH_KEYS: &[&str] = &["url", "ca", "client_id", "client_secret_file", "scope", "audience"];
 const DESTINATION_KEYS: &[&str] =
-    &["server", "tls", "ca", "certificate", "key", "user", "password_file", "mechanism", "token_file"];
+    &["server", "rack", "tls", "ca", "certificate", "key", "user", "password_file", "mechanism", "token_file"];
 const REGISTRY_KEYS: &[&str] = &["url", "ca", "user", "password_file", "token_file"];
 const ACCESS_KINDS: [&str; 4] = ["users", "acls", "quotas", "spaces"];
 const TLS_FILES: [&str; 3] = ["ca", "certificate", "key"];
@@ -41,6 +42,7 @@ const TLS_FILES: [&str; 3] = ["ca", "certificate", "key"];
 #[derive(Clone, Debug)]
 pub struct Destination {
     server: String,
+    rack: Option<String>,
     tls: Option<Tls>,
     login: Option<flowstone_client::Login>,
 }
@@ -75,6 +77,9 @@ impl Destination {
     /// Returns the settings of a client, with TLS and the login.
     pub fn client(&self) -> ClientBuilder {
         let mut client = Client::builder(&self.server);
+        if let Some(rack) = &self.rack {
+            client = client.rack(rack);
+        }
         if let Some(tls) = &self.tls {
             client = client.tls(tls.clone());
         }
@@ -95,7 +100,7 @@ pub(super) fn source(from: &Table<'_>, folder: &Path, outer: &[&str]) -> Option<
         from.require("ca", "ca = \"ca.crt\"");
         tls.iter_mut().for_each(|(_, files)| files.reads_common_name = true);
     }
-    let login = source_login(from, folder);
+    let (login, rack) = (source_login(from, folder), rack(from));
     let server = addresses(from, "server").and_then(|server| source_server(from, folder, server));
     let plain = SourceSettings::plain(&addresses(from, "kafka")?);
     let mut settings = plain.map_or_else(|why| from.wrong("kafka", why), Some)?;
@@ -103,12 +108,20 @@ pub(super) fn source(from: &Table<'_>, folder: &Path, outer: &[&str]) -> Option<
     settings.tls = tls.map(|(_, files)| Arc::new(files));
     settings.login = login.map(Arc::new);
     settings.server = server;
+    settings.rack = rack.map(Arc::from);
     if !wants_tls(from)
         && let Err(why) = settings.bootstrap.iter().try_for_each(|address| settings.check_private(address))
     {
         return from.wrong("mechanism", why);
     }
     Some(settings)
+}
+
+fn rack(side: &Table<'_>) -> Option<String> {
+    side.text("rack", |name| match name.trim() {
+        "" => Err("name the rack as the brokers do, such as \"us-east-1a\", or remove the key".to_owned()),
+        name => Ok(name.to_owned()),
+    })
 }
 
 fn source_server(from: &Table<'_>, folder: &Path, server: String) -> Option<String> {
@@ -267,7 +280,7 @@ pub(super) fn destination(to: &Table<'_>, folder: &Path, outer: &[&str]) -> Opti
     if to.has("token_file") && to.has("user") {
         to.note("token_file", "`token_file` and `user` are two logins; remove one");
     }
-    let login = password.or(token);
+    let (login, rack) = (password.or(token), rack(to));
     let mut server = addresses(to, "server")?;
     let list = ServerAddress::parse_list(&server).map_or_else(|why| to.wrong("server", why.message().into()), Some)?;
     if let Some(socket) = list[0].socket_path() {
@@ -275,7 +288,7 @@ pub(super) fn destination(to: &Table<'_>, folder: &Path, outer: &[&str]) -> Opti
     } else if let Some(far) = list.iter().find(|address| !address.is_loopback() && login.is_some() && !wants_tls(to)) {
         return to.wrong("server", format!("a login at {far} needs TLS; set `ca` or `tls = true`"));
     }
-    Some(Destination { server, tls, login })
+    Some(Destination { server, rack, tls, login })
 }
 
 /// Returns the addresses in a text or a list, separated by commas.

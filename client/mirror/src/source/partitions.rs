@@ -9,7 +9,7 @@ use flowstone_kafka::messages::{
     ListOffsetsTopic, OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use flowstone_kafka::{ApiKey, ErrorCode};
-use flowstone_protocol::{LeaderEpoch, Offset, ProducerId};
+use flowstone_protocol::{BrokerId, LeaderEpoch, Offset, ProducerId};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -113,7 +113,19 @@ impl Link {
         bytes_max: usize,
         wait: Duration,
     ) -> Result<Vec<Result<Fetched>>> {
-        let request = fetch_request(asked, bytes_max, wait);
+        let answers = self.fetch_in_rack("", asked, bytes_max, wait).await?;
+        Ok(answers.into_iter().map(|(fetched, _)| fetched).collect())
+    }
+
+    /// Like [`Self::fetch`], for a client in `rack`. In place of a partition's records, a leader may name a follower there.
+    pub(super) async fn fetch_in_rack(
+        &mut self,
+        rack: &str,
+        asked: &[FetchFrom<'_>],
+        bytes_max: usize,
+        wait: Duration,
+    ) -> Result<Vec<(Result<Fetched>, Option<BrokerId>)>> {
+        let request = FetchRequest { rack_id: rack.into(), ..fetch_request(asked, bytes_max, wait) };
         let answer = loop {
             let answer = self.ready().await?.call_waiting(&request, wait).await?;
             let pause = Duration::from_millis(answer.throttle_time_ms.try_into().unwrap_or(0)).min(THROTTLE_MAX);
@@ -129,20 +141,28 @@ impl Link {
         let is_by_id = self.connection.version(ApiKey::Fetch)? >= FETCH_BY_ID;
         let names: HashMap<Uuid, &ByteString> =
             request.topics.iter().map(|topic| (topic.topic_id, &topic.topic)).collect();
-        let mut answers = Answers::new();
+        let (mut answers, mut followers) = (Answers::new(), HashMap::new());
         for topic in answer.responses {
             let name = if is_by_id { names.get(&topic.topic_id).copied() } else { Some(&topic.topic) };
             let Some(name) = name else { continue };
-            answers.extend(
-                topic.partitions.into_iter().map(|found| ((name.clone(), found.partition_index), fetched(found))),
-            );
+            for found in topic.partitions {
+                if found.preferred_read_replica >= 0 {
+                    followers
+                        .insert((name.clone(), found.partition_index), BrokerId::new(found.preferred_read_replica));
+                }
+                answers.insert((name.clone(), found.partition_index), fetched(found));
+            }
         }
-        let fetched = asked.iter().map(|asked| self.answer(&answers, asked.partition, "send the records of")).collect();
-        if is_by_id {
-            return Ok(fetched);
-        }
+        let mut fetched: Vec<_> =
+            asked.iter().map(|asked| self.answer(&answers, asked.partition, "send the records of")).collect();
         let partitions: Vec<&Partition> = asked.iter().map(|asked| asked.partition).collect();
-        self.confirmed(&partitions, fetched).await
+        if !is_by_id {
+            fetched = self.confirmed(&partitions, fetched).await?;
+        }
+        let follower = |partition: &&Partition| {
+            followers.get(&(ByteString::from(&*partition.topic), partition.index.get())).copied()
+        };
+        Ok(fetched.into_iter().zip(partitions.iter().map(follower)).collect())
     }
 
     /// Returns the broker's answer for `partition`. `action` continues "refused to", and is followed by the partition.

@@ -19,6 +19,8 @@ pub struct SourceSettings {
     pub(crate) server: Option<String>,
     /// The same as `tls`, for the client ports.
     pub(crate) client_tls: Option<Tls>,
+    /// The source's rack in which the copier runs.
+    pub(crate) rack: Option<Arc<str>>,
 }
 
 impl SourceSettings {
@@ -43,7 +45,7 @@ impl SourceSettings {
             );
         }
         let bootstrap = list.iter().map(|address| address.to_string().into()).collect();
-        Ok(Self { bootstrap, tls: None, login: None, server: None, client_tls: None })
+        Ok(Self { bootstrap, tls: None, login: None, server: None, client_tls: None, rack: None })
     }
 
     /// Returns the addresses, separated by commas.

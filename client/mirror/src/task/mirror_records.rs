@@ -27,7 +27,9 @@ pub(super) async fn read(
     let consumer = client.consumer().partition_at(topic, partition, StartAt::Earliest).build().await?;
     let from = offsets.start.max(Offset::new(consumer.position(topic, partition)?));
     drop(consumer);
-    let mut reader = client.consumer().isolation(Isolation::ReadCommitted).prefetch_bytes(PREFETCH_BYTES).reader()?;
+    // Only the leader knows where the mirror ends.
+    let settings = client.consumer().rack("").isolation(Isolation::ReadCommitted);
+    let mut reader = settings.prefetch_bytes(PREFETCH_BYTES).reader()?;
     reader.add(topic, partition, Cursor { offset: from.get(), leader_epoch: -1 }).await?;
     let mut read = MirrorRecords { offsets: from..from, records: Vec::new(), mirror_end: from };
     let mut bytes = 0;

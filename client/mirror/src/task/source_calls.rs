@@ -9,11 +9,14 @@ use super::destination_calls::DestinationCalls;
 use super::queues::QueueCalls;
 use crate::file::{MirrorFile, Names};
 use crate::requests::{Answer, Checked, Listing, Request};
-use crate::source::{Bound, Broker, Cluster, ErrorKind, FetchFrom, Link, Partition, Result, Source, SourceError};
+use crate::source::{
+    Bound, Broker, Cluster, ErrorKind, FetchFrom, Link, Nearby, Partition, Result, Source, SourceError,
+};
 
 #[derive(Debug)]
 pub(super) struct SourceCalls {
     source: Source,
+    nearby: Option<Nearby>,
     topics: Names,
     groups: Names,
     /// The sources of the wanted mirror topics that are not promoted. Locked only to read or replace them.
@@ -24,7 +27,8 @@ impl SourceCalls {
     pub(super) fn new(file: &MirrorFile) -> Self {
         let topics = file.topics.clone();
         let groups = file.groups.clone();
-        Self { source: Source::new(file.from.clone()), topics, groups, mirrored: Mutex::default() }
+        let source = Source::new(file.from.clone());
+        Self { nearby: Nearby::of(&source), source, topics, groups, mirrored: Mutex::default() }
     }
 
     /// Notes which of the source's topics have mirrors.
@@ -87,6 +91,7 @@ impl SourceCalls {
             // The leaders are of use even without the settings.
             let read = self.source.settings(&cluster, &cluster.topics.iter().collect::<Vec<_>>()).await;
             settings = read.unwrap_or_else(|error| vec![Err(error); cluster.topics.len()]);
+            self.nearby.iter().for_each(|nearby| nearby.learn(&cluster, &settings));
         }
         let lineage = self.source.lineage(&cluster).await;
         Ok(Listing { cluster, settings, hidden, lineage })
@@ -103,9 +108,11 @@ impl SourceCalls {
             Request::Fetch { partitions, bytes_max, wait, .. } => {
                 let from =
                     partitions.iter().map(|(partition, offset)| FetchFrom { partition, offset: *offset, bytes_max });
-                let fetched = match &mut link {
-                    Some(link) => link.fetch(&from.collect::<Vec<_>>(), bytes_max, wait).await,
-                    None => Err(SourceError {
+                let from: Vec<_> = from.collect();
+                let fetched = match (&mut link, &self.nearby) {
+                    (Some(link), Some(nearby)) => nearby.fetch(link, &from, bytes_max, wait).await,
+                    (Some(link), None) => link.fetch(&from, bytes_max, wait).await,
+                    (None, _) => Err(SourceError {
                         kind: ErrorKind::Unreachable,
                         message: "the connection to the source is closed".to_owned(),
                     }),

@@ -96,7 +96,7 @@ async fn read(
     if offsets.is_empty() {
         return Ok(());
     }
-    let consumer = client.consumer().partition_at(topic, partition, StartAt::Offset(offsets.start));
+    let consumer = client.consumer().leader_checks(true).partition_at(topic, partition, StartAt::Offset(offsets.start));
     let mut consumer = consumer.stop_at(StopAt::Offset(offsets.end)).prefetch_bytes(PREFETCH_BYTES).build().await?;
     while let Some(batch) = consumer.next_batch().await {
         batch?.iter().for_each(|record| visit(Raw::from(record)));

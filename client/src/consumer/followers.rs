@@ -1,0 +1,130 @@
+//! Lets a consumer read from a follower in its rack, and keep what only the leader can promise.
+//!
+//! A follower does not know whether a reader's position belongs to a log that has lost records. It may also lack an
+//! erasure that the leader has, and it compacts at its own times. So with
+//! [`leader_checks`](super::ConsumerBuilder::leader_checks), a partition's first answer comes from the leader. A
+//! follower's answer counts only if it [fits](Confirmation::admits) that one. The partition returns to the leader when
+//! an answer does not fit, after any failure, and when the follower is silent.
+
+use std::pin::Pin;
+use std::task::Context;
+use std::time::{Duration, Instant};
+
+use flowstone_protocol::pb;
+use tokio::time::{Sleep, sleep};
+
+use super::Consumer;
+use super::partition::{Fetching, Partition};
+
+/// Interval at which a consumer without records counts the silence of followers.
+const SILENCE_TICK: Duration = Duration::from_secs(1);
+/// Number of such intervals after which a partition goes to its leader. The follower may be hours behind. If the
+/// partition is only idle, waiting at the leader costs nothing.
+const SILENCE_TICKS_MAX: u8 = 5;
+/// Time for which a silent follower is avoided.
+const SILENT_AVOIDED_FOR: Duration = Duration::from_secs(30);
+
+/// What the leader has told when it accepted a partition's position.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Confirmation {
+    /// The leader's epoch is at least this one.
+    pub(super) leader_epoch: i32,
+    high_watermark: i64,
+    tombstones_removed_to: i64,
+}
+
+impl Confirmation {
+    /// Returns whether a follower's answer for `position` is as good as the leader's, apart from its epochs.
+    fn admits(&self, response: &pb::FetchResponse, position: i64) -> bool {
+        // Otherwise one replica could give a key's old value, and the other lack the key's tombstone.
+        let is_compacted_alike = self.tombstones_removed_to == response.tombstones_removed_to
+            || self.tombstones_removed_to.max(response.tombstones_removed_to) <= position;
+        response.high_watermark >= self.high_watermark && is_compacted_alike
+    }
+}
+
+/// The role of the broker from which a partition is fetched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// The consumer has no rack, or does not ask for the leader's checks.
+    Unchecked,
+    /// The broker answers only as the leader. The metadata gave it this epoch.
+    Leader { epoch: i32 },
+    /// The broker has sent nothing for this many ticks.
+    Follower { silent_ticks: u8 },
+}
+
+pub(super) type SilenceTimer = Option<Pin<Box<Sleep>>>;
+
+impl Partition {
+    /// Judges an answer whose last batch has the leader epoch `last_epoch`. If it returns false, the answer must be
+    /// dropped, and the partition be fetched again.
+    pub(super) fn accepts(&mut self, response: &pb::FetchResponse, last_epoch: i32) -> bool {
+        match (self.role, self.confirmation, self.state) {
+            (Role::Unchecked, ..) => true,
+            (Role::Leader { epoch }, earlier, _) => {
+                self.confirmation = Some(Confirmation {
+                    leader_epoch: epoch.max(last_epoch),
+                    // No follower of a busy partition has the newest high watermark.
+                    high_watermark: earlier.map_or(response.high_watermark, |earlier| earlier.high_watermark),
+                    tombstones_removed_to: response.tombstones_removed_to,
+                });
+                true
+            }
+            (Role::Follower { .. }, Some(known), Fetching::Set(broker))
+                if !known.admits(response, self.fetch_position) =>
+            {
+                self.avoid(broker);
+                false
+            }
+            (Role::Follower { .. }, ..) => {
+                self.role = Role::Follower { silent_ticks: 0 };
+                // A later leader may have begun with a shorter log.
+                self.confirmation.take_if(|known| last_epoch > known.leader_epoch);
+                self.confirmation.is_some()
+            }
+        }
+    }
+}
+
+impl Consumer {
+    /// Moves a partition to a replica in the consumer's rack, if the leader's answer or the end of an avoidance allows it.
+    pub(super) fn move_nearer(&mut self, index: usize) {
+        let partition = &mut self.partitions[index];
+        let Fetching::Set(broker) = partition.state else { return };
+        let is_forgiven = partition.avoided.take_if(|(_, until)| *until <= Instant::now()).is_some();
+        let is_confirmed = matches!(partition.role, Role::Leader { .. }) && partition.avoided.is_none();
+        if is_forgiven || is_confirmed {
+            let source = partition.source(&self.settings.cluster.snapshot(), &self.settings, Instant::now());
+            if source.is_some_and(|source| source != broker) {
+                self.unset(index);
+                self.dirty = true;
+            }
+        }
+    }
+
+    /// Sends the partitions of silent followers to their leaders. Call it whenever the consumer has nothing to return,
+    /// so that the time which the program spends elsewhere does not count.
+    pub(super) fn leave_silent_followers(&mut self, context: &mut Context<'_>) {
+        while self.settings.checks_followers() {
+            let timer = self.silence_timer.get_or_insert_with(|| Box::pin(sleep(SILENCE_TICK)));
+            if timer.as_mut().poll(context).is_pending() {
+                return;
+            }
+            self.silence_timer = None;
+            for index in 0..self.partitions.len() {
+                let partition = &mut self.partitions[index];
+                if let (Role::Follower { silent_ticks }, Fetching::Set(broker)) = (&mut partition.role, partition.state)
+                    && !partition.paused
+                {
+                    *silent_ticks += 1;
+                    if *silent_ticks >= SILENCE_TICKS_MAX {
+                        partition.avoid_for(broker, SILENT_AVOIDED_FOR);
+                        self.unset(index);
+                        self.dirty = true;
+                    }
+                }
+            }
+        }
+    }
+}
