@@ -13,6 +13,7 @@ mod lag;
 mod metadata_recovery;
 mod operations;
 mod producer_expiry;
+mod rack_traffic;
 mod refused_connections;
 mod schema_validation;
 mod schemas;

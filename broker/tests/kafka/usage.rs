@@ -1,7 +1,7 @@
 //! Tests that Kafka's clients are counted under their user and client id, and that their connections are listed.
 
 use flowstone_kafka::encode_request;
-use flowstone_kafka::messages::ProduceResponse;
+use flowstone_kafka::messages::{FetchRequest, ProduceResponse};
 use flowstone_protocol::ErrorCode;
 use flowstone_protocol::pb::usage_client::UsageClient;
 use flowstone_protocol::pb::{self, AclOperation, ClientActivity, ResourceType};
@@ -98,4 +98,25 @@ async fn writes_of_one_connection_are_counted_by_the_client_id_of_each() {
     let clients = usage.list_topic_clients(request).await.expect("listed").into_inner().clients;
     let bytes = |id: &str| clients.iter().find(|it| it.client_id == id).expect("counted").bytes;
     assert_eq!(bytes("first"), 2 * bytes("second"));
+}
+
+#[tokio::test]
+async fn each_fetch_counts_by_its_own_rack_and_producers_are_of_unknown_rack() {
+    let secured = start_secured(&[("node.rack", "a")]).await;
+    create_topic(&secured, "orders").await;
+    secured.add_acls(vec![allow("*", AclOperation::All, ResourceType::Topic, "orders")]).await;
+    let (mut ada, records) = (Client::certified(&secured, "ada").await, batch(&["x"]));
+    ada.call(9, &produce_request("orders", 0, records.clone())).await;
+    for rack in ["b", "a", "a", "", "", ""] {
+        ada.call(12, &FetchRequest { rack_id: rack.into(), ..fetch_request("orders", Default::default()) }).await;
+    }
+
+    let answer = UsageClient::new(secured.local.clone()).sum_rack_traffic(pb::SumRackTrafficRequest::default()).await;
+    let orders = answer.expect("summed").into_inner().topics.into_iter().find(|it| it.topic == "orders").expect("used");
+    let batches = |counts: [u64; 3]| {
+        let [other_rack_bytes, same_rack_bytes, unknown_rack_bytes] = counts.map(|count| count * records.len() as u64);
+        Some(pb::RackBytes { other_rack_bytes, same_rack_bytes, unknown_rack_bytes })
+    };
+    assert_eq!((orders.readers, orders.producers), (batches([1, 2, 3]), batches([0, 0, 1])));
+    secured.stop().await;
 }

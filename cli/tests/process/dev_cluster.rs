@@ -31,8 +31,18 @@ impl DevCluster {
     /// Starts a cluster on free ports and waits until it is ready.
     #[track_caller]
     pub(crate) fn start(brokers: usize, data: Option<&Path>) -> DevCluster {
+        DevCluster::with_flags(brokers, data, &[])
+    }
+
+    /// The same, with further flags of `flowstone dev`.
+    #[track_caller]
+    pub(crate) fn with_flags(brokers: usize, data: Option<&Path>, flags: &[&str]) -> DevCluster {
         let mut command = Command::new(FLOWSTONE);
-        command.args(["dev", "-n", &brokers.to_string()]).args(dev_port_flags()).env_remove("FLOWSTONE_SERVER");
+        command
+            .args(["dev", "-n", &brokers.to_string()])
+            .args(dev_port_flags())
+            .args(flags)
+            .env_remove("FLOWSTONE_SERVER");
         if let Some(data) = data {
             command.arg("--data-dir").arg(data);
         }

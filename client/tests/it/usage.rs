@@ -1,7 +1,7 @@
 //! Tests who counts as a client of a topic, against a real broker.
 
 use flowstone_client::spaces::NewSpace;
-use flowstone_client::usage::{Activity, TopicClient, Verdict};
+use flowstone_client::usage::{Activity, RackBytes, TopicClient, Verdict};
 use flowstone_client::{Admin, AlterQueue, Client, ErrorCode, NewQueue, NewTopic, Record};
 use flowstone_test_support::{LIGHT_SETTINGS, soon, until};
 use std::time::Duration;
@@ -126,4 +126,33 @@ async fn impossible_questions_are_refused() {
     assert_eq!(refusal(&["missing"], DAY).await, ErrorCode::UnknownTopic);
     assert_eq!(refusal(&["ads.clicks"], 91 * DAY).await, ErrorCode::InvalidRequest);
     assert_eq!(refusal(&["ads.clicks"], Duration::MAX).await, ErrorCode::InvalidRequest);
+}
+
+#[tokio::test]
+async fn bytes_count_by_the_rack_of_the_client_unless_its_consumer_names_another() {
+    let broker = TestBroker::with_config(&[&LIGHT_SETTINGS[..], &[("node.rack", "süd")]].concat()).await.unwrap();
+    let admin = broker.client().await.unwrap().admin();
+    let sides = |it: RackBytes| [it.other_rack_bytes, it.same_rack_bytes, it.unknown_rack_bytes].map(|bytes| bytes > 0);
+    let (other, same, unknown) = ([true, false, false], [false, true, false], [false, false, true]);
+    for (topic, of_client, of_consumer, expected) in [
+        ("far", "nord", None, [other, other]),
+        ("near", "süd", None, [same, same]),
+        ("mixed", "nord", Some("süd"), [other, same]),
+        ("nameless", "", None, [unknown, unknown]),
+        ("unsendable", "a\nb", None, [unknown, unknown]),
+    ] {
+        admin.create_topic(NewTopic::new(topic)).await.unwrap();
+        let client = Client::builder(broker.address()).rack(of_client).connect().await.unwrap();
+        let producer = client.producer().build().await.unwrap();
+        producer.send(Record::to(topic).value("x")).await.unwrap().await.unwrap();
+        let consumer = of_consumer.into_iter().fold(client.consumer().topic(topic), |it, rack| it.rack(rack));
+        soon("the record", consumer.build().await.unwrap().next_record()).await.unwrap().unwrap();
+
+        let topics = admin.sum_rack_traffic(DAY).await.unwrap().topics;
+        let traffic = topics.iter().find(|it| it.topic.as_deref() == Some(topic)).unwrap();
+        assert_eq!([sides(traffic.producers), sides(traffic.readers)], expected, "{traffic:?}");
+    }
+    let measured = admin.measure_rack_traffic(MOMENT).await.unwrap();
+    assert!(measured.topics.iter().all(|it| it.topic.as_deref() != Some("far")), "{measured:?}");
+    assert_eq!(measured.coverage.doubts, [""; 0], "the time before the measurement does not matter");
 }

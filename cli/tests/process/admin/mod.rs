@@ -21,5 +21,6 @@ mod schemas;
 mod security;
 mod spaces;
 mod topics;
+mod traffic;
 mod undeleting;
 mod usage;
