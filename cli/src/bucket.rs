@@ -1,20 +1,31 @@
-//! Opens the bucket of a broker's archive, or of a table. Only the program links the library for buckets.
+//! Opens the buckets of a broker's archive and parcels, or of a table. Only the program links the library for buckets.
 
 use flowstone_broker::archive::Store;
 use flowstone_broker::{Config, ConfigError};
 use std::sync::Arc;
 
-/// Returns the bucket that `archive.url` names, if it names one. Reads the files of its keys, and sends no request.
+/// The buckets that a broker's configuration names.
+#[derive(Default)]
+pub(crate) struct Opened {
+    pub(crate) archive: Option<Arc<dyn Store>>,
+    pub(crate) parcels: Option<Arc<dyn Store>>,
+}
+
+/// Returns the buckets of `archive.url` and `parcels.url`. Reads the files of their keys, and sends no request.
 #[cfg(feature = "cloud")]
-pub(crate) fn open(config: &Config) -> Result<Option<Arc<dyn Store>>, ConfigError> {
-    let open = || flowstone_bucket::open(&config.archive).map_err(ConfigError::Conflict);
-    config.archive.is_bucket().then(open).transpose()
+pub(crate) fn open(config: &Config) -> Result<Opened, ConfigError> {
+    use flowstone_broker::config::{ArchiveConfig, ParcelsConfig};
+    let open = |store: &ArchiveConfig| store.is_bucket().then(|| flowstone_bucket::open(store)).transpose();
+    Ok(Opened {
+        archive: open(&config.archive).map_err(ConfigError::Conflict)?,
+        parcels: open(&config.parcels.store).map_err(|why| ConfigError::Conflict(ParcelsConfig::reword(&why)))?,
+    })
 }
 
 /// Returns no bucket, so that the broker refuses a bucket's URL.
 #[cfg(not(feature = "cloud"))]
-pub(crate) fn open(_config: &Config) -> Result<Option<Arc<dyn Store>>, ConfigError> {
-    Ok(None)
+pub(crate) fn open(_config: &Config) -> Result<Opened, ConfigError> {
+    Ok(Opened::default())
 }
 
 #[cfg(feature = "cloud")]

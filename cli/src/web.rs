@@ -25,10 +25,13 @@ pub(crate) async fn start_broker(config: Config) -> Result<RunningBroker, StartE
     let site = http::Site::new(move |visitor, request| web.answer(Arc::new(Visitor(visitor)), request));
     let site = site.with_registry(flowstone_web::is_of_registry, flowstone_web::is_public_in_registry);
     let site = site.with_limit(streams).with_limit(searches);
-    let bucket = crate::bucket::open(&config)?;
+    let buckets = crate::bucket::open(&config)?;
     let mut listeners = Listeners::bind(&config).await?.with_site(site);
-    if let Some(bucket) = bucket {
+    if let Some(bucket) = buckets.archive {
         listeners = listeners.with_store(bucket);
+    }
+    if let Some(bucket) = buckets.parcels {
+        listeners = listeners.with_parcel_store(bucket);
     }
     Broker::start_on(config, listeners).await
 }

@@ -130,9 +130,13 @@ impl Session {
         {
             Ok(clients) => {
                 self.current.lock().clients = clients;
-                tracing::info!(path, "read new credentials for the archive");
+                tracing::info!(path, "read new credentials for a bucket");
             }
-            Err(why) => tracing::warn!(path, why, "`archive.credentials` has become invalid; using the earlier keys"),
+            Err(why) => tracing::warn!(
+                path,
+                why,
+                "the file of a bucket's credentials has become invalid; using the earlier keys"
+            ),
         }
     }
 }

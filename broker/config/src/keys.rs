@@ -528,7 +528,7 @@ pub const KEYS: &[Key] = &[
         parcels.store.url,
         parcels_url,
         shown,
-        "Where [parcels](../operate/zones.md) go, the same on all brokers, written as `archive.url`. It needs a bucket \
+        "Where [parcels](../operate/parcels.md) go, the same on all brokers, written as `archive.url`. It needs a bucket \
          or a directory of its own."
     ),
     key!(
@@ -805,7 +805,7 @@ pub const KEYS: &[Key] = &[
         size,
         size_usize,
         "Memory for parcels: half for this broker's own, half for those that it loads. When it is used up, batches \
-         go directly. At least 1 MiB."
+         go directly. At least 4 MiB."
     ),
     key!(
         "limits.streams_per_connection",

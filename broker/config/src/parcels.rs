@@ -7,7 +7,7 @@ use super::origin::ConfigError;
 use super::settings::Config;
 
 /// With less memory, hardly a parcel would be large enough to pay for its requests.
-const MEMORY_MIN: usize = 1 << 20;
+const MEMORY_MIN: usize = 4 << 20;
 
 /// Settings of parcels: section `[parcels]`, and the key `limits.parcel_bytes`.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -99,7 +99,7 @@ mod tests {
             (&["parcels.url=s3://key:secret@b"], "parcels.credentials"),
             (&[bucket, "parcels.credentials=environment", "parcels.endpoint=http://b.example.com"], "https://"),
             (&["node.data_dir=/a/data", "parcels.url=/a/data/b"], "inside node.data_dir"),
-            (&["limits.parcel_bytes=1000"], "at least 1 MiB"),
+            (&["limits.parcel_bytes=1000"], "at least 4 MiB"),
         ];
         for (sets, cause) in rows {
             let error = load(sets).expect_err(cause);

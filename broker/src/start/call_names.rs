@@ -22,6 +22,7 @@ const PINNED: &str = "
     VerifyBackup queues.abort queues.change queues.copy queues.job queues.letters queues.name queues.offsets
     queues.progress queues.reopen queues.stalls queues.states
     copies.forget copies.missed copies.order copies.register copies.replicas
+    parcels.load
     usage.append usage.connections usage.recent usage.stored
 ";
 
@@ -33,6 +34,7 @@ fn calls_between_brokers_keep_their_names_and_share_none() {
         flowstone_broker_copies::CALL_NAMES,
         flowstone_broker_keys::CALL_NAMES,
         flowstone_broker_mirror::CALL_NAMES,
+        flowstone_broker_parcels::CALL_NAMES,
         flowstone_broker_queues::CALL_NAMES,
         flowstone_broker_schemas::CALL_NAMES,
         flowstone_broker_usage::CALL_NAMES,

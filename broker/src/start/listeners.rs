@@ -25,6 +25,7 @@ pub struct Listeners {
     pub(super) http: Vec<TcpListener>,
     pub(super) site: Option<Site>,
     pub(super) store: Option<Arc<dyn Store>>,
+    pub(super) parcel_store: Option<Arc<dyn Store>>,
     /// Address on which the broker listens for clients.
     pub client_addr: SocketAddr,
     /// Address on which the broker listens for other brokers.
@@ -71,6 +72,7 @@ impl Listeners {
             http,
             site: None,
             store: None,
+            parcel_store: None,
             client_addr,
             peer_addr,
             admin_addr,
@@ -89,6 +91,13 @@ impl Listeners {
     #[must_use]
     pub fn with_store(self, store: Arc<dyn Store>) -> Self {
         Self { store: Some(store), ..self }
+    }
+
+    /// Makes the broker use `store` for what `parcels.url` names. A bucket needs this; the broker opens a directory by
+    /// itself.
+    #[must_use]
+    pub fn with_parcel_store(self, store: Arc<dyn Store>) -> Self {
+        Self { parcel_store: Some(store), ..self }
     }
 }
 

@@ -25,6 +25,7 @@ mod starting;
 
 use std::sync::Arc;
 
+use flowstone_archive::DirectoryStore;
 use flowstone_broker_archive::{Archive, Connection, Runtime};
 use flowstone_broker_autopilot::Pilot;
 use flowstone_broker_config::{Config, ConfigError};
@@ -125,15 +126,21 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
         http,
         site,
         store,
+        parcel_store,
         client_addr,
         peer_addr,
         admin_addr,
         kafka_addrs,
         http_addrs,
     } = listeners;
-    if config.archive.is_bucket() && store.is_none() {
-        let text = "archive.url names a bucket, but this program was built without buckets; name a directory";
-        return Err(ConfigError::Conflict(text.to_owned()).into());
+    for (section, named, given) in
+        [("archive", &config.archive, &store), ("parcels", &config.parcels.store, &parcel_store)]
+    {
+        if named.is_bucket() && given.is_none() {
+            let text =
+                format!("{section}.url names a bucket, but this program was built without buckets; name a directory");
+            return Err(ConfigError::Conflict(text).into());
+        }
     }
     starting.serve_admin(admin);
     let http_port = starting.serve_http(http, site)?;
@@ -164,6 +171,13 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     let node = starting.open_replicas(member, Arc::clone(&disk), connection.backups(), admin_address).await?;
     let (archive, tasks) = Archive::start(&node, connection, shards);
     tasks.into_iter().for_each(|task| starting.spawn(task));
+    let parcel_store = parcel_store.or_else(|| {
+        let env = Arc::new(Runtime::with_clock(node.clock.clone()));
+        Some(Arc::new(DirectoryStore::new(Arc::clone(&disk), config.parcels.store.directory()?, env)))
+    });
+    let network = starting.life.network.as_ref().expect("the broker has joined its cluster");
+    let task = flowstone_broker_parcels::start(&node, network, parcel_store);
+    starting.spawn(task);
     let (mirrors, task) = Mirrors::start(&node);
     starting.spawn(task);
     starting.spawn(flowstone_broker_node::admin::copy_watch::run(Arc::clone(&node)));

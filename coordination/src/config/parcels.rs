@@ -47,15 +47,15 @@ impl ParcelTimes {
     /// Checks the times against each other.
     ///
     /// # Errors
-    /// `INVALID_CONFIG` if no parcel could meet the deadline, or if the deadline is too long.
+    /// `INVALID_CONFIG` if the deadline is too long, or too short for the time of gathering.
     pub fn check(&self) -> Result<(), Error> {
         let (gather, deadline) = (show_duration(self.gather), show_duration(self.deadline));
         let text = if self.deadline > DEADLINE_MAX {
             format!("cluster config parcels.deadline = `{deadline}`: must be at most {}", show_duration(DEADLINE_MAX))
-        } else if self.deadline <= self.gather {
+        } else if self.deadline < self.gather * 2 {
             format!(
-                "parcels.deadline ({deadline}) is not above parcels.gather ({gather}), so every parcel would be late; \
-                 leave time for a put and a get"
+                "parcels.deadline ({deadline}) must be at least twice parcels.gather ({gather}), to leave time for a \
+                 put and a get; set both in one command"
             )
         } else {
             return Ok(());
