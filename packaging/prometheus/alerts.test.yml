@@ -62,6 +62,22 @@ tests:
               command: flowstone archive status
       - { eval_time: 45m, alertname: FlowstoneBackupOld }
 
+  - name: a lasting outage of parcels raises an alert, a short one and a quiet topic do not
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_parcel_direct_bytes_total{instance="a", reason="bucket_away"}', values: 0+600000000x30 }
+      - { series: 'flowstone_parcel_direct_bytes_total{instance="b", reason="bucket_away"}', values: 0x15 600000000x15 }
+      - { series: 'flowstone_parcel_direct_bytes_total{instance="b", reason="quiet"}', values: 0+6000000x30 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: FlowstoneParcelsBypassed
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: a sends 10MB/s across zones, and not in parcels
+              description: No record is at risk. At 2 cents a GB, each MB/s costs 52 dollars a month for each replica in another zone.
+              command: flowstone cluster health
+
   - name: a broker that cannot upload raises alerts, one with rare errors and a first upload does not
     interval: 1m
     input_series:

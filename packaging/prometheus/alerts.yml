@@ -275,6 +275,17 @@ groups:
           description: Records arrive faster than they reach the archive, and stay on the disk meanwhile.
           command: flowstone archive status
 
+  - name: flowstone-parcels
+    rules:
+      - alert: FlowstoneParcelsBypassed
+        expr: sum by (instance) (rate(flowstone_parcel_direct_bytes_total{reason=~"no_bucket|bucket_away|loader_away"}[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} sends {{ $value | humanize }}B/s across zones, and not in parcels"
+          description: No record is at risk. At 2 cents a GB, each MB/s costs 52 dollars a month for each replica in another zone.
+          command: flowstone cluster health
+
   - name: flowstone-mirrors
     rules:
       # Raise the limit for a mirror whose link is down for longer by design.

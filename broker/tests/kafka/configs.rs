@@ -2,6 +2,7 @@
 
 mod as_given;
 mod guards;
+mod parcels;
 mod protection;
 mod sizes;
 

@@ -76,6 +76,8 @@ mod mirror_tests;
 #[cfg(test)]
 mod order_tests;
 #[cfg(test)]
+mod parcels_tests;
+#[cfg(test)]
 mod protection_tests;
 #[cfg(test)]
 mod queue_tests;

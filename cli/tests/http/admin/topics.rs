@@ -44,6 +44,17 @@ async fn topic_is_created_altered_and_deleted_but_not_by_dry_runs() {
 }
 
 #[tokio::test]
+async fn topic_that_asks_for_parcels_without_a_bucket_says_so() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let path = format!("topics/{}", filled_topic(&api, 1, 1).await);
+    api.send_json("PATCH", &path, json!({"set": {"flowstone.replication": "bucket"}})).await.ok();
+    once(&api, &path, |topic| topic["parcels_unused"].as_str().is_some_and(|why| why.contains("parcels.url"))).await;
+    api.send_json("PATCH", &path, json!({"unset": ["flowstone.replication"]})).await.ok();
+    once(&api, &path, |topic| topic["parcels_unused"].is_null()).await;
+}
+
+#[tokio::test]
 async fn protected_topic_refuses_losses_and_their_dry_runs_with_409() {
     let cluster = Cluster::open();
     let api = cluster.api(1);

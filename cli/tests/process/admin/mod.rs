@@ -13,6 +13,7 @@ mod groups;
 mod limits;
 mod mirrors;
 mod operations;
+mod parcels;
 mod protection;
 mod repairs;
 mod replicas;

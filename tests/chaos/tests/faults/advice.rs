@@ -10,6 +10,7 @@ mod files;
 mod links;
 mod machines;
 mod operator;
+mod parcels;
 mod queues;
 mod reach;
 mod settings;
