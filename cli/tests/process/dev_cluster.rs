@@ -43,7 +43,6 @@ impl DevCluster {
             .args(dev_port_flags())
             .args(flags)
             .env_remove("FLOWSTONE_SERVER");
-        command.args(flags);
         if let Some(data) = data {
             command.arg("--data-dir").arg(data);
         }

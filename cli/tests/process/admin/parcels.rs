@@ -11,7 +11,7 @@ const BUCKET: &str = "flowstone.replication=bucket";
 fn dev_cluster_has_three_racks_and_puts_parcels_into_its_folder() {
     flowstone(&["dev", "--parcels"]).fails(2, &["-n 3"]);
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let cluster = DevCluster::start_with(3, Some(&folder.path().join("data")), &["--parcels"]);
+    let cluster = DevCluster::with_flags(3, Some(&folder.path().join("data")), &["--parcels"]);
     let created = cluster.run(&["topic", "create", "single", "-r", "1", "-c", BUCKET]);
     assert!(created.stderr.contains("no partition has replicas in two racks"), "{}", created.stderr);
     let created = cluster.run(&["topic", "create", "clicks", "-r", "3", "-c", BUCKET]);
