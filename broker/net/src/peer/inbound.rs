@@ -75,7 +75,8 @@ impl Inbound {
         decoded: Result<Received, Malformed>,
         bytes: usize,
     ) -> Result<Option<pb::StreamAnswer>, Error> {
-        let Received { hello, messages } = decoded.map_err(|error| invalid(&format!("cannot be read ({error})")))?;
+        let Received { hello, mut messages, references } =
+            decoded.map_err(|error| invalid(&format!("cannot be read ({error})")))?;
         let answer = match (&mut self.from, hello) {
             (None, None) => return Err(invalid("arrived before the sender identified itself")),
             (Some(_), Some(_)) => return Err(invalid("identifies the sender a second time")),
@@ -90,6 +91,11 @@ impl Inbound {
         self.shared.counters.received(messages.len(), bytes);
         if let (Some(from), Some(events), false) = (self.sender(), self.shared.events(), messages.is_empty()) {
             self.tally.count_appends(&self.shared, from, &messages);
+            if !references.is_empty() {
+                let count = |topic, bytes| self.tally.count_reference(&self.shared, from, topic, bytes);
+                let bytes_max = self.shared.config.message_bytes_max;
+                self.shared.parcels.resolve(&mut messages, &references, bytes_max, count).map_err(invalid)?;
+            }
             events.deliver(from, messages);
         }
         Ok(answer)

@@ -19,8 +19,8 @@
 //!
 //! Reading order: [`PeerNetwork`] (the connections of one broker), `peer_links`, `link` and `sending` (links to other
 //! brokers), `inbound` (links from other brokers), `frames` and `streams` (the two protocols of links), `wire`
-//! (encoding), `identity` and `tls` (checks of other brokers), `server` and `client` (calls), `pull` (snapshot
-//! transfers), `relay` (connections of HTTP users).
+//! (encoding), `references` (batches that come from parcels), `identity` and `tls` (checks of other brokers), `server`
+//! and `client` (calls), `pull` (snapshot transfers), `relay` (connections of HTTP users).
 
 mod book;
 mod calls;
@@ -45,6 +45,7 @@ mod peer_links;
 pub mod pull;
 mod queue;
 mod reach;
+mod references;
 mod relay;
 mod sending;
 mod server;
@@ -68,4 +69,5 @@ pub use identity::{PROTOCOL_VERSION, PeerIdentity, is_misdirected};
 pub use network::PeerNetwork;
 pub use pull::limits::CopyLimit;
 pub use pull::pace::PACE_STEP;
+pub use references::ParcelMemory;
 pub use slowness::Slowness;

@@ -22,6 +22,7 @@ use super::identity::PeerIdentity;
 use super::peer_links::PeerLinks;
 use super::pull::limits::{ReceiveLimits, ServeLimits};
 use super::pull::{self, PendingReply};
+use super::references::{ParcelMemory, Parcels};
 use super::relay::lanes::RelayLanes;
 use super::shared::NetworkState;
 use super::{sending, server};
@@ -49,6 +50,7 @@ impl PeerNetwork {
             runtime,
             events: OnceLock::new(),
             shard_of: OnceLock::new(),
+            parcels: Parcels::default(),
             uses_frames: watch::Sender::new(false),
             peers: RwLock::new(BTreeMap::new()),
             accepted: Mutex::new(HashMap::new()),
@@ -78,6 +80,12 @@ impl PeerNetwork {
     /// Counts the batches that arrive from other brokers in `meter`. Call this once, before [`PeerNetwork::serve`].
     pub fn count_in(&self, meter: Arc<Meter>) {
         self.shared.meter.get_or_init(|| meter);
+    }
+
+    /// Lets the links send and receive references into parcels in place of batches. Call this once. The network keeps
+    /// `memory` for good, so `memory` must not own the network.
+    pub fn set_parcels(&self, memory: Arc<dyn ParcelMemory>) {
+        self.shared.parcels.set(memory);
     }
 
     /// Switches the links from gRPC streams to frames, for good. All brokers of the cluster must support them.

@@ -23,6 +23,7 @@ use super::identity::{PeerIdentity, check_answerer};
 use super::peer_links::{PeerLinks, ShardOf};
 use super::pull::limits::{ReceiveLimits, ServeLimits};
 use super::reach::Refusals;
+use super::references::Parcels;
 use super::relay::lanes::RelayLanes;
 use super::slowness::Slowness;
 use super::stream_kind::StreamKind;
@@ -41,6 +42,7 @@ pub struct NetworkState {
     pub(super) runtime: Handle,
     pub(super) events: OnceLock<Arc<dyn PeerEvents>>,
     pub(super) shard_of: OnceLock<Box<ShardOf>>,
+    pub(super) parcels: Parcels,
     /// True once this broker knows that the cluster's feature level allows frames. It accepts them at any time.
     pub(super) uses_frames: watch::Sender<bool>,
     /// Links to other brokers. They are created when the first message is sent. A sender holds the lock until its

@@ -10,6 +10,8 @@
 //!   |--- prefix ----|--- protobuf ---------------------------------------------------------------------|
 //! ```
 //!
+//! An entry may name the place of its batch in a parcel instead, see `references`.
+//!
 //! The decoder limits the memory that a sender can make it use:
 //!
 //! - It reserves memory only for bytes that have arrived.
@@ -17,6 +19,7 @@
 //!   be encoded in two bytes, but takes far more memory once decoded.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use flowstone_parcels::{ParcelId, Reference};
 use flowstone_protocol::batch::verify_crc;
 pub(crate) use flowstone_protocol::frames::PREFIX_BYTES;
 use flowstone_protocol::peer as pb;
@@ -32,6 +35,7 @@ use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field};
 
 use super::chunks::Chunks;
+use super::references::{Referrer, Unresolved};
 
 /// Maximum number of items in one `StreamMessage`. Items are Raft messages, heartbeats and log entries.
 pub(crate) const ITEMS_MAX: usize = 1 << 16;
@@ -103,6 +107,7 @@ mod field {
         pub(in super::super) const TERM: u32 = 2;
         pub(in super::super) const CONTROL_TYPE: u32 = 3;
         pub(in super::super) const DATA: u32 = 4;
+        pub(in super::super) const REFERENCE: u32 = 5;
     }
 }
 
@@ -154,9 +159,16 @@ pub(crate) fn encode_hello(caller: pb::Caller) -> Chunks {
     framed(chunks)
 }
 
-/// Encodes messages of any number of Raft groups as one `StreamMessage`.
+/// Encodes messages with the bytes of all their batches.
+#[cfg(test)]
 pub(crate) fn encode(messages: &[GroupMessage]) -> Chunks {
-    let mut encoder = Encoder::default();
+    encode_referring(messages, None)
+}
+
+/// Encodes messages of any number of Raft groups as one `StreamMessage`. Replaces the batches for which `referrer` has
+/// a place in a parcel.
+pub(crate) fn encode_referring(messages: &[GroupMessage], referrer: Option<Referrer>) -> Chunks {
+    let mut encoder = Encoder { referrer, ..Encoder::default() };
     encoder.encode(messages);
     encoder.chunks.push(encoder.tail.freeze());
     encoder.chunks
@@ -189,6 +201,8 @@ pub(crate) struct Encoder {
     pub(crate) chunks: Chunks,
     /// Buffer into which fields are encoded. Its content moves to `chunks` before data that is sent by reference.
     pub(crate) tail: BytesMut,
+    /// Without one, all batches are encoded with their bytes.
+    pub(crate) referrer: Option<Referrer>,
 }
 
 impl Encoder {
@@ -313,24 +327,23 @@ impl Encoder {
     /// Encodes a Raft `Append` message with its log entries. `message` supplies the header, such as the partition and
     /// the term. `fields` has all fields of the `Append` except `entries`.
     fn append(&mut self, message: &pb::GroupMessage, fields: &pb::Append, entries: &[LogEntry]) {
-        let entry_bytes = |entry: &LogEntry| {
-            let (fields, data) = entry_parts(entry);
-            let data = if data.is_empty() { 0 } else { len_of(data.len()) };
-            fields.encoded_len() + data
-        };
-        let append_bytes = fields.encoded_len() + entries.iter().map(|entry| len_of(entry_bytes(entry))).sum::<usize>();
+        let references = self.referrer.as_ref().map(|referrer| referrer.find(entries)).unwrap_or_default();
+        let parts = entries.iter().enumerate().map(|(at, entry)| {
+            let found = references.binary_search_by_key(&at, |(at, _)| *at).ok();
+            let (fields, data) = entry_parts(entry, found.map(|found| &references[found].1));
+            let bytes = fields.encoded_len() + data.map_or(0, |data| len_of(data.len()));
+            (fields, data, bytes)
+        });
+        let append_bytes = fields.encoded_len() + parts.clone().map(|(_, _, bytes)| len_of(bytes)).sum::<usize>();
         self.tail.reserve(HEAD_BYTES);
         self.key(field::stream::MESSAGES, message.encoded_len() + len_of(append_bytes));
         message.encode_raw(&mut self.tail);
         self.key(field::message::APPEND, append_bytes);
         fields.encode_raw(&mut self.tail);
-        for entry in entries {
-            self.key(field::append::ENTRIES, entry_bytes(entry));
-            let (fields, data) = entry_parts(entry);
+        for (fields, data, bytes) in parts {
+            self.key(field::append::ENTRIES, bytes);
             fields.encode_raw(&mut self.tail);
-            if data.is_empty() {
-                continue;
-            }
+            let Some(data) = data else { continue };
             self.key(field::entry::DATA, data.len());
             if data.len() <= COPY_BYTES_MAX {
                 self.tail.put_slice(data);
@@ -368,12 +381,21 @@ fn quiesced_row(group: &HeartbeatEntry) -> pb::RestingGroup {
     }
 }
 
-fn entry_parts(entry: &LogEntry) -> (pb::Entry, &Bytes) {
+/// Returns the fields of an entry except its data, and the data unless it is empty or replaced by `reference`.
+fn entry_parts<'a>(entry: &'a LogEntry, reference: Option<&Reference>) -> (pb::Entry, Option<&'a Bytes>) {
     let (control_type, data) = match &entry.body {
         EntryBody::Batch(batch) => (0, batch),
         EntryBody::Control { ctype, payload } => (i32::from(ctype.id()), payload),
     };
-    (pb::Entry { index: entry.index.get(), term: entry.term.get(), control_type, ..Default::default() }, data)
+    let data = (reference.is_none() && !data.is_empty()).then_some(data);
+    let reference = reference.map(|&Reference { parcel, section, position, length }| pb::ParcelReference {
+        parcel_high: (parcel.get() >> 64) as u64,
+        parcel_low: parcel.get() as u64,
+        section,
+        position,
+        length,
+    });
+    (pb::Entry { index: entry.index.get(), term: entry.term.get(), control_type, data: Bytes::new(), reference }, data)
 }
 
 /// Decoded content of one frame or gRPC message of the link on which another broker sends its Raft messages.
@@ -383,6 +405,8 @@ pub(crate) struct Received {
     pub(crate) hello: Option<pb::Caller>,
     /// All Raft messages, including heartbeats, in the order in which they were encoded.
     pub(crate) messages: Vec<GroupMessage>,
+    /// The batches that `messages` lack, in order. No message may be delivered before these are resolved.
+    pub(crate) references: Vec<Unresolved>,
 }
 
 /// Decodes one stream message, which must take up all of `buf`.
@@ -402,7 +426,9 @@ pub(crate) fn decode(mut buf: impl Buf) -> Result<Received, Malformed> {
             }
             field::stream::MESSAGES => {
                 count(&mut items)?;
-                received.messages.push(decode_message(wire, buf, &mut items)?);
+                let message = received.messages.len();
+                let refer = |entry, reference| received.references.push(Unresolved { message, entry, reference });
+                received.messages.push(decode_message(wire, buf, &mut items, refer)?);
             }
             field::stream::HEARTBEATS | field::stream::HEARTBEAT_ANSWERS => {
                 count(&mut items)?;
@@ -467,12 +493,18 @@ impl Address {
     }
 }
 
-fn decode_message(wire: WireType, buf: &mut impl Buf, items: &mut usize) -> Result<GroupMessage, Malformed> {
+/// Decodes one Raft message. Calls `refer` with the position of each entry that has a reference.
+fn decode_message(
+    wire: WireType,
+    buf: &mut impl Buf,
+    items: &mut usize,
+    mut refer: impl FnMut(usize, Reference),
+) -> Result<GroupMessage, Malformed> {
     let mut address = Address::default();
     let mut body = None;
     nested(wire, buf, |tag, wire, buf| {
         body = Some(match tag {
-            field::message::APPEND => decode_append(wire, buf, items)?,
+            field::message::APPEND => decode_append(wire, buf, items, &mut refer)?,
             field::message::APPEND_ANSWER => {
                 let answer: pb::AppendAnswer = flat(wire, buf)?;
                 PeerBody::AppendResponse {
@@ -543,7 +575,12 @@ fn decode_message(wire: WireType, buf: &mut impl Buf, items: &mut usize) -> Resu
     }
 }
 
-fn decode_append(wire: WireType, buf: &mut impl Buf, items: &mut usize) -> Result<PeerBody, Malformed> {
+fn decode_append(
+    wire: WireType,
+    buf: &mut impl Buf,
+    items: &mut usize,
+    mut refer: impl FnMut(usize, Reference),
+) -> Result<PeerBody, Malformed> {
     let (mut previous_index, mut previous_term, mut commit, mut flush_first) = (0, 0, 0, 0);
     let mut entries = Vec::new();
     nested(wire, buf, |tag, wire, buf| match tag {
@@ -553,7 +590,8 @@ fn decode_append(wire: WireType, buf: &mut impl Buf, items: &mut usize) -> Resul
         field::append::FLUSH_FIRST => set(&mut flush_first, varint(wire, buf)),
         field::append::ENTRIES => {
             count(items)?;
-            entries.push(decode_entry(wire, buf)?);
+            let at = entries.len();
+            entries.push(decode_entry(wire, buf, |reference| refer(at, reference))?);
             Ok(())
         }
         _ => Ok(skip_field(wire, tag, buf, DecodeContext::default())?),
@@ -628,13 +666,14 @@ fn lane_of(lane: u64) -> Result<u32, Malformed> {
     u32::try_from(lane).or_else(|_| malformed("a shard's number is too large"))
 }
 
-fn decode_entry(wire: WireType, buf: &mut impl Buf) -> Result<LogEntry, Malformed> {
+fn decode_entry(wire: WireType, buf: &mut impl Buf, refer: impl FnOnce(Reference)) -> Result<LogEntry, Malformed> {
     let (mut index, mut term, mut control_type) = (0, 0, 0);
-    let mut data = Bytes::new();
+    let (mut data, mut reference) = (Bytes::new(), None);
     nested(wire, buf, |tag, wire, buf| match tag {
         field::entry::INDEX => set(&mut index, varint(wire, buf)),
         field::entry::TERM => set(&mut term, varint(wire, buf)),
         field::entry::CONTROL_TYPE => set(&mut control_type, varint(wire, buf)),
+        field::entry::REFERENCE => flat(wire, buf).map(|decoded| reference = Some(decoded)),
         field::entry::DATA => {
             let bytes = length(wire, buf)?;
             data = if bytes <= COPY_BYTES_MAX {
@@ -648,10 +687,17 @@ fn decode_entry(wire: WireType, buf: &mut impl Buf) -> Result<LogEntry, Malforme
         }
         _ => Ok(skip_field(wire, tag, buf, DecodeContext::default())?),
     })?;
+    if let Some(pb::ParcelReference { parcel_high, parcel_low, section, position, length }) = reference {
+        if control_type != 0 || !data.is_empty() {
+            return malformed("an entry has a reference, and data or a control type");
+        }
+        let parcel = ParcelId::new(u128::from(parcel_high) << 64 | u128::from(parcel_low));
+        refer(Reference { parcel, section, position, length });
+    }
     let body = match control_type {
         // The batch is checked before it counts towards a majority, because the checksum of TCP misses one of some 65
         // 000 damaged packets.
-        0 if verify_crc(&data).is_err() => return malformed("a batch was damaged in transit"),
+        0 if reference.is_none() && verify_crc(&data).is_err() => return malformed("a batch was damaged in transit"),
         0 => EntryBody::Batch(data),
         id => match i16::try_from(id).ok().and_then(ControlType::from_id) {
             Some(ctype) => EntryBody::Control { ctype, payload: data },

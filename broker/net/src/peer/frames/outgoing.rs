@@ -41,6 +41,7 @@ impl FrameLink {
         let append_links = exchanged.map_err(|_| End::NoFrames(End::unanswered(address).to_string()))??.into();
         let answer = timeout_at(deadline, poll_fn(|cx| poll_answer(&mut reader, &mut socket, cx, || {}))).await;
         shared.check_answer(link.to, address, &answer.map_err(|_| End::unanswered(address))??)?;
+        writer.set_referrer(shared.parcels.referrer(link.to));
         let outlet = Outlet { socket, writer, task: Waker::noop().clone(), has_sent: false };
         Ok(Self { outlet, reader, append_links })
     }

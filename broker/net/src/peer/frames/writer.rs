@@ -9,6 +9,7 @@ use flowstone_replication::GroupMessage;
 use prost::Message;
 use tokio::io::AsyncWrite;
 
+use super::super::references::Referrer;
 use super::super::wire::Encoder;
 use super::{MESSAGE, SIGN_OF_LIFE, preface};
 
@@ -28,6 +29,11 @@ impl Writer {
         let mut writer = Self { unsent: Encoder::default(), is_idle: true };
         writer.put(&preface(number));
         writer
+    }
+
+    /// Makes the writer replace batches by their places in parcels.
+    pub(super) fn set_referrer(&mut self, referrer: Referrer) {
+        self.unsent.referrer = Some(referrer);
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -69,7 +75,7 @@ impl Writer {
         if self.is_idle {
             return Poll::Ready(Ok(()));
         }
-        let (Encoder { chunks, tail }, mut socket) = (&mut self.unsent, Pin::new(socket));
+        let (Encoder { chunks, tail, .. }, mut socket) = (&mut self.unsent, Pin::new(socket));
         let some = |written: usize| if written > 0 { Ok(written) } else { Err(io::ErrorKind::WriteZero) };
         while chunks.has_remaining() {
             let mut slices = [IoSlice::new(&[]); SLICES_MAX];

@@ -127,7 +127,9 @@ impl Stream {
                     Poll::Ready(None) | Poll::Pending => return Ok(()),
                 }
             }
-            if let Some((count, message)) = packer.pack(link, shared, |group| (group.len(), wire::encode(group))) {
+            let referrer = Some(shared.parcels.referrer(link.to));
+            let packed = packer.pack(link, shared, |group| (group.len(), wire::encode_referring(group, referrer)));
+            if let Some((count, message)) = packed {
                 shared.counters.sent(count, message.remaining());
                 self.sender.send_data(message, false).map_err(end_of)?;
             }

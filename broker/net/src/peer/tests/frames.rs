@@ -42,6 +42,8 @@ also_with_frames! {
     streams::copied_directory_is_refused_while_original_runs,
     streams::forgotten_broker_leaves_no_links_and_can_return,
     streams::draining_ends_streams_and_reports_broker_gone,
+    references::batches_of_a_loaded_parcel_do_not_cross_the_link,
+    references::append_whose_parcel_is_gone_becomes_an_empty_one_behind_it,
     faults::ended_broker_is_reported_and_reached_after_restart,
     faults::silent_connection_is_detected_and_replaced,
     faults::heartbeat_passes_appends_that_are_held_up,
