@@ -49,6 +49,11 @@ use super::throttle::{ReadPace, Throttle, produced};
 
 /// Maximum number of `Produce` requests of a connection that are handled at the same time.
 const PRODUCES_MAX: usize = 64;
+/// Size of the open requests up to which more than [`PRODUCES_MAX`] start while batches wait for parcels. librdkafka
+/// sends a request for each batch, hundreds in the time of one parcel. They would queue up in the socket for seconds.
+const GATHERED_BYTES_MAX: usize = 64 << 20;
+/// The least that a request counts for in that size, so that their number is limited too.
+const GATHERED_BYTES_MIN: usize = 16 << 10;
 /// Maximum size of a `Metadata` request that waits among them.
 const PASSED_METADATA_BYTES_MAX: usize = 4 << 10;
 /// Time that a client gets to read the last bytes of a connection that the broker closes.
@@ -72,6 +77,8 @@ struct Open {
     api: ApiKey,
     version: i16,
     arrived: Instant,
+    /// What the request counts for in [`Connection::open_bytes`].
+    bytes: usize,
     handling: Handling,
     /// Guard that keeps the connection from counting as idle while this request is being handled.
     call: CallGuard,
@@ -132,6 +139,8 @@ struct Connection {
     producing: Producing,
     /// Requests that are being handled, in the order in which their responses must be sent.
     open: VecDeque<Open>,
+    /// Size of the requests in `open`.
+    open_bytes: usize,
     next: Option<Arrived>,
     /// No further request is read while this is set.
     in_line: Option<Box<InLine>>,
@@ -192,6 +201,7 @@ impl Connection {
             client_id: ByteString::new(),
             producing: Producing::new(writer),
             open: VecDeque::new(),
+            open_bytes: 0,
             next: None,
             in_line: None,
             throttle: Throttle::default(),
@@ -235,7 +245,9 @@ impl Connection {
                 biased;
                 handled = next_handled(&mut self.producing, &mut self.open) => {
                     let Some(handled) = handled else { continue };
-                    let Open { api, version, arrived, call, .. } = self.open.pop_front().expect("it was just handled");
+                    let Open { api, version, arrived, bytes, call, .. } =
+                        self.open.pop_front().expect("it was just handled");
+                    self.open_bytes -= bytes;
                     let Answer { response, throttle } = handled?;
                     // The pause for a fetch's bytes applies only to further records.
                     if !matches!(api, ApiKey::Fetch | ApiKey::ShareFetch) {
@@ -376,7 +388,8 @@ impl Connection {
             return Ok(());
         }
         let may_start = |next: &mut Arrived| {
-            let joins = joins_produces(next) && self.open.len() < PRODUCES_MAX;
+            let gathers = || self.producing.waits_for_parcel() && self.open_bytes < GATHERED_BYTES_MAX;
+            let joins = joins_produces(next) && (self.open.len() < PRODUCES_MAX || gathers());
             let has_turn = self.open.front().is_none_or(|first| joins && first.api == ApiKey::Produce);
             has_turn && !self.producing.is_backed_up()
         };
@@ -415,9 +428,15 @@ impl Connection {
             (ApiKey::JoinGroup, Some(body)) => handle(call, id, body).boxed(),
             (_, Some(body)) => handle(call, id, body).inspect(move |_| drop(reserved)).boxed(),
         };
-        let handling = Handling::Other(handled);
-        self.open.push_back(Open { api, version, arrived: at, handling, call: self.calls.begin() });
+        self.push_open(api, version, at, bytes, Handling::Other(handled));
         Ok(())
+    }
+
+    #[inline]
+    fn push_open(&mut self, api: ApiKey, version: i16, arrived: Instant, bytes: usize, handling: Handling) {
+        let bytes = bytes.max(GATHERED_BYTES_MIN);
+        self.open_bytes += bytes;
+        self.open.push_back(Open { api, version, arrived, bytes, handling, call: self.calls.begin() });
     }
 
     /// Returns the context of a request, and notes its sender.
@@ -470,7 +489,7 @@ impl Connection {
         self.busy_poll.received(bytes, is_answered && self.open.is_empty());
         let begun = self.producing.begin(call, request, reserved);
         let handling = Handling::Produce { begun, correlation_id, is_answered, throttle: self.throttle };
-        self.open.push_back(Open { api: ApiKey::Produce, version, arrived: at, handling, call: self.calls.begin() });
+        self.push_open(ApiKey::Produce, version, at, bytes, handling);
     }
 
     /// Sends a response. The client normally has `limits.idle_timeout` to read the response, because a consumer may

@@ -31,6 +31,7 @@ use crate::partitions::open::{LocalReplicas, OpenPartition};
 use crate::partitions::restored::BackupRecovery;
 use crate::partitions::surveys::Surveys;
 use crate::records::archived::ArchivedReads;
+use crate::records::parcel_wait::Gathering;
 use crate::records::refusals::RefusalLog;
 use crate::records::schema_rules::SchemaCheck;
 use crate::shared_limits::SharedLimits;
@@ -101,6 +102,8 @@ pub struct Node {
     pub balancer: OnceLock<Weak<dyn Balancer>>,
     /// Checks records against the schema registry. Set during the start.
     pub schema_check: OnceLock<Weak<dyn SchemaCheck>>,
+    /// Gathers batches into parcels. Set during the start.
+    pub parcels: OnceLock<Gathering>,
     pub ready_since: Instant,
 }
 

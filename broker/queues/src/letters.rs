@@ -114,7 +114,8 @@ async fn append(node: Arc<Node>, DeadLetters { tp, batch }: DeadLetters) -> Resu
     let caller = Caller::broker(node.id);
     let (sender, mut appended) = oneshot::channel();
     let mut writer = Writer::new(node, caller, |sender: oneshot::Sender<_>, result| drop(sender.send(result)))
-        .without_timestamp_limits();
+        .without_timestamp_limits()
+        .without_parcels();
     writer.write(Write {
         sender,
         tp,

@@ -310,6 +310,7 @@ impl Starting {
             paces: Default::default(),
             balancer: std::sync::OnceLock::new(),
             schema_check: std::sync::OnceLock::new(),
+            parcels: std::sync::OnceLock::new(),
             ready_since: Instant::now(),
         }))
     }

@@ -213,13 +213,24 @@ impl Producing {
         !self.waiting.is_empty()
     }
 
-    /// Returns whether every queued record batch has been passed to the shard (thread) that runs the batch's partition.
+    /// Returns whether any batch is waiting for its parcel.
+    pub(crate) fn waits_for_parcel(&self) -> bool {
+        self.writer.waits_for_parcel()
+    }
+
+    /// Returns whether every queued record batch has been passed to the shard (thread) that runs the batch's partition,
+    /// or waits for its parcel. The `Writer` deals with those when it is dropped.
     pub(crate) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && !self.writer.is_preparing() && !self.writer.is_adding()
     }
 
     /// Starts to write the batches of a `Produce` request. The caller must then call [`Self::drive`].
     pub(crate) fn begin(&mut self, call: Arc<Call>, request: ProduceRequest, reserved: Reserved) -> Begun {
+        let timeout = match u64::try_from(request.timeout_ms).unwrap_or_default() {
+            0 if request.acks == 1 => TIMEOUT_UNNAMED,
+            millis => Duration::from_millis(millis).max(TIMEOUT_MIN),
+        };
+        self.writer.set_timeout(timeout);
         self.writer.set_client_id(&call.client_id);
         let count = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
         let state = BatchResults { results: vec![None; count], open: count, ..BatchResults::default() };
@@ -272,10 +283,6 @@ impl Producing {
             }
             topics.push((name, partitions));
         }
-        let timeout = match u64::try_from(request.timeout_ms).unwrap_or_default() {
-            0 if request.acks == 1 => TIMEOUT_UNNAMED,
-            millis => Duration::from_millis(millis).max(TIMEOUT_MIN),
-        };
         Begun { call, batches, topics, common_code, timeout, deadline: None, comparing: None }
     }
 

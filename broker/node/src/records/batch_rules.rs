@@ -71,6 +71,8 @@ pub(super) struct Valid {
     pub(super) unchecked: Option<Box<Validation>>,
     /// What the producer should know, although the batch is stored.
     pub(super) warning: Option<String>,
+    /// Whether the topic has `flowstone.replication=bucket`.
+    pub(super) uses_parcels: bool,
 }
 
 /// What a topic demands of its records' schemas.
@@ -87,6 +89,7 @@ pub(super) struct Rules {
     limits: ValidationLimits,
     codec: Option<Compression>,
     log_append_time: bool,
+    uses_parcels: bool,
     /// The partition to which all keys must belong, the topic's number of partitions, and its partitioner. `None` unless
     /// the topic has a key index.
     key_place: Option<(PartitionId, i32, KeyPartitioner)>,
@@ -142,7 +145,8 @@ impl Rules {
             validation,
             check: node.schema_check.get().and_then(Weak::upgrade),
         });
-        Self { limits, codec, log_append_time, key_place, old_client_place, schemas, short_retention }
+        let uses_parcels = topic.uses_parcels;
+        Self { limits, codec, log_append_time, uses_parcels, key_place, old_client_place, schemas, short_retention }
     }
 
     /// Lifts the topic's limits on timestamps.
@@ -250,7 +254,7 @@ impl Rules {
         let header = if rewritten { BatchHeader::parse(&batch)? } else { header };
         let ValidationLimits { max_decompressed_bytes, now, .. } = self.limits;
         let warning = self.short_retention.and_then(|time| delay_warning(&batch, time, max_decompressed_bytes, now));
-        Ok(Valid { batch, header, keys, unchecked, warning })
+        Ok(Valid { batch, header, keys, unchecked, warning, uses_parcels: self.uses_parcels })
     }
 }
 

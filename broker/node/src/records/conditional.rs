@@ -4,6 +4,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use flowstone_parcels::Reason;
 use flowstone_protocol::{BatchHeader, Error};
 use futures::future::BoxFuture;
 
@@ -34,6 +35,10 @@ pub fn check_append<'a>(
         if let Some(validation) = valid.unchecked {
             let checked = check_schemas(node, caller, partition, *validation, valid.batch.clone(), Instant::now());
             checked.await.map_err(|refused| refused.error)?;
+        }
+        // The longer an append is under way, the more likely its condition fails.
+        if valid.uses_parcels {
+            node.count_direct(partition.tp.topic, Reason::Exempt.name(), valid.batch.len());
         }
         Ok((valid.batch, valid.header))
     })

@@ -10,6 +10,7 @@ pub mod list_offsets;
 mod lookup;
 pub mod offsets;
 pub mod own;
+pub mod parcel_wait;
 pub mod poll;
 pub mod preferred_replica;
 pub mod published;

@@ -3,26 +3,27 @@
 //!
 //! The diagram shows the steps of one batch. The broker checks the client's permission and the free disk space. It
 //! validates the batch, and rewrites its compression and timestamps if the topic requires that. A topic may also
-//! have the records checked against their schemas. The broker reserves buffer space in the partition's shard (thread),
-//! and has the partition added to the batch's transaction, if there is one. The shard then appends the batch, and
-//! reports the result. Each client connection has one `Writer`.
+//! have the records checked against their schemas, and may have the batch wait for its parcel. The broker reserves
+//! buffer space in the partition's shard (thread), and has the partition added to the batch's transaction, if there is
+//! one. The shard then appends the batch, and reports the result. Each client connection has one `Writer`.
 //!
 //! ```text
-//!   write --> permission, disk space --> check, rewrite --> schemas --> buffer space --> transaction --> shard
-//!             |------------------ one batch at a time per writer ------------------|
+//!   write -> permission, disk space -> check, rewrite -> schemas -> parcel -> buffer space -> transaction -> shard
+//!            |-------------- one batch at a time --------------|    many      one at a time
 //! ```
 
 use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::Instant;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flowstone_coordination::config::validation::Validation;
 use flowstone_coordination::transactions::commands::{Addition, AdditionKind, check_id};
 use flowstone_coordination::transactions::state::TransactionVersion;
+use flowstone_parcels::Reason;
 use flowstone_protocol::{BatchHeader, Error, ErrorCode, TopicPartition, TransactionNumber};
 use flowstone_replication::{Acks, Permit, Produce, Produced, Reply};
 use flowstone_usage::Tally;
@@ -30,6 +31,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::batch_rules::{Refused, Rules, Valid, check_aside, check_schemas};
+use super::parcel_wait::{ParcelWait, Release, Space};
 use super::{queue_rules, stored_before};
 use crate::access::{Caller, Operation, Resource};
 use crate::metrics::Api;
@@ -64,15 +66,20 @@ type Answer<T> = fn(T, Result<Produced, Refused>);
 /// client has to wait while a shard has no buffer space.
 ///
 /// Every batch gets exactly one answer, unless the writer is dropped or the broker stops. Batches that a shard has
-/// received are written even if the writer is dropped.
-pub struct Writer<T> {
+/// received are written even if the writer is dropped. So are those with [`Acks::None`] that wait for a parcel.
+pub struct Writer<T: Send + 'static> {
     node: Arc<Node>,
     caller: Caller,
     answer: Answer<T>,
     warn: fn(&mut T, String),
     knows_only_murmur2: bool,
     takes_any_time: bool,
+    skips_parcels: bool,
+    /// How long the client waits for an answer, if its protocol tells that.
+    timeout: Option<Duration>,
     preparing: Option<Preparing<T>>,
+    /// `None` while no batch waits for a parcel, or behind one that does.
+    parcel_wait: Option<Box<ParcelWait<Checked<T>>>>,
     /// For each partition that is being added to a transaction: the batches that wait until it is added, in order of
     /// arrival.
     adding: HashMap<TopicPartition, Vec<(Checked<T>, Permit)>>,
@@ -100,7 +107,7 @@ pub struct Write<T> {
     pub batch: Bytes,
 }
 
-/// What the most recently received batch is waiting for before it can be appended.
+/// What the batch that was last received, or released by its parcel, is waiting for before it can be appended.
 enum Preparing<T> {
     /// Another thread is validating the batch. A failed validation returns the answer together with the batch's tag. The
     /// client connection uses that tag to identify the batch.
@@ -125,6 +132,14 @@ struct Checked<T> {
     valid: Valid,
 }
 
+impl<T> Checked<T> {
+    /// Returns how much memory the batch counts for while it waits.
+    fn buffer_bytes(&self) -> usize {
+        let Valid { batch, keys, .. } = &self.valid;
+        (batch.len() + keys.as_ref().map_or(0, |keys| size_of_val(&*keys.hashes))).max(REQUEST_BYTES_MIN)
+    }
+}
+
 impl<T: Send + 'static> Writer<T> {
     pub fn new(node: Arc<Node>, caller: Caller, answer: Answer<T>) -> Self {
         Self {
@@ -134,7 +149,10 @@ impl<T: Send + 'static> Writer<T> {
             warn: |_, _| (),
             knows_only_murmur2: false,
             takes_any_time: false,
+            skips_parcels: false,
+            timeout: None,
             preparing: None,
+            parcel_wait: None,
             adding: HashMap::new(),
             adding_count: 0,
             additions: FuturesUnordered::new(),
@@ -144,20 +162,30 @@ impl<T: Send + 'static> Writer<T> {
     /// Sets whether the client is one of Flowstone's that cannot know a topic's partitioner. Its misplaced keys are
     /// refused.
     #[must_use]
-    pub fn knowing_only_murmur2(self, knows_only_murmur2: bool) -> Self {
-        Self { knows_only_murmur2, ..self }
+    pub fn knowing_only_murmur2(mut self, knows_only_murmur2: bool) -> Self {
+        self.knows_only_murmur2 = knows_only_murmur2;
+        self
     }
 
     /// Exempts the writer from the topics' limits on timestamps. For records that the broker has stamped itself.
     #[must_use]
-    pub fn without_timestamp_limits(self) -> Self {
-        Self { takes_any_time: true, ..self }
+    pub fn without_timestamp_limits(mut self) -> Self {
+        self.takes_any_time = true;
+        self
+    }
+
+    /// Makes all batches go directly, also those of a topic with parcels. For records that the broker itself waits for.
+    #[must_use]
+    pub fn without_parcels(mut self) -> Self {
+        self.skips_parcels = true;
+        self
     }
 
     /// Sets the function that adds a warning about a batch to the batch's tag. Without one, warnings are only logged.
     #[must_use]
-    pub fn warning_by(self, warn: fn(&mut T, String)) -> Self {
-        Self { warn, ..self }
+    pub fn warning_by(mut self, warn: fn(&mut T, String)) -> Self {
+        self.warn = warn;
+        self
     }
 
     /// Sets the client id under which batches are counted, for a protocol that sends it with each request.
@@ -165,9 +193,20 @@ impl<T: Send + 'static> Writer<T> {
         self.caller.set_client_id(id);
     }
 
-    /// Returns whether the most recently received batch is still being validated, or is waiting for buffer space.
+    /// Sets the timeout of the client's requests. A batch waits for its parcel for at most half of it.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = Some(timeout);
+    }
+
+    /// Returns whether a batch is still being validated, or is waiting for buffer space. Until then, the connection must
+    /// keep the memory of the most recently received batch reserved.
     pub fn is_preparing(&self) -> bool {
-        self.preparing.is_some()
+        self.preparing.is_some() || self.parcel_wait.as_ref().is_some_and(|wait| wait.is_overdrawn())
+    }
+
+    /// Returns whether any batch is waiting for its parcel, or behind one that does.
+    pub fn waits_for_parcel(&self) -> bool {
+        self.parcel_wait.is_some()
     }
 
     /// Returns whether the writer can take no more batches, because too many are waiting for their partition to be
@@ -181,8 +220,8 @@ impl<T: Send + 'static> Writer<T> {
         self.adding_count > 0
     }
 
-    /// Advances the batches that wait for validation, buffer space or their transaction's coordinator. Wakes the task
-    /// of `cx` when there is more to do.
+    /// Advances the batches that wait for validation, their parcel, buffer space or their transaction's coordinator.
+    /// Wakes the task of `cx` when there is more to do.
     pub fn drive(&mut self, cx: &mut Context<'_>) {
         loop {
             while !self.additions.is_empty()
@@ -191,7 +230,11 @@ impl<T: Send + 'static> Writer<T> {
                 self.added(&partition, added);
             }
             match &mut self.preparing {
-                None => return,
+                None => {
+                    if self.parcel_wait.is_none() || self.poll_released(cx).is_pending() {
+                        return;
+                    }
+                }
                 Some(Preparing::Check(check)) => match check.as_mut().poll(cx) {
                     Poll::Pending => return,
                     Poll::Ready(checked) => {
@@ -208,7 +251,7 @@ impl<T: Send + 'static> Writer<T> {
                     Poll::Ready((checked, answer)) => {
                         self.preparing = None;
                         match answer {
-                            None => self.reserve(checked),
+                            None => self.pass_on(checked),
                             Some(Ok(duplicate)) => {
                                 self.node.metrics.answered(Api::Produce, checked.received, None);
                                 (self.answer)(checked.sender, Ok(duplicate));
@@ -231,7 +274,7 @@ impl<T: Send + 'static> Writer<T> {
     /// Starts to write a client's record batch to its partition. The caller must then poll [`Self::drive`] to complete
     /// the write.
     pub fn write(&mut self, write: Write<T>) {
-        debug_assert!(self.preparing.is_none(), "the previous batch is still being prepared");
+        debug_assert!(!self.is_preparing(), "the previous batch is still being prepared");
         let received = Instant::now();
         let Write { sender, tp, acks, transactional_id, accepted_queues, version, batch } = write;
         let (partition, tally) = match self.check_target(tp) {
@@ -323,7 +366,7 @@ impl<T: Send + 'static> Writer<T> {
             self.node.refusals.note_warning(&self.caller, &checked.partition, &warning);
             (self.warn)(&mut checked.sender, warning);
         }
-        let Some(validation) = checked.valid.unchecked.take() else { return self.reserve(checked) };
+        let Some(validation) = checked.valid.unchecked.take() else { return self.pass_on(checked) };
         let answer = answer_by_schemas(
             Arc::clone(&self.node),
             self.caller.clone(),
@@ -335,10 +378,60 @@ impl<T: Send + 'static> Writer<T> {
         self.preparing = Some(Preparing::Schemas(Box::pin(async move { (checked, answer.await) })));
     }
 
-    /// Appends a batch as soon as its shard has buffer space.
-    fn reserve(&mut self, checked: Checked<T>) {
-        let Valid { batch, keys, .. } = &checked.valid;
-        let bytes = (batch.len() + keys.as_ref().map_or(0, |keys| size_of_val(&*keys.hashes))).max(REQUEST_BYTES_MIN);
+    /// Sends a batch that has passed all checks on its way.
+    #[inline]
+    fn pass_on(&mut self, checked: Checked<T>) {
+        // A topic that has just become `direct` may still have batches that wait.
+        if checked.valid.uses_parcels || self.parcel_wait.is_some() {
+            self.line_up(checked);
+        } else {
+            self.reserve(checked, None);
+        }
+    }
+
+    /// Has a batch wait for its parcel and for the earlier batches of its partition, as far as it has any.
+    #[inline(never)]
+    fn line_up(&mut self, checked: Checked<T>) {
+        let space = self.node.parcels.get().and_then(|gathering| gathering.try_reserve(checked.buffer_bytes()));
+        let release = if checked.valid.uses_parcels { self.offer(&checked, space.is_some()) } else { None };
+        if release.is_none() && self.parcel_wait.is_none() {
+            return self.reserve(checked, None);
+        }
+        let wait = self.parcel_wait.get_or_insert_with(|| Box::new(ParcelWait::new()));
+        if let Some(checked) = wait.admit(checked.partition.tp, checked, space, release) {
+            self.reserve(checked, None);
+        }
+    }
+
+    /// Offers a batch to the broker's open parcel. Returns `None` if the batch goes directly.
+    fn offer(&self, checked: &Checked<T>, has_space: bool) -> Option<Release> {
+        let Checked { partition, received, valid: Valid { batch, .. }, .. } = checked;
+        let reason = match self.node.parcels.get() {
+            _ if self.skips_parcels => Reason::Exempt,
+            None => Reason::NoBucket,
+            Some(_) if !has_space => Reason::Memory,
+            Some(gathering) => return gathering.offer(partition, batch, self.timeout.map(|time| *received + time / 2)),
+        };
+        self.node.count_direct(partition.tp.topic, reason.name(), batch.len());
+        None
+    }
+
+    /// Sends the next batch that no longer waits for a parcel on its way.
+    #[inline(never)]
+    fn poll_released(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let is_full = self.is_full();
+        let Some(wait) = self.parcel_wait.as_mut().filter(|_| !is_full) else { return Poll::Pending };
+        let (checked, space) = ready!(wait.poll_next(cx));
+        if wait.is_empty() {
+            self.parcel_wait = None;
+        }
+        self.reserve(checked, space);
+        Poll::Ready(())
+    }
+
+    /// Appends a batch as soon as its shard has buffer space. Until then, it keeps the `space` in which it has waited.
+    fn reserve(&mut self, checked: Checked<T>, space: Option<Space>) {
+        let bytes = checked.buffer_bytes();
         if let Some(permit) = checked.partition.replica.try_reserve(bytes) {
             return self.append(checked, permit);
         }
@@ -346,6 +439,7 @@ impl<T: Send + 'static> Writer<T> {
         self.node.metrics.produce_waits.inc();
         self.preparing = Some(Preparing::BufferSpace(Box::pin(async move {
             let permit = replica.reserve(bytes).await;
+            drop(space);
             (checked, permit)
         })));
     }
@@ -367,11 +461,11 @@ impl<T: Send + 'static> Writer<T> {
         }
         let (producer, epoch) = (checked.valid.header.producer_id, checked.valid.header.producer_epoch);
         if checked.transactional_id.is_empty() {
-            return self.append_now(checked, None, permit);
+            return append_now(&self.node, self.answer, checked, None, permit);
         }
         let leader_epoch = checked.partition.replica.status().leader_epoch();
         if let Some(confirmation) = checked.partition.added().get(producer, epoch, leader_epoch) {
-            return self.append_now(checked, confirmation.number, permit);
+            return append_now(&self.node, self.answer, checked, confirmation.number, permit);
         }
         let addition = Addition {
             id: checked.transactional_id.as_str().into(),
@@ -416,37 +510,63 @@ impl<T: Send + 'static> Writer<T> {
             }
         }
     }
+}
 
-    fn append_now(&self, checked: Checked<T>, number: Option<TransactionNumber>, permit: Permit) {
-        let Checked {
-            sender,
-            passes_holds,
-            received,
-            acks,
-            partition,
-            tally,
-            valid: Valid { batch, header, keys, .. },
-            ..
-        } = checked;
+impl<T: Send + 'static> Drop for Writer<T> {
+    /// Writes the batches with `acks=0` that wait for a parcel, because their client takes them for sent. The client
+    /// sends the others again on a new connection, and must not find them stored behind their successors.
+    fn drop(&mut self) {
+        let Some(wait) = self.parcel_wait.take() else { return };
+        let mut batches = wait.into_batches();
+        batches.retain(|(checked, _)| checked.acks == Acks::None);
+        let (false, Ok(runtime)) = (batches.is_empty(), tokio::runtime::Handle::try_current()) else { return };
         let (node, answer) = (Arc::clone(&self.node), self.answer);
-        let target = Arc::clone(&partition);
-        let (producer, bytes, records) = (header.producer_id, batch.len(), header.data_records());
-        // Looks the counters up now, because the reply runs on the shard's thread, which must not wait for locks.
-        node.counters(&partition);
-        let reply = Reply::new(move |produced: Result<Produced, Error>| {
-            node.metrics.answered(Api::Produce, received, produced.as_ref().err());
-            if produced.as_ref().is_ok_and(|produced| !produced.is_duplicate) {
-                node.counters(&partition).count_written(bytes, records);
-                tally.add(bytes);
+        runtime.spawn(async move {
+            // None of them belongs to a transaction, which demands `acks=all`.
+            for (checked, _space) in batches {
+                let (replica, bytes) = (checked.partition.replica.clone(), checked.buffer_bytes());
+                let permit = replica.reserve(bytes).await;
+                append_now(&node, answer, checked, None, permit);
             }
-            // The coordinator's answer may have arrived after the marker of its transaction.
-            if produced.as_ref().is_err_and(|error| error.code == ErrorCode::ConcurrentTransactions) {
-                partition.added().remove(producer);
-            }
-            answer(sender, produced.map_err(|error| node.explain(error, &partition).into()));
         });
-        target.replica.append(Produce { batch, header, number, keys, passes_holds, acks, permit, reply });
     }
+}
+
+/// Passes a batch to its shard.
+fn append_now<T: Send + 'static>(
+    node: &Arc<Node>,
+    answer: Answer<T>,
+    checked: Checked<T>,
+    number: Option<TransactionNumber>,
+    permit: Permit,
+) {
+    let Checked {
+        sender,
+        passes_holds,
+        received,
+        acks,
+        partition,
+        tally,
+        valid: Valid { batch, header, keys, .. },
+        ..
+    } = checked;
+    let (node, target) = (Arc::clone(node), Arc::clone(&partition));
+    let (producer, bytes, records) = (header.producer_id, batch.len(), header.data_records());
+    // Looks the counters up now, because the reply runs on the shard's thread, which must not wait for locks.
+    node.counters(&partition);
+    let reply = Reply::new(move |produced: Result<Produced, Error>| {
+        node.metrics.answered(Api::Produce, received, produced.as_ref().err());
+        if produced.as_ref().is_ok_and(|produced| !produced.is_duplicate) {
+            node.counters(&partition).count_written(bytes, records);
+            tally.add(bytes);
+        }
+        // The coordinator's answer may have arrived after the marker of its transaction.
+        if produced.as_ref().is_err_and(|error| error.code == ErrorCode::ConcurrentTransactions) {
+            partition.added().remove(producer);
+        }
+        answer(sender, produced.map_err(|error| node.explain(error, &partition).into()));
+    });
+    target.replica.append(Produce { batch, header, number, keys, passes_holds, acks, permit, reply });
 }
 
 /// Checks a batch's records against their schemas.
