@@ -14,6 +14,8 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod fuzz_targets;
 mod layout;
 mod lines;
 mod load;
@@ -28,6 +30,8 @@ mod seal;
 mod sender;
 mod settings;
 mod sweep;
+#[cfg(test)]
+mod tests;
 
 pub use layout::{Unsealed, loaders};
 pub use lines::{Lines, Ticket};
