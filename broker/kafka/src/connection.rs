@@ -35,6 +35,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, split};
 use tokio::time::{sleep, timeout};
 
 use super::api_versions::{api_versions, unknown_version};
+use super::backlog::{Backlog, REQUESTS_MAX};
 use super::call::Call;
 use super::closed::Closed;
 use super::dispatch::{Answer, Handled, handle, is_served};
@@ -141,6 +142,7 @@ struct Connection {
     open: VecDeque<Open>,
     /// Size of the requests in `open`.
     open_bytes: usize,
+    backlog: Backlog,
     next: Option<Arrived>,
     /// No further request is read while this is set.
     in_line: Option<Box<InLine>>,
@@ -202,6 +204,7 @@ impl Connection {
             producing: Producing::new(writer),
             open: VecDeque::new(),
             open_bytes: 0,
+            backlog: Backlog::default(),
             next: None,
             in_line: None,
             throttle: Throttle::default(),
@@ -229,6 +232,10 @@ impl Connection {
                 }
             }
             self.start_next()?;
+            let is_full = self.open.len() == REQUESTS_MAX && self.producing.waits_for_parcel();
+            if self.backlog.note(is_full, Instant::now) {
+                self.server.node.note_held_up(&self.calls);
+            }
             if self.open.is_empty() {
                 self.session.check_not_ended()?;
                 if drains {

@@ -25,6 +25,7 @@ mod dispatch;
 
 mod admin;
 mod api_versions;
+mod backlog;
 mod call;
 mod closed;
 mod cluster;

@@ -1,6 +1,7 @@
 //! The call `ListConnections`.
 
 use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::clock::now;
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_protocol::pb;
 
@@ -10,6 +11,8 @@ use crate::{Answer, TopicUsage};
 
 /// Maximum number of connections that one broker lists.
 const CONNECTIONS_MAX: usize = 10_000;
+/// Time for which a connection is listed as held up by parcels, after it was last found to be.
+const HELD_UP_FOR_MS: i64 = 10_000;
 
 pub fn list<'a>(
     usage: &'a TopicUsage,
@@ -47,6 +50,10 @@ impl Runs<AskConnections> for TopicUsage {
             let mut connections = self.node.metrics.open_connections.list(&request.principal);
             let left_out = connections.len().saturating_sub(CONNECTIONS_MAX) as u64;
             connections.truncate(CONNECTIONS_MAX);
+            let outdated = now().get() - HELD_UP_FOR_MS;
+            for connection in connections.iter_mut().filter(|it| it.held_up_by_parcels_at_ms < outdated) {
+                connection.held_up_by_parcels_at_ms = 0;
+            }
             Ok(Connections { connections, left_out })
         })
     }

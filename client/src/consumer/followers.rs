@@ -128,3 +128,36 @@ impl Consumer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::metadata::TopicInfo;
+
+    fn answer(high_watermark: i64, tombstones_removed_to: i64) -> pb::FetchResponse {
+        pb::FetchResponse { high_watermark, tombstones_removed_to, ..Default::default() }
+    }
+
+    #[test]
+    fn follower_counts_only_if_its_answer_fits_that_of_the_leader() {
+        let topic = TopicInfo::from_pb(&pb::TopicMetadata::default());
+        // The reader is at offset 50, and the leader of epoch 3 has 100 offsets.
+        for (what, leader_removed_to, follower, last_epoch, counts, is_avoided) in [
+            ("level", 0, answer(100, 0), 3, true, false),
+            ("older records", 0, answer(120, 0), 2, true, false),
+            ("behind", 0, answer(99, 0), 3, false, true),
+            ("later leader", 0, answer(120, 0), 4, false, false),
+            ("compacted alike", 70, answer(100, 70), 3, true, false),
+            ("compacted behind the reader", 20, answer(100, 50), 3, true, false),
+            ("compacted further", 0, answer(100, 70), 3, false, true),
+            ("compacted less", 70, answer(100, 0), 3, false, true),
+        ] {
+            let mut partition = Partition::new(&topic, 0, 50, i64::MAX);
+            (partition.role, partition.state) = (Role::Leader { epoch: 3 }, Fetching::Set(1));
+            assert!(partition.accepts(&answer(100, leader_removed_to), 2));
+            (partition.role, partition.state) = (Role::Follower { silent_ticks: 0 }, Fetching::Set(2));
+            assert_eq!(partition.accepts(&follower, last_epoch), counts, "{what}");
+            assert_eq!((partition.confirmation.is_some(), partition.avoided.is_some()), (counts, is_avoided), "{what}");
+        }
+    }
+}

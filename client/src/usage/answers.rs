@@ -200,6 +200,9 @@ pub struct Connection {
     pub is_tls: bool,
     /// When the broker has accepted it.
     pub opened_at_ms: i64,
+    /// Whether this Kafka producer has lately had all its five requests waiting for parcels nearly all the time.
+    #[serde(skip)]
+    pub is_held_up_by_parcels: bool,
 }
 
 impl Activity {
@@ -291,6 +294,7 @@ impl Connections {
             address: if_not_empty(connection.address),
             is_tls: connection.is_tls,
             opened_at_ms: connection.opened_at_ms,
+            is_held_up_by_parcels: connection.held_up_by_parcels_at_ms > 0,
         };
         let Coverage { silent_brokers, old_brokers, doubts, .. } = Coverage::from_pb(answer.coverage);
         let connections = answer.connections.into_iter().map(connection).collect();

@@ -371,6 +371,24 @@ async fn reader_of_lagging_replica_switches_to_leader() {
 }
 
 #[tokio::test]
+async fn checked_consumer_begins_at_the_leader_and_leaves_a_silent_follower() {
+    let cluster = FakeCluster::start(&["a", "b", "c"], &[("t", 1)]).await;
+    let client = cluster.client(3).await;
+    let producer = producer(&client).await;
+    send(&producer, 0..1).await;
+    let mut consumer = client.consumer().topic("t").rack("b").leader_checks(true).build().await.unwrap();
+    read(&mut consumer, 0..1).await;
+    assert_eq!(cluster.broker(2).fetched_bytes(), 0);
+    send(&producer, 1..10).await;
+    read(&mut consumer, 1..10).await;
+    assert!(cluster.broker(2).fetched_bytes() > 0);
+
+    cluster.broker(2).set_committed(Some(10), false);
+    send(&producer, 10..12).await;
+    read(&mut consumer, 10..12).await;
+}
+
+#[tokio::test]
 async fn reader_follows_leader_without_gaps_or_duplicates() {
     let cluster = FakeCluster::start(&NO_RACKS, &[("t", 1)]).await;
     let client = cluster.client(3).await;

@@ -62,6 +62,11 @@ impl ListedConnection {
             short_id(software).clone_into(&mut connection.software);
         }
     }
+
+    /// Notes that parcels were holding up all requests of the connection's producer at this time.
+    pub fn note_held_up(&self, at_ms: i64) {
+        self.connection.lock().held_up_by_parcels_at_ms = at_ms;
+    }
 }
 
 impl Drop for ListedConnection {

@@ -7,6 +7,7 @@ mod event_sourcing;
 mod examples;
 mod faults;
 mod postgres;
+mod racks;
 mod steps;
 mod support;
 mod tables;

@@ -3,7 +3,7 @@
 use flowstone_broker_net::sockets::connections::ConnectionCalls;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{TopicId, pb};
-use flowstone_usage::{Activity, BROKER, Side, Tally, Use};
+use flowstone_usage::{Activity, BROKER, ListedConnection, Side, Tally, Use};
 
 use crate::access::Caller;
 use crate::clock::now;
@@ -77,7 +77,21 @@ impl Node {
     /// and version, if the request names them.
     pub fn note_connection(&self, connection: &ConnectionCalls, visit: Visit<'_>, software: Option<&str>) {
         let Visit { port, caller, client_id } = visit;
-        let listed = connection.attached(|age| {
+        if let Some(listed) = self.listed(connection, port) {
+            listed.note(caller.principal(), || caller.describe().method, client_id, software);
+        }
+    }
+
+    /// Shows in the list of open connections that parcels hold up all requests of this Kafka producer.
+    pub fn note_held_up(&self, connection: &ConnectionCalls) {
+        if let Some(listed) = self.listed(connection, Port::Kafka) {
+            listed.note_held_up(now().get());
+        }
+    }
+
+    /// Returns the connection's entry in that list. The first call adds it.
+    fn listed<'a>(&self, connection: &'a ConnectionCalls, port: Port) -> Option<&'a ListedConnection> {
+        connection.attached(|age| {
             let protocol = match port {
                 Port::Kafka => "kafka",
                 Port::Grpc if connection.relayed().is_some() => "http",
@@ -91,9 +105,6 @@ impl Node {
                 opened_at_ms: now().before(age).get(),
                 ..Default::default()
             })
-        });
-        if let Some(listed) = listed {
-            listed.note(caller.principal(), || caller.describe().method, client_id, software);
-        }
+        })
     }
 }

@@ -53,6 +53,8 @@ pub(crate) struct Facts {
     /// How the keys of topics are placed.
     pub(crate) keys: Samples,
     pub(crate) far_readers: FarReaders,
+    /// The producers whose requests always wait for parcels, each as its client id and its user.
+    pub(crate) held_up_producers: Vec<String>,
     /// Whether the cluster is known to remove deleted topics at once only because it was upgraded.
     pub(crate) lacks_undelete_window: bool,
 }
@@ -232,6 +234,16 @@ impl From<flowstone_client::ClusterHealth> for Health {
     }
 }
 
+/// Returns none for brokers of an older release, which have no parcels.
+async fn held_up_producers(admin: &Admin) -> Vec<String> {
+    let connections = admin.list_connections(None).await.map(|listed| listed.connections).unwrap_or_default();
+    let held_up = connections.iter().filter(|connection| connection.is_held_up_by_parcels);
+    let mut names = Vec::from_iter(held_up.map(|it| format!("client {:?} of {}", it.client_id, it.principal)));
+    // The list is sorted, and a producer has a connection to each broker.
+    names.dedup();
+    names
+}
+
 /// Queries all brokers for the information that `flowstone doctor` needs for its checks.
 ///
 /// # Errors
@@ -265,6 +277,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
     // Without a controller, the question would only use up another timeout.
     let lacks_undelete_window = health.is_ok() && lacks_undelete_window(&admin).await;
     let far_readers = if health.is_ok() { readers::find(&admin, timeout).await } else { FarReaders::default() };
+    let held_up_producers = if health.is_ok() { held_up_producers(&admin).await } else { Vec::new() };
     let credentials = &common.login.credentials;
     let presented = brokers.iter().filter(|broker| broker.asked.told.is_ok()).map(|broker| {
         let days = broker.metric("flowstone_tls_certificate_expiry_days");
@@ -282,6 +295,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
         few_replicas,
         keys,
         far_readers,
+        held_up_producers,
         lacks_undelete_window,
     })
 }

@@ -8,6 +8,7 @@ mod faults;
 mod logins;
 mod protection;
 mod queues;
+mod racks;
 mod repeating;
 mod reversal;
 mod schemas;

@@ -6,6 +6,7 @@ mod cluster;
 mod findings;
 mod keys;
 mod machines;
+mod producers;
 mod reach;
 mod readers;
 #[cfg(test)]
@@ -33,6 +34,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     cluster::notes(facts, &mut findings);
     keys::partitioners(facts, &mut findings);
     readers::across_racks(facts, &mut findings);
+    producers::held_up(facts, &mut findings);
     cluster::backups(facts, &mut findings);
     cluster::deletions(facts, &mut findings);
     brokers::restores(facts, &mut findings);

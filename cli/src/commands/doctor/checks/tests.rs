@@ -56,6 +56,7 @@ fn sound() -> Facts {
         few_replicas: Default::default(),
         lacks_undelete_window: false,
         keys: Samples::default(),
+        held_up_producers: Vec::new(),
         far_readers: Default::default(),
     }
 }
