@@ -454,8 +454,15 @@ impl World {
         let Some(group) = asked.or_else(|| self.group_of_request(&request)) else { return };
         if self.brokers[broker].is_paused {
             self.held[broker].push(Event::Request { broker, operation, request });
-            return;
+        } else if self.plan.parcels.is_some() {
+            self.gather(broker, operation, group, request);
+        } else {
+            self.serve(broker, operation, group, request);
         }
+    }
+
+    /// Gives a client's request to the broker's replica of the partition with index `group`.
+    pub(crate) fn serve(&mut self, broker: usize, operation: u64, group: usize, request: Request) {
         let tp = self.groups[group].tp;
         let it = &self.brokers[broker];
         // A replica that was replaced in a recovery may not know this yet. Its clients already know it.

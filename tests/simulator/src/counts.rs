@@ -26,11 +26,12 @@ macro_rules! counts {
 impl Counts {
     /// Returns the kinds of events that have not occurred: those of runs with the autopilot for the `prefix`
     /// `autopilot_`, those of runs with a queue for `queue_`, those of runs with all features for `combined_`, those of
-    /// runs with erasures for `erasure_`, those of runs with undelete for `undelete_`, and all others for an empty one.
+    /// runs with erasures for `erasure_`, those of runs with undelete for `undelete_`, those of runs with parcels
+    /// for `parcel_`, and all others for an empty one.
     pub fn missing(&self, prefix: &str) -> Vec<&'static str> {
         let missing = self.all().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name);
         let prefix_of = |name: &str| {
-            ["autopilot_", "queue_", "combined_", "erasure_", "undelete_"]
+            ["autopilot_", "queue_", "combined_", "erasure_", "undelete_", "parcel_"]
                 .into_iter()
                 .find(|it| name.starts_with(it))
                 .unwrap_or("")
@@ -437,4 +438,54 @@ counts! {
     undelete_owed_commits_written,
     /// Number of additions and markers that had to wait for a deleted topic, or for a stored marker.
     undelete_waits,
+    /// Number of parcels with batches that were put.
+    parcel_puts,
+    /// Number of those puts that failed.
+    parcel_puts_failed,
+    /// Number of failed puts that the bucket carried out later.
+    parcel_puts_late,
+    /// Number of probes for a bucket or a loader that is away.
+    parcel_probes,
+    /// Number of gets of a parcel that was gone.
+    parcel_gets_missing,
+    /// Number of gets that gave damaged bytes.
+    parcel_gets_damaged,
+    /// Number of loads that a loader refused for lack of memory.
+    parcel_loads_refused,
+    /// Number of parcels that a sweep found in two listings.
+    parcel_leftovers,
+    /// Number of batches that a follower took from a parcel.
+    parcel_references,
+    /// Number of those whose partition was being moved.
+    parcel_references_in_moves,
+    /// Number of appends with a reference to a section that was gone.
+    parcel_references_lost,
+    /// Number of crashes of a broker whose batches waited for parcels.
+    parcel_crashes,
+    /// Number of batches whose broker lost the leadership while they waited.
+    parcel_batches_deposed,
+    /// Number of waiting batches that a stop or a change of the setting released.
+    parcel_batches_withdrawn,
+    /// Number of waiting batches whose connection closed.
+    parcel_batches_dropped,
+    /// Number of batches without a parcel that waited behind one with a parcel.
+    parcel_batches_held_back,
+    /// Number of transactional batches that waited.
+    parcel_batches_in_transactions,
+    /// Number of batches that went directly because a parcel would not pay.
+    parcel_direct_too_few,
+    /// Number of batches that went directly because of their request's timeout.
+    parcel_direct_short_timeout,
+    /// Number of batches that went directly because their parcel was late.
+    parcel_direct_deadline,
+    /// Number of batches that went directly because their broker had stopped gathering.
+    parcel_direct_bucket_away,
+    /// Number of batches that went directly to a loader that was no longer awaited.
+    parcel_direct_loader_away,
+    /// Number of batches that went directly for lack of memory.
+    parcel_direct_memory,
+    /// Number of runs that ended with the bucket away.
+    parcel_ends_without_bucket,
+    /// Number of runs in which parcels were used again after the faults.
+    parcel_ends_with_bucket,
 }

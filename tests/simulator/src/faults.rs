@@ -221,6 +221,7 @@ impl World {
             _ if Fault::OF_AUTOPILOT.contains(&fault) => self.inject_into_autopilot(fault, broker, movable),
             _ if Fault::OF_ARCHIVE.contains(&fault) => self.inject_into_archive(fault, broker),
             _ if Fault::OF_INDEX.contains(&fault) => self.inject_into_index(fault, broker),
+            _ if Fault::OF_PARCELS.contains(&fault) => self.inject_into_parcels(fault, broker),
             _ => {}
         }
     }
@@ -259,6 +260,7 @@ impl World {
     }
 
     pub(crate) fn stop(&mut self, broker: usize) {
+        self.stop_parcels(broker);
         if let Some(running) = &mut self.brokers[broker].running
             && !running.is_stopping
         {

@@ -23,7 +23,7 @@
 //! `autopilot` (runs in which the cluster moves its replicas by itself), `queues` (runs with a queue and its workers),
 //! `moves` (runs in which a zone fails during a move), `combined` (runs with backups, mirrors, a queue, keys and moves),
 //! `erasures` (runs in which keys are erased), `slowness` (runs in which one fault hits all brokers), `undelete`
-//! (runs in which a deleted topic comes back).
+//! (runs in which a deleted topic comes back), `parcels` (runs in which batches cross racks through a bucket).
 
 #![forbid(unsafe_code)]
 
@@ -47,6 +47,7 @@ mod machine;
 mod mirror;
 mod moves;
 mod network;
+mod parcels;
 mod plan;
 mod queues;
 mod scenario;
@@ -75,6 +76,7 @@ pub use index::{Cleanup, IndexPlan};
 pub use mirror::{MirrorPlan, Promotion};
 #[doc(hidden)]
 pub use network::Weather;
+pub use parcels::plan::ParcelPlan;
 pub use plan::{Fault, Plan};
 pub use queues::QueuePlan;
 pub use scripted::Owner;

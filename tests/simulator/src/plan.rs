@@ -17,6 +17,7 @@ use super::groups::{Kind, RESTORED_IDS};
 use super::index::{Cleanup, IndexPlan};
 use super::mirror::MirrorPlan;
 use super::network::Weather;
+use super::parcels::plan::ParcelPlan;
 use super::queues::QueuePlan;
 use super::slowness::plan::SlownessPlan;
 
@@ -129,6 +130,18 @@ pub enum Fault {
     Vanish,
     /// Deletes a folder or a file under all running brokers, and restarts them.
     VanishEverywhere,
+    /// Makes all requests to the bucket of parcels fail.
+    BucketAway,
+    /// Makes all requests to the bucket of parcels slow.
+    BucketSlow,
+    /// Deletes all parcels.
+    EmptyBucket,
+    /// Empties a broker's memory of loaded parcels.
+    ForgetSections,
+    /// Sets `flowstone.replication=direct` for a while.
+    ReplicateDirectly,
+    /// Closes a client's connection while its batches wait for parcels.
+    CloseConnection,
 }
 
 impl Fault {
@@ -159,6 +172,16 @@ impl Fault {
         Self::PauseAutopilot,
         Self::Maintain,
         Self::Roll,
+    ];
+
+    /// The kinds of faults that need parcels.
+    pub const OF_PARCELS: [Self; 6] = [
+        Self::BucketAway,
+        Self::BucketSlow,
+        Self::EmptyBucket,
+        Self::ForgetSections,
+        Self::ReplicateDirectly,
+        Self::CloseConnection,
     ];
 
     /// All other kinds of faults.
@@ -287,6 +310,8 @@ pub struct Plan {
     pub undeletes: bool,
     /// Settings of a run that consists of one fault of all brokers; `None` in other runs.
     pub slowness: Option<SlownessPlan>,
+    /// Settings of the parcels that carry the main topic's batches; `None` if they go directly.
+    pub parcels: Option<ParcelPlan>,
     /// Whether every event is printed.
     pub prints: bool,
 }
@@ -337,6 +362,7 @@ impl Plan {
             has_move: false,
             undeletes: false,
             slowness: None,
+            parcels: None,
             prints: false,
         }
     }
@@ -431,6 +457,7 @@ impl Plan {
             has_move: false,
             undeletes: false,
             slowness: None,
+            parcels: None,
             prints: false,
         }
     }

@@ -24,7 +24,7 @@ use self::transfers::Asked;
 use super::archive::{Archive, Archiver};
 use super::autopilot::Piloting;
 use super::broker::{Running, SimBroker, broker_id, broker_index};
-use super::clients::{Client, Operation};
+use super::clients::{Client, Operation, Request};
 use super::combined::ledger::Effects;
 use super::counts::Counts;
 use super::erasures::ledger::ErasureLedger;
@@ -35,6 +35,7 @@ use super::invariants::{self, Assigned, Cut, Glance, Invariant, Seen, Sight};
 use super::machine::{CommittedBody, CommittedEntry, Heard, Listener};
 use super::mirror::Mirroring;
 use super::network::{Network, Node};
+use super::parcels::state::Parcels;
 use super::plan::Plan;
 use super::queues::Queueing;
 use super::time::{LocalClock, RATE_ONE};
@@ -122,6 +123,7 @@ pub struct World {
     pub(crate) queueing: Queueing,
     pub(crate) erasure_ledger: ErasureLedger,
     pub(crate) undeletion: Undeletion,
+    pub(crate) parcels: Parcels<Request>,
     pub(crate) effects: Effects,
     pub(crate) strikes: Strikes,
     pub(crate) behind: Option<Behind>,
@@ -188,6 +190,7 @@ impl World {
             queueing: Queueing::default(),
             erasure_ledger: ErasureLedger::default(),
             undeletion: Undeletion::default(),
+            parcels: Parcels::default(),
             effects: Effects::default(),
             strikes: Strikes::default(),
             behind: None,
@@ -224,6 +227,10 @@ impl World {
 
     /// Runs the simulation to its end. Causes faults, ends them, and then checks all data.
     pub fn run(mut self) -> Report {
+        if let Some(parcels) = self.plan.parcels {
+            self.play_parcels(parcels);
+            return self.finish();
+        }
         if !self.plan.faults.is_empty() {
             let first = Duration::from_millis(match self.plan.autopilot {
                 Some(_) => 2_500,
@@ -283,6 +290,9 @@ impl World {
         if self.broken.is_none() && !self.plan.has_features() {
             self.read_everything();
             self.judge_pipeline();
+        }
+        if let Some(parcels) = self.plan.parcels {
+            self.finish_parcels(parcels);
         }
         if self.plan.has_features() {
             self.finish_features();
@@ -913,6 +923,7 @@ impl World {
         if self.strikes.are_armed && self.is_struck(from, to, &messages) {
             return;
         }
+        let referred = self.refer(from, to, &messages);
         let count = messages.len() as u64;
         let deliveries = self.network.deliveries(Node::Broker(from), Node::Broker(to), self.now);
         let mut arrivals: Vec<_> = deliveries.all().collect();
@@ -927,12 +938,12 @@ impl World {
             return;
         };
         for at in arrivals {
-            self.schedule_at(at, Event::Deliver { from, to, messages: messages.clone() });
+            self.schedule_at(at, Self::arrival(from, to, messages.clone(), referred.clone()));
         }
-        self.schedule_at(last, Event::Deliver { from, to, messages });
+        self.schedule_at(last, Self::arrival(from, to, messages, referred));
     }
 
-    fn deliver(&mut self, from: usize, to: usize, messages: Vec<GroupMessage>) {
+    pub(crate) fn deliver(&mut self, from: usize, to: usize, messages: Vec<GroupMessage>) {
         if self.brokers[to].is_paused {
             self.held[to].push(Event::Deliver { from, to, messages });
             return;

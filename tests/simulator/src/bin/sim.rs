@@ -49,7 +49,7 @@ struct Arguments {
     /// Whether the cluster has an archive; by default, this depends on the seed.
     #[arg(long, conflicts_with = "coordinators")]
     archive: Option<bool>,
-    /// Run only seeds with these features (`mirrors,keys`, one of them, `autopilot`, `queues`, `moves`, `erasures`, `undelete`, `clocks`, `folders`, `slowness` or `all`); by default, some seeds have the first two.
+    /// Run only seeds with these features (`mirrors,keys`, one of them, `autopilot`, `queues`, `moves`, `erasures`, `undelete`, `clocks`, `folders`, `slowness`, `parcels` or `all`); by default, some seeds have the first two.
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["coordinators", "archive"])]
     with: Vec<Feature>,
     /// Number of seeds to run in parallel.
@@ -86,6 +86,8 @@ enum Feature {
     Folders,
     /// One fault of all brokers, with checks of progress. Such runs have no other feature.
     Slowness,
+    /// Parcels, with a hostile bucket. Such runs have no other feature.
+    Parcels,
     /// Backups, mirrors, a queue, a key index and moves at once.
     All,
 }
@@ -103,6 +105,7 @@ impl Arguments {
             _ if self.with.contains(&Feature::Clocks) => Plan::with_wrong_clocks(seed),
             _ if self.with.contains(&Feature::Folders) => Plan::with_vanishing(seed),
             _ if self.with.contains(&Feature::Slowness) => Plan::with_slowness(seed),
+            _ if self.with.contains(&Feature::Parcels) => Plan::with_parcels(seed),
             _ if has_mirror || has_index => Plan::with_features(seed, has_mirror, has_index),
             (Some(_), _) => Plan::plain(seed),
             (None, Some(true)) => Plan::archived(seed),
@@ -169,6 +172,7 @@ fn bugs_named(names: &str) -> Vec<Bug> {
         &Bug::OF_CLOCKS,
         &Bug::OF_FOLDERS,
         &Bug::OF_SLOWNESS,
+        &Bug::OF_PARCELS,
         &Bug::OF_COMBINATIONS,
     ];
     all.concat().into_iter().filter(is_named).collect()
@@ -189,6 +193,7 @@ fn find_injected(arguments: &Arguments, name: &str) -> std::process::ExitCode {
         Feature::Clocks => Bug::OF_CLOCKS.to_vec(),
         Feature::Folders => Bug::OF_FOLDERS.to_vec(),
         Feature::Slowness => Bug::OF_SLOWNESS.to_vec(),
+        Feature::Parcels => Bug::OF_PARCELS.to_vec(),
         Feature::All => Bug::OF_COMBINATIONS.to_vec(),
     };
     let all = match arguments.archive {
@@ -287,6 +292,7 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
         [Feature::Queues] => "queue_",
         [Feature::Erasures] => "erasure_",
         [Feature::Undelete] => "undelete_",
+        [Feature::Parcels] => "parcel_",
         [Feature::All] => "combined_",
         _ => "",
     };

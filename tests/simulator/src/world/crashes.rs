@@ -26,6 +26,7 @@ impl World {
             return;
         }
         self.note("start", &[broker as u64, 1], || format!("broker {}", broker_id(broker)));
+        self.start_parcels(broker);
         self.replace_directory(broker);
         let after = self.random.micros(500, 50_000);
         self.schedule(after, Event::Table { broker });
@@ -40,6 +41,7 @@ impl World {
     /// Ends the process of a broker. If `crash` is a power failure, unflushed data is lost too.
     pub(crate) fn die(&mut self, broker: usize, crash: Crash) {
         self.count(broker);
+        self.end_parcels(broker);
         let it = &mut self.brokers[broker];
         // The disk crashes first, so that dropping the process cannot change any file.
         it.disk.crash();
@@ -123,6 +125,7 @@ impl World {
             return;
         }
         self.note("resume", &[broker as u64], || format!("broker {}", broker_id(broker)));
+        self.resume_parcels(broker);
         for event in std::mem::take(&mut self.held[broker]) {
             self.schedule(Duration::from_nanos(1), event);
         }

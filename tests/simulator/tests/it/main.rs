@@ -13,6 +13,7 @@
 //! - `slowness`: the same with one fault of all brokers.
 //! - `vanishing`: the same with files that are deleted under all brokers.
 //! - `clocks`: the same with clocks that are far off.
+//! - `parcels`: the same with batches that cross racks through a bucket.
 //! - `combined`: the same with all features.
 //! - `injected_bugs`, `feature_bugs`: a new injected bug gets a row here. A bug is injected into one thread only, so
 //!   the other tests are not affected.
@@ -34,6 +35,7 @@ mod journal_model;
 mod known_seeds;
 mod moves;
 mod panics;
+mod parcels;
 mod queues;
 mod scenarios;
 mod simulator;
