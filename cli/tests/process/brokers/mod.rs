@@ -5,6 +5,7 @@ mod crash;
 mod hangup;
 mod healthy_start;
 mod hung_disk;
+mod racks;
 mod recovery;
 mod resources;
 mod unknown_figures;
