@@ -5,5 +5,6 @@ mod archive;
 mod cluster;
 mod kafka;
 mod keys;
+mod parcels;
 mod queues;
 mod single;

@@ -24,6 +24,8 @@ pub(crate) struct DevCluster {
     pub(crate) brokers: Vec<Broker>,
     /// Comma-separated client addresses of all brokers.
     pub(crate) servers: String,
+    /// The same for Kafka clients.
+    pub(crate) kafka: String,
     pub(crate) data: PathBuf,
 }
 
@@ -48,7 +50,8 @@ impl DevCluster {
         }
         let mut dev = Process::logged(command.stdin(Stdio::null()).stdout(Stdio::piped())).expect("it starts");
         let greeting = greeting(&mut dev);
-        let mut cluster = DevCluster { dev, brokers: Vec::new(), servers: String::new(), data: PathBuf::new() };
+        let mut cluster =
+            DevCluster { dev, brokers: Vec::new(), servers: String::new(), kafka: String::new(), data: PathBuf::new() };
         for line in greeting.lines() {
             let words: Vec<&str> = line.split_whitespace().collect();
             match words[..] {
@@ -58,6 +61,7 @@ impl DevCluster {
                     client: client.to_owned(),
                 }),
                 ["clients", servers] => cluster.servers = servers.to_owned(),
+                ["Kafka", kafka] => cluster.kafka = kafka.to_owned(),
                 ["data", data, ..] => cluster.data = PathBuf::from(data),
                 _ => {}
             }

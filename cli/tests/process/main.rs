@@ -12,6 +12,7 @@ mod dev_cluster;
 mod docs;
 mod from_kafka;
 mod packaging;
+mod parcels;
 mod profiles;
 mod queues;
 mod records;

@@ -38,7 +38,7 @@ def check(name, default=True):
 
 def load():
     """Imports the modules in the directories of checks, and returns their checks."""
-    for directory in ("checks", "security", "systems", "archive", "mirror", "schemas", "tables"):
+    for directory in ("checks", "security", "systems", "archive", "mirror", "schemas", "tables", "parcels"):
         for module in sorted((SUITE / directory).glob("[!_]*.py")):
             importlib.import_module(f"{directory}.{module.stem}")
     return _checks

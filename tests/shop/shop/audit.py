@@ -19,6 +19,7 @@ from .site import Site
 
 # Exit codes of `cluster compare` that a move or an election may cause for a moment.
 BEHIND, UNKNOWN = 7, 8
+NOT_COPIED = ("local.", "flowstone.replication")
 
 
 def everything(shop: Shop) -> None:
@@ -41,8 +42,8 @@ def everything(shop: Shop) -> None:
 def do_by_hand(shop: Shop) -> None:
     """Gives the standby what the manual says that a copier leaves out."""
     for name, topic in shop.ledger.topics.items():
-        if local := {key: value for key, value in topic.settings.items() if key.startswith("local.")}:
-            shop.standby.api.call("PATCH", f"topics/{name}", {"set": local})
+        if left_out := {key: value for key, value in topic.settings.items() if key.startswith(NOT_COPIED)}:
+            shop.standby.api.call("PATCH", f"topics/{name}", {"set": left_out})
 
 
 def against_ledger(shop: Shop, site: Site, role: str) -> None:

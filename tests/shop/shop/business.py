@@ -23,6 +23,9 @@ SETTINGS = {
     "archive.sweep_interval": "1m",
     "autopilot.window": "20s",
     "autopilot.dead_after": "15s",
+    # Long enough that two records of the trade `clicks` make a parcel pay.
+    "parcels.gather": "1s",
+    "parcels.deadline": "5s",
 }
 
 

@@ -140,7 +140,7 @@ def expect_booked(found: Mapping[Any, Any] | set[Any], booked: Mapping[Any, Any]
     """Fails with the first differences between what a cluster has and what the ledger has."""
     theirs, ours = (dict.fromkeys(it, "it") if isinstance(it, set) else it for it in (found, booked))
     lines = [
-        f"{key}: the cluster has {theirs.get(key, 'nothing')}, the ledger has {ours.get(key, 'nothing')}"
+        f"{key}: the cluster has {theirs.get(key, 'nothing')!s:.500}, the ledger has {ours.get(key, 'nothing')!s:.500}"
         for key in sorted({*theirs, *ours})
         if theirs.get(key) != ours.get(key)
     ]

@@ -53,6 +53,8 @@ class Site:
         directory.mkdir()
         self.name: str = directory.name
         self.certificates, self.archive = certificates, archive
+        self._parcels = directory / "parcels"
+        self._parcels.mkdir()
         self._context = parent.enter_context(Context(directory))
         self._clients: dict[str, Any] = {}
         self.brokers = [Broker(self._context, id, False, FLOWSTONE) for id in range(1, size + 1)]
@@ -167,6 +169,8 @@ class Site:
             "cluster.seeds": ",".join(seed.peer for seed in seeds),
             "listen.http": f"127.0.0.1:{self._context.free_port()}",
             "archive.url": self.archive,
+            "node.rack": f"rack-{broker.id}",
+            "parcels.url": self._parcels,
             "tls.certificate": certificate,
             "tls.key": key,
             "tls.ca": self.certificates.ca,

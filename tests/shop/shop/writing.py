@@ -19,9 +19,10 @@ Batch = list[tuple[str, Record]]
 SETTINGS = {"enable.idempotence": True, "partitioner": "murmur2"}
 
 
-def write(shop: Shop, batch: Batch) -> None:
+def write(shop: Shop, batch: Batch, meanwhile: Callable[[], object] = lambda: None) -> None:
+    """Calls `meanwhile` when the records are under way."""
     producer = shop.primary.client("producer", lambda: Producer(shop.primary.kafka() | SETTINGS))
-    shop.ledger.book(send(producer, batch))
+    shop.ledger.book(send(producer, batch, meanwhile))
 
 
 def transact(
@@ -55,7 +56,7 @@ def transact(
     raise Failed(f"five transactions of {id} failed in a row; `shop.log` has the errors")
 
 
-def send(producer: Producer, batch: Batch) -> dict[Place, Record]:
+def send(producer: Producer, batch: Batch, meanwhile: Callable[[], object] = lambda: None) -> dict[Place, Record]:
     stored: dict[Place, Record] = {}
     errors = []
 
@@ -68,6 +69,7 @@ def send(producer: Producer, batch: Batch) -> dict[Place, Record]:
     for topic, record in batch:
         on_delivery = functools.partial(report, record)
         producer.produce(topic, record.value, record.key, headers=list(record.headers), on_delivery=on_delivery)
+    meanwhile()
     expect(producer.flush(TIMEOUT) == 0, f"waited {TIMEOUT} s for acknowledgements")
     if errors:
         raise KafkaException(errors[0])

@@ -61,6 +61,8 @@ pub struct World {
     pub seeds: Vec<String>,
     /// Stores that brokers get as their archive.
     pub stores: BTreeMap<i32, Arc<dyn Store>>,
+    /// Stores that brokers get as their bucket of parcels.
+    pub parcel_stores: BTreeMap<i32, Arc<dyn Store>>,
     next_folder: u32,
     /// It is dropped after the brokers, which would write their deleted files again.
     pub home: TempDir,
@@ -75,6 +77,7 @@ impl World {
             running: BTreeMap::new(),
             seeds: Vec::new(),
             stores: BTreeMap::new(),
+            parcel_stores: BTreeMap::new(),
             next_folder: 0,
         };
         for id in 1..=brokers {
@@ -159,6 +162,7 @@ impl World {
     /// Starts a broker. The future completes when the broker is ready, or has failed to start.
     pub fn starting(&self, id: i32) -> impl Future<Output = Result<RunningBroker, StartError>> + use<> {
         let (config, release, store) = (self.config(id), self.places[&id].release, self.stores.get(&id).cloned());
+        let parcel_store = self.parcel_stores.get(&id).cloned();
         async move {
             let began = Instant::now();
             let listeners = loop {
@@ -173,6 +177,7 @@ impl World {
                 Some(store) => listeners.with_store(store),
                 None => listeners,
             };
+            let listeners = parcel_store.into_iter().fold(listeners, Listeners::with_parcel_store);
             Broker::start_as(config, listeners, release).await
         }
     }

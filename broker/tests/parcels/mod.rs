@@ -1,0 +1,10 @@
+//! Tests of replication through a bucket, with brokers in one process. The bucket is a directory.
+
+mod features;
+mod memory;
+mod operations;
+mod outages;
+mod pump;
+mod racks;
+
+use flowstone_test_worlds::cluster as world;

@@ -1,0 +1,37 @@
+"""Three brokers in three racks, whose parcels go through a distant S3 server."""
+
+from __future__ import annotations
+
+import time
+
+from archive.support.bucket import Bucket
+from harness import Context
+from harness.cluster import Cluster
+
+from parcels.support.distance import Distance
+
+RACKS = ("a", "b", "c")
+# The server holds large puts back for so many seconds after its start.
+SERVER_WARM_UP = 16
+# The brokers' disks keep only the newest records of a long run.
+SHORT_LOG = {"segment.bytes": "32MiB", "retention.bytes": "128MiB"}
+
+
+class Zones:
+    def __init__(self, context: Context) -> None:
+        self.context = context
+        self.bucket = Bucket(context)
+        warm_at = time.monotonic() + SERVER_WARM_UP
+        self.distance = Distance(context, self.bucket.endpoint)
+        keys = self.bucket.settings(self.distance.endpoint)
+        settings = {key.replace("archive.", "parcels."): value for key, value in keys.items()}
+        self.cluster = Cluster(context, len(RACKS), settings, relayed=False, racks=RACKS)
+        context.clusters.append(self.cluster)
+        time.sleep(max(0, warm_at - time.monotonic()))
+
+    def create_topic(self, name: str, partitions: int, replication: str, settings: dict[str, str] = SHORT_LOG) -> None:
+        self.cluster.create_topic(name, partitions, settings | {"flowstone.replication": replication})
+        self.cluster.wait_until_healthy()
+
+    def delete_topic(self, name: str) -> None:
+        self.cluster.cli("topic", "delete", name, "--yes", "--now")
