@@ -2,7 +2,7 @@
 //! clients are in `tests/kafka-clients`.
 
 mod access_rules;
-mod client;
+pub(crate) mod client;
 mod configs;
 mod connections;
 mod fetch;

@@ -13,7 +13,7 @@ use flowstone_protocol::{BatchHeader, Offset, ReplicaId, Term, Timestamp};
 use flowstone_random::Random;
 use flowstone_replication::{Acks, Event, LogConfig, PeerBody, PeerMessage, Produced, Role};
 use flowstone_storage::sim_disk::Crash;
-use flowstone_storage::{HardState, SimDisk};
+use flowstone_storage::{EntryBody, HardState, SimDisk};
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::ledger::{Ledger, batch};
@@ -193,6 +193,11 @@ impl Group {
         for at in 0..3 {
             self.step(at, Event::Tick);
         }
+        self.deliver_all(flushing);
+    }
+
+    /// Works like [`Self::go_on`], but without a tick.
+    fn deliver_all(&mut self, flushing: &[usize]) {
         while !self.on_the_way.is_empty() {
             let message = self.on_the_way.remove(0);
             let to = VOTERS.iter().position(|&voter| voter == message.to.get()).expect("one of the three");
@@ -384,6 +389,31 @@ fn follower_that_answers_but_flushes_nothing_is_not_in_sync_after_100_ticks() {
     assert_eq!(lagging_after(90, &[leader, other]), [0; 0]);
     assert_eq!(lagging_after(20, &[leader, other]), [VOTERS[hung]]);
     assert_eq!(lagging_after(5, &[0, 1, 2]), [0; 0]);
+}
+
+/// The links between brokers rely on this. They find a batch by its address, and report a lost append as below.
+#[test]
+fn leader_sends_the_producers_buffer_and_repeats_it_without_a_tick_if_an_empty_append_is_rejected() {
+    let mut group = Group::new(2);
+    for _ in 0..50 {
+        group.go_on(&[0, 1, 2]);
+    }
+    let leader = group.leader().expect("elected by now");
+    group.write(leader);
+    let buffer = group.sent.values().next().expect("just written").as_ptr();
+    let mut lost = 0;
+    for message in &mut group.on_the_way {
+        if let PeerBody::Append { previous_index, previous_term, entries, .. } = &mut message.body
+            && let Some(entry) = entries.pop()
+        {
+            assert!(matches!(&entry.body, EntryBody::Batch(batch) if batch.as_ptr() == buffer));
+            (*previous_index, *previous_term) = (entry.index, entry.term);
+            lost += 1;
+        }
+    }
+    assert_eq!(lost, 2);
+    group.deliver_all(&[0, 1, 2]);
+    assert_eq!(group.seen.acknowledged, 1);
 }
 
 /// A leader sends entries before flushing them, so all replicas flush in parallel. If the leader's flush ends last, the
