@@ -6,5 +6,6 @@ mod operations;
 mod outages;
 mod pump;
 mod racks;
+mod waiting;
 
 use flowstone_test_worlds::cluster as world;
