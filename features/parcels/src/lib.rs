@@ -42,4 +42,4 @@ pub use places::Reference;
 pub use reason::Reason;
 pub use sender::{Effect, Offer, Released, Sender, Status};
 pub use settings::Settings;
-pub use sweep::{SWEEP_INTERVAL, Sweep};
+pub use sweep::Sweep;

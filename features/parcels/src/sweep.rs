@@ -1,14 +1,10 @@
 //! Finds the parcels that crashes and late puts have left in the bucket.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use flowstone_protocol::ClusterId;
 
 use crate::names::ParcelId;
-
-/// Time between two listings.
-pub const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The controller's memory of its last listing. A parcel that two listings in a row have is a leftover.
 ///
