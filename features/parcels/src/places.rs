@@ -1,7 +1,7 @@
 //! The table in which a link finds the place of a released batch in its parcel.
 
 use std::collections::HashMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flowstone_protocol::BrokerId;
@@ -30,6 +30,8 @@ pub(crate) struct Places {
     places: HashMap<(usize, usize), Place>,
     /// No place expires earlier.
     due: Option<Instant>,
+    /// No place was released earlier.
+    oldest: Option<Instant>,
 }
 
 pub(crate) struct Place {
@@ -39,12 +41,14 @@ pub(crate) struct Place {
     pub(crate) reference: Reference,
     /// The loaders that have answered, and have not got the reference yet.
     pub(crate) loaders: Vec<BrokerId>,
+    pub(crate) released_at: Instant,
     pub(crate) until: Instant,
 }
 
 impl Places {
     pub(crate) fn insert(&mut self, place: Place) {
         self.due = Some(self.due.map_or(place.until, |due| due.min(place.until)));
+        self.oldest.get_or_insert(place.released_at);
         self.places.insert(key(&place.batch), place);
     }
 
@@ -64,8 +68,14 @@ impl Places {
 
     pub(crate) fn expire(&mut self, now: Instant) {
         if self.due.take_if(|due| *due <= now).is_some() && !is_injected(Bug::RepeatReference) {
-            self.places.retain(|_, place| now < place.until);
-            self.due = self.places.values().map(|place| place.until).min();
+            self.retain(|place| now < place.until);
+        }
+    }
+
+    /// Drops the places that were released at least `age` ago.
+    pub(crate) fn drop_old(&mut self, age: Duration, now: Instant) {
+        if self.oldest.is_some_and(|oldest| oldest + age <= now) {
+            self.retain(|place| now < place.released_at + age);
         }
     }
 
@@ -75,6 +85,12 @@ impl Places {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.places.is_empty()
+    }
+
+    fn retain(&mut self, stays: impl Fn(&Place) -> bool) {
+        self.places.retain(|_, place| stays(place));
+        self.due = self.places.values().map(|place| place.until).min();
+        self.oldest = self.places.values().map(|place| place.released_at).min();
     }
 }
 

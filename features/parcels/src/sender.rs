@@ -97,7 +97,8 @@ pub struct Released {
     pub topic: TopicId,
     /// Size of the batch.
     pub bytes: usize,
-    /// Why a loader gets the batch's bytes; `None` if all have loaded it.
+    /// Why a loader gets the batch's bytes; `None` if all have loaded it. A link may still send the bytes, for
+    /// example to a follower that lags behind the commit.
     pub direct: Option<Reason>,
 }
 
@@ -227,7 +228,9 @@ impl Sender {
     /// Takes the result of an [`Effect::Load`]. Ignores it if the parcel's deadline has been handled.
     pub fn answered(&mut self, parcel: ParcelId, loader: BrokerId, answer: Answer, now: Instant) {
         let Some(at) = self.under_way.iter().position(|it| it.id() == parcel && it.awaits(loader)) else { return };
-        self.outages.count_loader(loader, answer, &self.settings, now);
+        if !self.under_way[at].is_overlooked(&self.settings, now) {
+            self.outages.count_loader(loader, answer, &self.settings, now);
+        }
         self.under_way[at].answered(loader, answer, &mut self.outbox, now);
         if self.under_way[at].silent_loaders().next().is_none() {
             self.finish(at, Reason::Deadline, now);
@@ -291,10 +294,14 @@ impl Sender {
         if offer.latest.is_some_and(|latest| latest <= closes_at) { Err(Reason::ShortTimeout) } else { Ok(()) }
     }
 
-    /// Reserves memory for a batch. If there is too little, the oldest closed parcel is released early. Its sealed copy
-    /// counts until the store has dropped it, so that may not suffice.
+    /// Reserves memory for a batch. If there is too little, the places go that no link has asked for in time. Then the
+    /// oldest closed parcel is released early. Its sealed copy counts until the store has dropped it, so that may not
+    /// suffice.
     fn reserve(&mut self, bytes: usize, now: Instant) -> Option<Charge> {
         let others_max = self.settings.half_of_memory().checked_sub(bytes)?;
+        if self.memory.used() > others_max {
+            self.outbox.places.drop_old(self.settings.gather, now);
+        }
         if self.memory.used() > others_max
             && let Some(oldest) = self.under_way.iter_mut().find(|parcel| parcel.waiting() > 0)
         {
@@ -317,11 +324,13 @@ impl Sender {
     fn finish(&mut self, at: usize, reason: Reason, now: Instant) {
         let mut parcel = self.under_way.remove(at);
         parcel.release(&|_| true, reason, &mut self.outbox, now);
-        let is_bucket_good = parcel.is_bucket_good();
-        self.outages.count_bucket(is_bucket_good, parcel.is_probe(), &self.settings, now);
-        if is_bucket_good {
-            for loader in parcel.silent_loaders() {
-                self.outages.count_loader(loader, Answer::Failed, &self.settings, now);
+        if !parcel.is_overlooked(&self.settings, now) {
+            let is_bucket_good = parcel.is_bucket_good();
+            self.outages.count_bucket(is_bucket_good, parcel.is_probe(), &self.settings, now);
+            if is_bucket_good {
+                for loader in parcel.silent_loaders() {
+                    self.outages.count_loader(loader, Answer::Failed, &self.settings, now);
+                }
             }
         }
         // Otherwise `put_ended` deletes it: a delete must not overtake the put.

@@ -79,6 +79,12 @@ impl UnderWay {
         now >= self.deadline && !is_injected(Bug::NoParcelDeadline)
     }
 
+    /// Returns whether the deadline is so long past that this broker itself must have stalled. A miss then says nothing
+    /// about the bucket or the loaders.
+    pub(super) fn is_overlooked(&self, settings: &Settings, now: Instant) -> bool {
+        now > self.deadline + settings.deadline / 2
+    }
+
     pub(super) fn due(&self) -> Option<Instant> {
         let due = self.latest.map_or(self.deadline, |latest| latest.min(self.deadline));
         (!is_injected(Bug::NoParcelDeadline)).then_some(due)
@@ -156,7 +162,7 @@ impl UnderWay {
         loaders.retain(|loader| why_direct(loader).is_none());
         if let Some(until) = until.filter(|_| !loaders.is_empty()) {
             let reference = Reference { parcel: self.id(), section, position, length: batch.len() as u32 };
-            outbox.places.insert(Place { batch, _charge: charge, reference, loaders, until });
+            outbox.places.insert(Place { batch, _charge: charge, reference, loaders, released_at: now, until });
         }
     }
 }

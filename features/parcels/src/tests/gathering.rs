@@ -103,3 +103,16 @@ fn producer_that_cannot_fill_a_parcel_rarely_waits_and_large_batches_end_the_pau
     }
     assert!(scene.offer(LARGE, &[A, B]).is_ok());
 }
+
+#[test]
+fn new_times_apply_from_the_next_parcel() {
+    let mut scene = Scene::busy(settings());
+    let old = scene.offer(LARGE, &[A]).expect("gathered");
+    scene.sender.configure(Settings { gather: ms(100), deadline: ms(200), ..settings() });
+    scene.pass(250);
+    let new = scene.offer(LARGE, &[A]).expect("gathered");
+    scene.pass(100);
+    assert_eq!(scene.puts.len(), 2);
+    scene.pass(100);
+    assert!(scene.waits(old) && !scene.waits(new));
+}

@@ -132,3 +132,23 @@ fn outage_is_forgotten_after_a_minute_without_batches() {
         assert_eq!(scene.sender.status(), crate::Status::default());
     }
 }
+
+#[test]
+fn stall_of_the_sender_counts_against_nobody() {
+    for (is_stored, has_failed_calls) in [(false, false), (true, false), (true, true)] {
+        let mut scene = Scene::busy(settings());
+        for _ in 0..3 {
+            scene.offer(8_192, &[A]).expect("gathered");
+        }
+        if is_stored {
+            scene.end_puts(true);
+        }
+        scene.now += ms(2_000);
+        if has_failed_calls {
+            scene.refuse(A, Answer::Failed)
+        } else {
+            scene.end_puts(false)
+        }
+        assert_eq!((scene.released.len(), scene.sender.status()), (3, crate::Status::default()));
+    }
+}

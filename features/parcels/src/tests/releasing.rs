@@ -160,3 +160,15 @@ fn full_memory_releases_the_oldest_parcel_and_counts_it_until_the_store_drops_it
     scene.end_puts(false);
     assert_eq!(scene.sender.status().memory_bytes, 0);
 }
+
+#[test]
+fn places_of_a_lagging_follower_give_way_to_new_batches() {
+    let mut scene = Scene::busy(Settings { memory_bytes: 2 * 15_000, ..settings() });
+    for _ in 0..20 {
+        let (batch, _) = scene.begin_parcel(&[A, B]);
+        scene.end_puts(true);
+        scene.load(A);
+        scene.refuse(B, Answer::Loaded);
+        assert_eq!(scene.send(A, &batch), Some(batch));
+    }
+}
