@@ -62,12 +62,16 @@ tests:
               command: flowstone archive status
       - { eval_time: 45m, alertname: FlowstoneBackupOld }
 
-  - name: a lasting outage of parcels raises an alert, a short one and a quiet topic do not
+  - name: a lasting outage of parcels raises an alert, a short one, rare misses and a quiet topic do not
     interval: 1m
     input_series:
       - { series: 'flowstone_parcel_direct_bytes_total{instance="a", reason="bucket_away"}', values: 0+600000000x30 }
       - { series: 'flowstone_parcel_direct_bytes_total{instance="b", reason="bucket_away"}', values: 0x15 600000000x15 }
       - { series: 'flowstone_parcel_direct_bytes_total{instance="b", reason="quiet"}', values: 0+6000000x30 }
+      - { series: 'flowstone_parcel_direct_bytes_total{instance="c", reason="deadline"}', values: 0+6000000x30 }
+      - { series: 'flowstone_parcel_bytes_total{instance="a", operation="put"}', values: 0x30 }
+      - { series: 'flowstone_parcel_bytes_total{instance="b", operation="put"}', values: 0x30 }
+      - { series: 'flowstone_parcel_bytes_total{instance="c", operation="put"}', values: 0+600000000x30 }
     alert_rule_test:
       - eval_time: 20m
         alertname: FlowstoneParcelsBypassed

@@ -277,8 +277,9 @@ groups:
 
   - name: flowstone-parcels
     rules:
+      # The reasons that are left out are no faults: parcels would not pay, or have no loader.
       - alert: FlowstoneParcelsBypassed
-        expr: sum by (instance) (rate(flowstone_parcel_direct_bytes_total{reason=~"no_bucket|bucket_away|loader_away"}[5m])) > 0
+        expr: sum by (instance) (rate(flowstone_parcel_direct_bytes_total{reason=~"no_bucket|bucket_away|loader_away|put_failed|load_failed|deadline|memory|short_timeout"}[5m])) > 0.25 * sum by (instance) (rate(flowstone_parcel_bytes_total{operation="put"}[5m]))
         for: 10m
         labels: { severity: warning }
         annotations:
