@@ -220,6 +220,9 @@ impl ClientBuilder {
     /// Sets the rack in which this program runs. The brokers then know which of its bytes
     /// [cross racks](Admin::sum_rack_traffic). It is also the default [rack](ConsumerBuilder::rack) of this client's
     /// consumers and groups, which then read from replicas in that rack. Producers still write to the leaders.
+    ///
+    /// A follower does not tell a consumer that the log has lost records; [`ConsumerBuilder::leader_checks`] does.
+    /// Connecting fails with `INVALID_REQUEST` if the name has a control character, such as a line break.
     pub fn rack(mut self, rack: impl AsRef<str>) -> Self {
         rack.as_ref().clone_into(&mut self.rack);
         self
@@ -341,6 +344,9 @@ impl ClientBuilder {
             if timeout.is_zero() {
                 return Err(invalid(format!("the {name} timeout must be longer than zero")));
             }
+        }
+        if self.rack.contains(char::is_control) {
+            return Err(invalid(format!("the rack {:?} has a control character; remove it", self.rack)));
         }
         let settings = ConnectionSettings {
             user_agent: user_agent(&self.client_id)?,

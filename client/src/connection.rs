@@ -146,7 +146,7 @@ impl ConnectionSettings {
     }
 
     fn wrap(&self, channel: Channel, address: &ServerAddress, admission: Admission) -> BrokerChannel {
-        // A name that no header can carry is left out, so the brokers count this client's rack as unknown.
+        // A consumer's own rack may be any text. If no header can carry it, the brokers count it as unknown.
         let rack = HeaderValue::from_bytes(self.rack.as_bytes()).ok().filter(|rack| !rack.is_empty());
         BrokerChannel { channel, address: Arc::new(address.clone()), admission, rack }
     }

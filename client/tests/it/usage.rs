@@ -139,7 +139,7 @@ async fn bytes_count_by_the_rack_of_the_client_unless_its_consumer_names_another
         ("near", "süd", None, [same, same]),
         ("mixed", "nord", Some("süd"), [other, same]),
         ("nameless", "", None, [unknown, unknown]),
-        ("unsendable", "a\nb", None, [unknown, unknown]),
+        ("unsendable", "süd", Some("a\nb"), [same, unknown]),
     ] {
         admin.create_topic(NewTopic::new(topic)).await.unwrap();
         let client = Client::builder(broker.address()).rack(of_client).connect().await.unwrap();
@@ -152,6 +152,8 @@ async fn bytes_count_by_the_rack_of_the_client_unless_its_consumer_names_another
         let traffic = topics.iter().find(|it| it.topic.as_deref() == Some(topic)).unwrap();
         assert_eq!([sides(traffic.producers), sides(traffic.readers)], expected, "{traffic:?}");
     }
+    let refused = Client::builder(broker.address()).rack("süd\n").connect().await;
+    assert_eq!(refused.unwrap_err().code(), ErrorCode::InvalidRequest);
     let measured = admin.measure_rack_traffic(MOMENT).await.unwrap();
     assert!(measured.topics.iter().all(|it| it.topic.as_deref() != Some("far")), "{measured:?}");
     assert_eq!(measured.coverage.doubts, [""; 0], "the time before the measurement does not matter");
