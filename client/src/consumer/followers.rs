@@ -21,7 +21,7 @@ const SILENCE_TICK: Duration = Duration::from_secs(1);
 /// Number of such intervals after which a partition goes to its leader. The follower may be hours behind. If the
 /// partition is only idle, waiting at the leader costs nothing.
 const SILENCE_TICKS_MAX: u8 = 5;
-/// Time for which a silent follower is avoided.
+/// Time for which a silent follower is avoided, unless the leader has nothing to send either.
 const SILENT_AVOIDED_FOR: Duration = Duration::from_secs(30);
 
 /// What the leader has told when it accepted a partition's position.
@@ -85,6 +85,24 @@ impl Partition {
             }
         }
     }
+
+    /// Counts a tick without records. Returns whether the partition must leave its follower.
+    fn has_waited_too_long(&mut self) -> bool {
+        match (&mut self.role, self.state) {
+            _ if self.paused => {}
+            (Role::Follower { silent_ticks }, Fetching::Set(broker)) => {
+                *silent_ticks += 1;
+                if *silent_ticks >= SILENCE_TICKS_MAX {
+                    self.avoid_for(broker, SILENT_AVOIDED_FOR);
+                    return true;
+                }
+            }
+            // The partition is idle, or waits for a transaction. That is not the follower's fault.
+            (Role::Leader { .. }, Fetching::Set(_)) if self.confirmation.is_none() => self.avoided = None,
+            _ => {}
+        }
+        false
+    }
 }
 
 impl Consumer {
@@ -114,15 +132,9 @@ impl Consumer {
             self.silence_timer = None;
             for index in 0..self.partitions.len() {
                 let partition = &mut self.partitions[index];
-                if let (Role::Follower { silent_ticks }, Fetching::Set(broker)) = (&mut partition.role, partition.state)
-                    && !partition.paused
-                {
-                    *silent_ticks += 1;
-                    if *silent_ticks >= SILENCE_TICKS_MAX {
-                        partition.avoid_for(broker, SILENT_AVOIDED_FOR);
-                        self.unset(index);
-                        self.dirty = true;
-                    }
+                if partition.has_waited_too_long() {
+                    self.unset(index);
+                    self.dirty = true;
                 }
             }
         }
@@ -136,6 +148,19 @@ mod tests {
 
     fn answer(high_watermark: i64, tombstones_removed_to: i64) -> pb::FetchResponse {
         pb::FetchResponse { high_watermark, tombstones_removed_to, ..Default::default() }
+    }
+
+    #[test]
+    fn silent_follower_is_avoided_only_if_the_leader_has_records() {
+        for leader_has_records in [true, false] {
+            let mut partition = Partition::new(&TopicInfo::from_pb(&pb::TopicMetadata::default()), 0, 50, i64::MAX);
+            (partition.role, partition.state) = (Role::Follower { silent_ticks: 0 }, Fetching::Set(2));
+            assert_eq!((1..=9).find(|_| partition.has_waited_too_long()), Some(SILENCE_TICKS_MAX));
+            (partition.role, partition.state) = (Role::Leader { epoch: 3 }, Fetching::Set(1));
+            assert!(!leader_has_records || partition.accepts(&answer(100, 0), 3));
+            assert!(!partition.has_waited_too_long());
+            assert_eq!(partition.avoided.is_some(), leader_has_records);
+        }
     }
 
     #[test]

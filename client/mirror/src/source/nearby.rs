@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flowstone_protocol::{BrokerId, TopicId};
+use flowstone_protocol::{BrokerId, Offset, PartitionId, TopicId};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::answers::{Broker, Cluster, FetchFrom, Fetched, Result, Setting};
+use super::answers::{Broker, Cluster, FetchFrom, Fetched, Partition, Result, Setting};
 use super::client::Source;
 use super::link::Link;
 
@@ -38,6 +38,8 @@ struct Known {
     brokers: Vec<Broker>,
     uncompacted: BTreeSet<TopicId>,
     failed_at: BTreeMap<BrokerId, Instant>,
+    /// The high watermark that each leader told when it last named a follower.
+    ends: BTreeMap<(TopicId, PartitionId), Offset>,
 }
 
 impl Nearby {
@@ -51,8 +53,10 @@ impl Nearby {
         let only_deletes = |setting: &Setting| setting.name == "cleanup.policy" && !setting.value.contains("compact");
         let topics = cluster.topics.iter().zip(settings);
         let uncompacted = topics.filter(|(_, settings)| settings.iter().flatten().any(only_deletes));
+        let uncompacted: BTreeSet<TopicId> = uncompacted.map(|(topic, _)| topic.id).collect();
         let mut known = self.known();
-        known.uncompacted = uncompacted.map(|(topic, _)| topic.id).collect();
+        known.ends.retain(|(topic, _), _| uncompacted.contains(topic));
+        known.uncompacted = uncompacted;
         known.brokers.clone_from(&cluster.brokers);
     }
 
@@ -89,7 +93,11 @@ impl Nearby {
             let mut fetched = fetched.into_iter();
             for &place in places {
                 match (fetched.next(), &mut answers[place]) {
-                    (Some(Ok(found)), Ok(told)) if has_records => *told = with_records(told, found),
+                    (Some(Ok(found)), Ok(told))
+                        if has_records && self.keeps_up(asked[place].partition, told, &found) =>
+                    {
+                        *told = with_records(told, found)
+                    }
                     _ => far.push(place),
                 }
             }
@@ -105,6 +113,13 @@ impl Nearby {
             sleep_until(began + wait / 2).await;
         }
         Ok(answers)
+    }
+
+    /// Returns whether a follower has all that the leader had one fetch ago. Otherwise it may lack an erasure. No follower
+    /// of a busy partition has the leader's newest end.
+    fn keeps_up(&self, partition: &Partition, leader: &Fetched, follower: &Fetched) -> bool {
+        let before = self.known().ends.insert((partition.topic_id, partition.index), leader.high_watermark);
+        follower.high_watermark >= before.unwrap_or(leader.high_watermark)
     }
 
     fn usable(&self, follower: BrokerId, topic: TopicId) -> Option<Broker> {
