@@ -458,6 +458,8 @@ counts! {
     parcel_references,
     /// Number of those whose partition was being moved.
     parcel_references_in_moves,
+    /// Number of those that were not in the first section of their parcel.
+    parcel_references_in_later_sections,
     /// Number of appends with a reference to a section that was gone.
     parcel_references_lost,
     /// Number of crashes of a broker whose batches waited for parcels.

@@ -80,13 +80,16 @@ impl World {
         if self.plan.faults.is_empty() {
             return self.run_for(self.plan.faulty_for);
         }
+        let mishaps = self.parcel_mishaps();
         self.parcels.is_hostile = true;
         self.on_fault();
         self.run_for(self.plan.faulty_for);
-        self.expect_of_parcels("no mishap hits a parcel", |world| world.parcel_mishaps() > 0);
-
         self.heal();
-        (self.stops_sending, self.parcels.is_hostile) = (false, false);
+        self.stops_sending = false;
+        // The faults may have kept the cluster down. So the bucket stays hostile until it has met a parcel.
+        self.expect_of_parcels("no mishap hits a parcel", |world| world.parcel_mishaps() > mishaps);
+
+        self.parcels.is_hostile = false;
         self.parcels.bucket.slow_until = Duration::ZERO;
         self.parcels.bucket.away_until = if plan.loses_bucket { Duration::MAX } else { Duration::ZERO };
         let before = self.counts;

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_parcels::{Sweep, Unsealed};
+use flowstone_parcels::{ParcelId, Sweep, Unsealed};
 
 use crate::broker::broker_id;
 use crate::world::World;
@@ -42,6 +42,7 @@ impl World {
         self.note("put", &[broker as u64, id.get() as u64], || {
             format!("broker {}: {parcel:?}, {course:?}", broker_id(broker))
         });
+        self.parcels.bucket.probes.extend(is_probe.then_some(id));
         self.counts.parcel_probes += u64::from(is_probe);
         self.counts.parcel_puts += u64::from(!is_probe);
         self.counts.parcel_puts_failed += u64::from(!is_probe && !course.succeeds);
@@ -72,15 +73,16 @@ impl World {
         }
     }
 
-    /// Returns what the bucket gives for a range of an object. That may be other bytes, or fewer.
-    pub(super) fn get_range(&mut self, name: &str, range: Range<u64>) -> Option<Bytes> {
-        let Some(file) = self.parcels.bucket.objects.get(name) else {
-            self.counts.parcel_gets_missing += 1;
+    /// Returns what the bucket gives for a range of a parcel. That may be other bytes, or fewer.
+    pub(super) fn get_range(&mut self, parcel: ParcelId, range: Range<u64>) -> Option<Bytes> {
+        let has_batches = !self.parcels.bucket.probes.contains(&parcel);
+        let Some(file) = self.parcels.bucket.objects.get(&parcel.name(self.plan.cluster())) else {
+            self.counts.parcel_gets_missing += u64::from(has_batches);
             return None;
         };
         let mut part = file.get(range.start as usize..range.end as usize)?.to_vec();
         if self.is_mishap() && self.random.one_in(2) {
-            self.counts.parcel_gets_damaged += 1;
+            self.counts.parcel_gets_damaged += u64::from(has_batches);
             let at = self.random.index(part.len());
             match self.random.below(4) {
                 0 => part.truncate(at),

@@ -92,6 +92,7 @@ impl World {
         }
         entries[entry].body = EntryBody::Batch(loaded);
         self.counts.parcel_references += 1;
+        self.counts.parcel_references_in_later_sections += u64::from(reference.section > 0);
         self.counts.parcel_references_in_moves += u64::from(!self.groups[self.group_of(message.tp)].leaving.is_empty());
         true
     }

@@ -49,8 +49,7 @@ impl World {
     }
 
     fn finish_load(&mut self, Call { loader, parcel, .. }: Call, loading: Loading) -> Answer {
-        let name = parcel.name(self.plan.cluster());
-        let parts: Option<Vec<_>> = loading.ranges().into_iter().map(|range| self.get_range(&name, range)).collect();
+        let parts: Option<Vec<_>> = loading.ranges().into_iter().map(|range| self.get_range(parcel, range)).collect();
         let opened = match parts.ok_or(Answer::Failed).and_then(|parts| loading.open(&parts)) {
             Ok(opened) => opened,
             Err(answer) => return answer,

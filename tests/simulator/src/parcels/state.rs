@@ -23,6 +23,8 @@ pub(crate) struct Parcels<R> {
 #[derive(Default)]
 pub(crate) struct Bucket {
     pub(crate) objects: BTreeMap<String, Vec<u8>>,
+    /// The parcels without batches. Their mishaps prove nothing, and are not counted.
+    pub(crate) probes: BTreeSet<ParcelId>,
     pub(crate) away_until: Duration,
     pub(crate) slow_until: Duration,
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use flowstone_simulator::{Counts, Plan, World, seeds};
+use flowstone_parcels::Settings;
+use flowstone_simulator::{Counts, ParcelPlan, Plan, World, seeds};
 
 use crate::panics;
 
@@ -28,12 +29,28 @@ fn seeds_with_parcels_hold_and_have_every_kind_of_event() {
     panic!("{SEEDS_MAX} seeds never saw {:?}", counts.missing("parcel_"));
 }
 
+/// Returns a plan without faults, whose put costs as much as `put_bytes`.
+fn calm(put_bytes: usize) -> Plan {
+    let settings = Settings { gather: Duration::from_millis(50), put_bytes, get_bytes: 0, ..Settings::default() };
+    let latency_max = Duration::from_millis(20);
+    let parcels = Some(ParcelPlan { settings, latency_max, mishaps_permille: 0, loses_bucket: false });
+    Plan { parcels, readers: 0, faulty_for: Duration::from_secs(3), ..Plan::calm(0) }
+}
+
+#[test]
+fn both_followers_of_a_calm_cluster_take_most_batches_from_parcels() {
+    let _recording = panics::record();
+    let report = World::new(calm(1)).run();
+    assert_eq!(report.broken, None);
+    let Counts { acknowledged, parcel_references, parcel_references_lost, .. } = report.counts;
+    assert!(parcel_references * 2 > acknowledged * 3, "{parcel_references} references for {acknowledged} batches");
+    assert_eq!(parcel_references_lost, 0);
+}
+
 #[test]
 fn run_in_which_no_parcel_pays_fails_for_lack_of_references() {
     let _recording = panics::record();
-    let mut plan = Plan { produce_gap: Duration::from_secs(5), readers: 0, groups: 1, ..Plan::with_parcels(0) };
-    plan.parcels.as_mut().expect("the plan has parcels").settings.put_bytes = 1 << 20;
-    let report = World::new(plan).run();
+    let report = World::new(Plan { produce_gap: Duration::from_secs(5), ..calm(1 << 20) }).run();
     assert!(report.broken.as_ref().is_some_and(|it| it.contains("no reference is used")), "{:?}", report.broken);
     assert!(report.counts.acknowledged > 0);
     assert_eq!(report.counts.parcel_puts, 0);
