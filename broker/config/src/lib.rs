@@ -10,6 +10,7 @@
 mod archive;
 mod check;
 mod check_archive;
+mod check_parcels;
 mod check_security;
 mod clock;
 mod connections;
