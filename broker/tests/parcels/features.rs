@@ -99,23 +99,24 @@ async fn batches(racks: &Racks, broker: i32, topic: &Topic) -> Vec<(flowstone_pr
 async fn parcel_has_the_batch_that_the_leader_has_validated_and_rewritten() {
     let (racks, _pump) = Racks::at_work().await;
     let client = racks.client().await;
-    let schema = RegisterSchema::new("orders-value", Source::new(Format::Avro, "\"null\""));
+    let schema = RegisterSchema::new("orders-value", Source::new(Format::Avro, "\"string\""));
     assert_eq!(client.schemas().register(schema).await.expect("registered").version.id, 1);
     let settings =
         [("flowstone.schema.value", "full"), ("compression.type", "zstd"), ("message.timestamp.type", "LogAppendTime")];
     let orders = racks.topic("orders", &settings).await;
     let producer = client.producer().build().await.expect("a producer");
-    let order = |value: &'static str| Record::to("orders").value(value).timestamp_millis(1);
-    let count = racks.until_carried("orders", async |_| send(&producer, order("\0\0\0\0\x01")).await.expect("stored"));
-    let count = count.await;
+    let order = |value: &str| Record::to("orders").value(value.to_owned()).timestamp_millis(1);
+    // Schema 1, and a string of 63 letters, which compression makes smaller.
+    let valid = format!("\0\0\0\0\x01~{}", "a".repeat(63));
+    let write = async |_| send(&producer, order(&valid)).await.expect("stored");
+    let count = racks.until_carried("orders", write).await;
     send(&producer, order("no order")).await.expect_err("refused");
 
     assert_eq!(racks.copies(&orders).await.len(), count);
     let of_leader = batches(&racks, 1, &orders).await;
     for (header, _) in &of_leader {
-        assert!(
-            header.attributes.compression().is_ok_and(|it| it == Compression::Zstd) && header.max_timestamp.get() > 1
-        );
+        assert_eq!(header.attributes.compression().ok(), Some(Compression::Zstd));
+        assert!(header.max_timestamp.get() > 1);
     }
     for id in [2, 3] {
         let copies = batches(&racks, id, &orders).await;

@@ -70,13 +70,14 @@ async fn setting_direct_releases_the_waiting_batches_and_bucket_resumes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stopping_broker_stores_its_waiting_batches() {
+async fn stopping_broker_answers_its_waiting_batches() {
     let (mut racks, pump) = Racks::at_work().await;
     let began = Instant::now();
     let before = hold_batches(&racks, &pump).await;
     racks.world.stop(1).await;
     assert!(began.elapsed() < LONG, "the stop has waited for the deadline");
-    until_within(PATIENCE, "the answers to the waiting batches", async || pump.stored() > before).await;
+    // If the leadership is handed over first, the batches are refused, and a producer sends them to the new leader.
+    until_within(PATIENCE, "an answer", async || pump.stored() > before || pump.was_refused()).await;
     let (stored, (end, _)) = (pump.stored(), racks.world.ends(&pump.topic, 0).await);
     let numbers = crate::parcels::pump::numbers(&racks.world, 2, &pump.topic, end).await;
     assert_eq!(numbers[..stored], Vec::from_iter(0..stored));

@@ -128,6 +128,8 @@ async fn setting_is_refused_until_the_last_broker_is_upgraded() {
     racks.world.stop(3).await;
     racks.world.install(3, 6);
     racks.world.start(3).await;
+    let admin = racks.client().await.admin();
+    until("the upgrade's end", async || admin.finish_upgrade(false).await.map_err(|error| error.to_string())).await;
     until("the new level", async || set(&racks).await.map_err(|error| error.to_string())).await;
     racks.set_deadline(LONG).await;
     racks.world.hand_over("load", 0, 1).await;

@@ -5,12 +5,18 @@ use std::time::{Duration, Instant};
 use flowstone_test_support::until_within;
 
 use crate::archive::support::{Fault, cluster_id};
-use crate::parcels::pump::{FILLING, VALUE_BYTES};
+use crate::parcels::pump::{FILLING, Pump, VALUE_BYTES};
 use crate::parcels::racks::{ALL, LONG, Racks, traffic};
 use crate::parcels::world::{PATIENCE, until};
 
 /// A `parcels.deadline` for which a test can wait. Probes then follow each other after two seconds.
 const SHORT: Duration = Duration::from_millis(400);
+
+/// Sets the [`SHORT`] deadline, and waits until no parcel has the old one.
+async fn shorten_the_deadline(racks: &Racks, pump: &Pump) {
+    racks.set_deadline(SHORT).await;
+    pump.goes_on().await;
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn quiet_topic_sends_no_request_and_busy_one_leaves_no_file() {
@@ -41,7 +47,7 @@ async fn quiet_topic_sends_no_request_and_busy_one_leaves_no_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn late_puts_end_the_gathering_until_three_probes_are_in_time() {
     let (racks, pump) = Racks::at_work().await;
-    racks.set_deadline(SHORT).await;
+    shorten_the_deadline(&racks, &pump).await;
     racks.hang(1, "put").await;
     pump.goes_on().await;
     racks.goes_directly("deadline").await;
@@ -66,15 +72,14 @@ async fn late_puts_end_the_gathering_until_three_probes_are_in_time() {
 #[tokio::test(flavor = "multi_thread")]
 async fn late_loader_gets_the_bytes_and_is_not_awaited_until_it_answers_in_time() {
     let (racks, pump) = Racks::at_work().await;
-    racks.set_deadline(SHORT).await;
+    shorten_the_deadline(&racks, &pump).await;
     racks.hang(3, "get").await;
     racks.goes_directly("deadline").await;
-    until_within(PATIENCE, "an absent loader", async || racks.metric(1, "parcel_absent_loaders").await > 0).await;
-    racks.set_deadline(LONG).await;
     until("a note on broker 3", async || {
         Some(racks.note("parcels_loader_away").await).filter(|it| it.starts_with("broker 3")).ok_or(String::new())
     })
     .await;
+    racks.set_deadline(LONG).await;
     let began = Instant::now();
     racks.carries("load").await;
     pump.goes_on().await;

@@ -1,7 +1,7 @@
 //! [`Pump`]: a producer that keeps the parcels of broker 1 large enough to pay.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,6 +35,8 @@ pub(crate) struct Pump {
 struct Counts {
     sent: AtomicUsize,
     stored: AtomicUsize,
+    /// Set at the first refusal, after which the pump ends.
+    is_refused: AtomicBool,
     throttled_ms: AtomicUsize,
 }
 
@@ -55,6 +57,7 @@ impl Pump {
                 counted.throttled_ms.fetch_add(response.throttled_ms as usize, Ordering::Relaxed);
                 for result in response.results {
                     if let Some(error) = result.error {
+                        counted.is_refused.store(true, Ordering::Relaxed);
                         return Err(error.message);
                     }
                     counted.stored.fetch_add(1, Ordering::Relaxed);
@@ -67,6 +70,10 @@ impl Pump {
 
     pub(crate) fn stored(&self) -> usize {
         self.counts.stored.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn was_refused(&self) -> bool {
+        self.counts.is_refused.load(Ordering::Relaxed)
     }
 
     pub(crate) fn was_throttled(&self) -> bool {

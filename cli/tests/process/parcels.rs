@@ -35,7 +35,7 @@ fn table_and_mirror_get_all_records_and_the_mirror_uses_parcels_after_its_promot
     let source = start("source");
     source.run(&["topic", "create", "clicks", "-p", "1", "-c", BUCKET]).ok();
     let written = write_parcels(&source);
-    let table = source.run(&["table", "run", "clicks", "--once", "--lake", &path("lake"), "-o", "json"]);
+    let table = source.run(&["table", "run", "clicks", "--once", "--to", &path("lake"), "-o", "json"]);
     assert_eq!(table.json()["rows"], written);
 
     let (standby, file) = (start("standby"), path("mirror.toml"));
