@@ -73,7 +73,7 @@ impl Sending {
                 () = self.memory.due_earlier.notified() => {}
                 Some(_) = requests.join_next() => {}
                 Ok(()) = changes.changed() => self.follow_metadata(),
-                // This comes before the leaderships are handed over, so the released batches are still appended.
+                // A released batch may lose the race with the hand-over. Its producer then goes to the new leader.
                 () = async { drop(stops.wait_for(|stops| *stops).await) }, if !has_stopped => {
                     has_stopped = true;
                     self.memory.tell(|sender, now| sender.stop(now));
