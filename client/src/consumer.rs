@@ -4,6 +4,7 @@
 mod assigned_tests;
 mod batch;
 mod build;
+mod confirmation;
 mod content;
 mod fetcher;
 mod followers;
@@ -41,8 +42,9 @@ pub use reader::{Cursor, Fetched, Reader};
 pub use settings::{ConsumerBuilder, Isolation, OnOutOfRange, StartAt, StopAt};
 
 use batch::{Aborted, WantedOffsets};
+use confirmation::Role;
 use fetcher::{BrokerStream, FetchEvent};
-use followers::{Role, SilenceTimer};
+use followers::SilenceTimer;
 use obstacles::TransactionCheck;
 use partition::{Fetching, LEADERLESS_WAIT, Partition};
 use vanished::VanishedTopics;

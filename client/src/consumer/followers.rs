@@ -14,6 +14,7 @@ use flowstone_protocol::pb;
 use tokio::time::{Sleep, sleep};
 
 use super::Consumer;
+use super::confirmation::{Confirmation, Role};
 use super::partition::{Fetching, Partition};
 
 /// Interval at which a consumer without records counts the silence of followers.
@@ -23,36 +24,6 @@ const SILENCE_TICK: Duration = Duration::from_secs(1);
 const SILENCE_TICKS_MAX: u8 = 5;
 /// Time for which a silent follower is avoided, unless the leader has nothing to send either.
 const SILENT_AVOIDED_FOR: Duration = Duration::from_secs(30);
-
-/// What the leader has told when it accepted a partition's position.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Confirmation {
-    /// The leader's epoch is at least this one.
-    pub(super) leader_epoch: i32,
-    high_watermark: i64,
-    tombstones_removed_to: i64,
-}
-
-impl Confirmation {
-    /// Returns whether a follower's answer for `position` is as good as the leader's, apart from its epochs.
-    fn admits(&self, response: &pb::FetchResponse, position: i64) -> bool {
-        // Otherwise one replica could give a key's old value, and the other lack the key's tombstone.
-        let is_compacted_alike = self.tombstones_removed_to == response.tombstones_removed_to
-            || self.tombstones_removed_to.max(response.tombstones_removed_to) <= position;
-        response.high_watermark >= self.high_watermark && is_compacted_alike
-    }
-}
-
-/// The role of the broker from which a partition is fetched.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    /// The consumer has no rack, or does not ask for the leader's checks.
-    Unchecked,
-    /// The broker answers only as the leader. The metadata gave it this epoch.
-    Leader { epoch: i32 },
-    /// The broker has sent nothing for this many ticks.
-    Follower { silent_ticks: u8 },
-}
 
 pub(super) type SilenceTimer = Option<Pin<Box<Sleep>>>;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::followers::{Confirmation, Role};
+use super::confirmation::{Confirmation, Role};
 use super::settings::ConsumerBuilder;
 use crate::cluster::metadata::{Snapshot, TopicInfo};
 use crate::error::Error;

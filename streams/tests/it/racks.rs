@@ -23,8 +23,9 @@ async fn beside_a_follower(brokers: &Brokers) -> (i32, i32, Client) {
 /// Returns the bytes of `lines` that a broker has sent to readers.
 fn sent_by(brokers: &Brokers, id: i32) -> usize {
     let (_, metrics) = brokers.cluster.brokers()[id as usize - 1].http("/metrics").unwrap();
-    let value = |line: &str| line.strip_prefix("flowstone_topic_out_bytes_total{topic=\"lines\"} ")?.parse().ok();
-    metrics.lines().find_map(value).unwrap_or(0)
+    let value =
+        |line: &str| line.strip_prefix("flowstone_topic_out_bytes_total{topic=\"lines\"} ")?.parse::<f64>().ok();
+    metrics.lines().find_map(value).map_or(0, |bytes| bytes as usize)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -61,8 +61,9 @@ impl Racks {
             (TcpStream::connect(&self.brokers[index].admin).expect("it listens"), String::new());
         socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("sent");
         socket.read_to_string(&mut metrics).expect("an answer");
-        let value = |line: &str| line.strip_prefix("flowstone_topic_out_bytes_total{topic=\"t\"} ")?.parse().ok();
-        metrics.lines().find_map(value).unwrap_or(0)
+        let value =
+            |line: &str| line.strip_prefix("flowstone_topic_out_bytes_total{topic=\"t\"} ")?.parse::<f64>().ok();
+        metrics.lines().find_map(value).map_or(0, |bytes| bytes as usize)
     }
 }
 

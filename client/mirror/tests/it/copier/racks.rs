@@ -13,7 +13,7 @@ const VALUE_BYTES: usize = 10_000;
 async fn sent_by(world: &World, id: i32, topic: &str) -> usize {
     let (_, metrics) = get(world.running[&id].admin_addr, "/metrics").await;
     let series = format!("flowstone_topic_out_bytes_total{{topic=\"{topic}\"}} ");
-    metrics.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok()).unwrap_or(0)
+    metrics.lines().find_map(|line| line.strip_prefix(&series)?.parse::<f64>().ok()).map_or(0, |bytes| bytes as usize)
 }
 
 #[tokio::test(flavor = "multi_thread")]
