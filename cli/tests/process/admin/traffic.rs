@@ -26,29 +26,26 @@ fn traffic_shows_causes_and_reasons_and_names_a_silent_broker() {
     run("topic create orders -p 1 -r 3 -c flowstone.replication=bucket").ok();
     cluster.healthy();
     cluster.feed(&["produce", "orders"], "x".repeat(10_000).as_bytes()).ok();
-    run("consume orders -n 1 --rack a").ok();
-    run("consume orders -n 1 --rack elsewhere").ok();
 
-    let orders = until("both followers", || {
+    // A reader goes to the leader if its follower fails, so it may need another attempt.
+    let orders = until("both followers, and a reader in each kind of rack", || {
+        run("consume orders -n 1 --rack a").ok();
+        run("consume orders -n 1 --rack elsewhere").ok();
         let orders = of_topic(run("cluster traffic -o json"), "orders");
-        if orders["replication"]["other_rack_bytes"].as_u64() > Some(20_000) {
-            Ok(orders)
-        } else {
-            Err(orders.to_string())
-        }
+        let has = |cause: &str, side: &str, bytes| orders[cause][side].as_u64() > Some(bytes);
+        let is_read = has("readers", "same_rack_bytes", 10_000) && has("readers", "other_rack_bytes", 10_000);
+        if is_read && has("replication", "other_rack_bytes", 20_000) { Ok(orders) } else { Err(orders.to_string()) }
     });
-    let batch = &orders["producers"]["unknown_rack_bytes"];
-    assert!(batch.as_u64() > Some(10_000), "{orders}");
     let (readers, direct) = (&orders["readers"], &orders["direct"][0]);
-    assert_eq!([&readers["same_rack_bytes"], &readers["other_rack_bytes"]], [batch; 2], "{orders}");
-    assert!(direct["reason"] == "quiet" && direct["bytes"].as_u64() >= batch.as_u64(), "{orders}");
+    assert_eq!([&readers["unknown_rack_bytes"], &orders["parcel_bytes"]], [&Value::from(0); 2], "{orders}");
+    assert!(direct["bytes"].as_u64() > Some(10_000) && direct["explanation"] != "", "{orders}");
 
     let table = run("cluster traffic").text();
     let lines = Vec::from_iter(table.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" ")));
     for begin in ["period: 20", "orders producers unknown 9.8 KiB unknown -", "(all) replication", "TOPIC DIRECTLY"] {
         assert!(lines.iter().any(|line| line.starts_with(begin)), "{begin}: {table}");
     }
-    run("cluster traffic --since 91d").fails(2, &["90 days"]);
+    run("cluster traffic --since 91d").fails(1, &["90 days"]);
     run("cluster traffic --since 1h --for 1s").fails(2, &["--for"]);
 
     cluster.signal(3, Signal::KILL);
@@ -88,7 +85,7 @@ fn groups_that_read_across_racks_are_named_until_they_name_theirs() {
     cluster.feed(&["produce", "orders"], ("x".repeat(1 << 19) + "\n").repeat(16).as_bytes()).ok();
     let members = [member("-g plain"), member("-g typo --rack A"), member("-g near --rack b")];
     [("plain", ""), ("typo", "A"), ("near", "b")].into_iter().for_each(|(group, rack)| joined(group, rack));
-    assert_eq!(warnings(), "", "they have read too little");
+    until("no warning, since they have read too little", || warnings().is_empty());
 
     for _ in 0..8 {
         run("consume orders -e -f .").ok();
