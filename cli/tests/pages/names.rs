@@ -10,13 +10,14 @@ use std::collections::BTreeSet;
 /// environment variables.
 const NO_CODES: [&str; 5] = ["DATA_DIR", "RWF_NOWAIT", "HTTPS_PROXY", "NO_PROXY", "READONLY_OVERRIDE"];
 /// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
-const KAFKA_KEYS: [&str; 25] = [
+const KAFKA_KEYS: [&str; 29] = [
     "__connect.errors.topic",
     "__dlq.errors.topic",
     "advertised.listeners",
     "auto.offset.reset",
     "auto.register.schemas",
     "normalize.schemas",
+    "batch.size",
     "client.rack",
     "connect.name",
     "connect.type",
@@ -27,10 +28,13 @@ const KAFKA_KEYS: [&str; 25] = [
     "group.id",
     "group.protocol",
     "group.version",
+    "linger.ms",
     "log.retention.ms",
     "max.poll.records",
+    "max.request.size",
     "message.format.version",
     "metadata.recovery.strategy",
+    "replica.selector.class",
     "schema.registry.url",
     "security.protocol",
     "share.version",
