@@ -921,7 +921,7 @@ mod tests {
     fn large_batches_are_not_copied() {
         let pointers = |messages: &[GroupMessage]| -> Vec<*const u8> {
             let PeerBody::Append { entries, .. } = &messages[0].message.body else { panic!("{messages:?}") };
-            entries.iter().map(|entry| entry_parts(entry).1.as_ptr()).collect()
+            entries.iter().filter_map(|entry| entry_parts(entry, None).1).map(|data| data.as_ptr()).collect()
         };
         let sent = [append(1, &[100_000, 5_000])];
         let mut wire = unframed(encode(&sent));
