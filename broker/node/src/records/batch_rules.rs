@@ -313,6 +313,7 @@ mod tests {
             limits: ValidationLimits::new(1 << 20, Timestamp::new(2_000)),
             codec,
             log_append_time,
+            uses_parcels: false,
             key_place: None,
             old_client_place: None,
             schemas: None,
