@@ -22,15 +22,17 @@ BETWEEN_BROKERS_MAX = 0.1
 @check("parcels/busy", default=False)
 def busy(context: Context) -> str:
     zones = Zones(context)
-    rows = [[f"{MEGABYTES:g} MB/s", "between brokers", "write p50", "write p99", "to the consumer p99", "put; get"]]
-    rows.append(["goal", f"below {BETWEEN_BROKERS_MAX}", "350 ms", "500 ms", "550 ms", "150 ms; 60 ms"])
+    headings = ["between brokers", "write p50", "write p99", "to the consumer p99", "put; get", "went directly"]
+    rows = [[f"{MEGABYTES:g} MB/s", *headings]]
+    rows.append(["goal", f"below {BETWEEN_BROKERS_MAX}", "350 ms", "500 ms", "550 ms", "150 ms; 60 ms", ""])
     shares = []
     for client in CLIENTS:
         for replication in ("direct", "bucket"):
             it = run(zones, client, replication, MEGABYTES, SECONDS)
             times = [f"{time:.0f} ms" for time in (it.write.p50, it.write.p99, it.read.p99)]
             bucket = "; ".join(f"{it.median_ms(kind):.0f} ms" for kind in ("put", "get") if kind in it.per_second())
-            rows.append([f"{client}, {replication}", f"{it.between_brokers:.3f}", *times, bucket])
+            direct = ", ".join(f"{reason} {share:.1%}" for reason, share in it.direct.items())
+            rows.append([f"{client}, {replication}", f"{it.between_brokers:.3f}", *times, bucket, direct])
             shares.append(it.between_brokers)
     expect(min(shares[::2]) >= 2, f"the sockets did not count two copies of direct records\n{markdown(rows)}")
     expect(max(shares[1::2]) < BETWEEN_BROKERS_MAX, f"too many bytes went between brokers\n{markdown(rows)}")

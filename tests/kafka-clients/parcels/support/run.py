@@ -24,6 +24,8 @@ class Run:
     of_clients: float | None
     requests: list[Request]
     seconds: float
+    # Why batches went directly: each reason's bytes for each byte of a value.
+    direct: dict[str, float]
 
     def per_second(self) -> dict[str, float]:
         """Returns the requests to the bucket, by kind."""
@@ -51,9 +53,11 @@ def run(zones: Zones, client: str, replication: str, megabytes: float, seconds: 
         produced, write, read = load.records * VALUE_BYTES, load.times("write"), load.times("read")
         of_clients = far.read() / produced
         load.close()
-    measured = Run(write, read, links.read() / produced, of_clients, zones.distance.requests[first:], seconds)
+    between_brokers, requests = links.read() / produced, zones.distance.requests[first:]
+    [traffic] = (row for row in zones.cluster.json("cluster", "traffic")["topics"] if row["topic"] == topic)
+    direct = {row["reason"]: row["bytes"] / produced for row in traffic["direct"]}
     zones.delete_topic(topic)
-    return measured
+    return Run(write, read, between_brokers, of_clients, requests, seconds, direct)
 
 
 def markdown(rows: list[list[str]]) -> str:
