@@ -12,6 +12,9 @@ use crate::parcels::world::{PATIENCE, until};
 /// A `parcels.deadline` for which a test can wait. Probes then follow each other after two seconds.
 const SHORT: Duration = Duration::from_millis(400);
 
+/// Returns the new content of a file, or `None` to delete it.
+type Damage = fn(Vec<u8>) -> Option<Vec<u8>>;
+
 /// Sets the [`SHORT`] deadline, and waits until no parcel has the old one.
 async fn shorten_the_deadline(racks: &Racks, pump: &Pump) {
     racks.set_deadline(SHORT).await;
@@ -124,7 +127,7 @@ async fn brokers_start_and_store_while_the_bucket_is_away() {
 #[tokio::test(flavor = "multi_thread")]
 async fn parcel_is_unreadable_and_may_be_changed_cut_or_deleted() {
     let (racks, pump) = Racks::at_work().await;
-    let damages: [fn(Vec<u8>) -> Option<Vec<u8>>; 3] = [
+    let damages: [Damage; 3] = [
         |mut bytes| {
             bytes[100] ^= 1;
             Some(bytes)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from harness import Context, check, expect
-
 from parcels.speed import MEGABYTES, SECONDS
 from parcels.support.load import LIBRDKAFKA
 from parcels.support.run import Run, markdown, run

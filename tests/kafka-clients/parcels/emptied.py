@@ -13,7 +13,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 from archive.support.bucket import Bucket
 from harness import Context, check, clients, expect_equal
-
 from parcels.support.load import CLIENTS, JAVA, LIBRDKAFKA, PROGRAMS
 from parcels.support.zones import Zones
 

@@ -6,12 +6,11 @@ import os
 import time
 
 from harness import Context, check, expect, expect_in, wait_for
-
 from parcels.support.load import JAVA, LIBRDKAFKA, RUST, KafkaLoad, RustLoad
 from parcels.support.run import markdown
 from parcels.support.zones import Zones
 
-OUTAGE_SECONDS = int(os.environ.get("PARCELS_OUTAGE_SECONDS", 60))
+OUTAGE_SECONDS = int(os.environ.get("PARCELS_OUTAGE_SECONDS", "60"))
 # Seconds of load before and after the outage.
 BEFORE, AFTER = 15, 40
 # The rate of each client. It writes to one partition, and that is enough for its leader's parcels.

@@ -8,13 +8,12 @@ from __future__ import annotations
 import os
 
 from harness import Context, check, expect, expect_equal
-
 from parcels.support.load import CLIENTS
 from parcels.support.run import markdown, run
 from parcels.support.zones import Zones
 
-MEGABYTES = float(os.environ.get("PARCELS_MEGABYTES", 10))
-SECONDS = float(os.environ.get("PARCELS_SECONDS", 30))
+MEGABYTES = float(os.environ.get("PARCELS_MEGABYTES", "10"))
+SECONDS = float(os.environ.get("PARCELS_SECONDS", "30"))
 QUIET_MEGABYTES = 0.1
 BETWEEN_BROKERS_MAX = 0.1
 

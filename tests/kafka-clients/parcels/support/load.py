@@ -9,7 +9,6 @@ from pathlib import Path
 
 from harness import clients, expect, expect_equal
 from harness.outcome import TIMEOUT
-
 from parcels.support.zones import RACKS, Zones
 
 PROGRAMS = Path(__file__).resolve().parent.parent / "programs"

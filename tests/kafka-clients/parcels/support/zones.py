@@ -7,7 +7,6 @@ import time
 from archive.support.bucket import Bucket
 from harness import Context
 from harness.cluster import Cluster
-
 from parcels.support.distance import Distance
 
 RACKS = ("a", "b", "c")
