@@ -18,7 +18,8 @@ from parcels.support.zones import Zones
 
 # Number of parcels that must be loaded before and after each kill.
 PROGRESS = 20
-LOAD = ["--for", "1h", "--producers", 2, "--size", 8192, "--rate", 600]
+# `verify` keeps few records under way, so only large ones fill parcels.
+LOAD = ["--for", "1h", "--producers", 2, "--size", 65536, "--rate", 120]
 
 
 def emptied(client: str, context: Context) -> str:
