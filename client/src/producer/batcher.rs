@@ -557,7 +557,7 @@ impl PartitionBatches {
                 self.waits_since = Some(now);
                 self.known = true;
                 if let Some(spacing) = &mut self.spacing {
-                    spacing.acknowledged(now.saturating_duration_since(self.sent[at].batch.created));
+                    spacing.acknowledged(now.saturating_duration_since(self.sent[at].batch.created), now);
                 }
                 return self.end(at, Outcome::Stored { base_offset, log_append_time });
             }

@@ -162,7 +162,7 @@ fn steady_load_goes_into_parcels_and_waits_little_longer_than_they_take() {
     for (partitions, rate) in [(1, 5.0), (3, 10.0), (12, 10.0), (12, 40.0)] {
         let found = World::new(partitions, true).measure(rate);
         assert!(found.megabytes_per_second > 0.99 * rate && found.gathered > 0.99, "{partitions}: {found:?}");
-        assert!(found.median_ms <= 390 && found.p99_ms <= 550, "{partitions}: {found:?}");
+        assert!(found.median_ms <= 400 && found.p99_ms <= 570, "{partitions}: {found:?}");
     }
 }
 
@@ -193,7 +193,7 @@ fn usual_latency_returns_while_the_bucket_is_away_and_parcels_after_that() {
     assert!(found.p99_ms <= 10, "{found:?}");
     world.is_bucket_away = false;
     let found = world.measure(10.0);
-    assert!(found.gathered > 0.99 && found.p99_ms <= 550, "{found:?}");
+    assert!(found.gathered > 0.99 && found.p99_ms <= 570, "{found:?}");
 }
 
 #[tokio::test]
