@@ -82,6 +82,23 @@ tests:
               description: No record is at risk. At 2 cents a GB, each MB/s costs 52 dollars a month for each replica in another zone.
               command: flowstone cluster health
 
+  - name: parcels that stay in the bucket raise an alert
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_parcel_requests_total{instance="a", operation="put", result="ok"}', values: 0+240x30 }
+      - { series: 'flowstone_parcel_requests_total{instance="a", operation="delete", result="ok"}', values: 0x30 }
+      - { series: 'flowstone_parcel_requests_total{instance="b", operation="put", result="ok"}', values: 0+240x30 }
+      - { series: 'flowstone_parcel_requests_total{instance="b", operation="delete", result="ok"}', values: 0+235x30 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: FlowstoneParcelsNotDeleted
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: a cannot delete its parcels
+              description: They pile up in the bucket, and cost storage. The keys may lack the permission to delete.
+              command: journalctl -u flowstone
+
   - name: a broker that cannot upload raises alerts, one with rare errors and a first upload does not
     interval: 1m
     input_series:

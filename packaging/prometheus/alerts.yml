@@ -286,6 +286,14 @@ groups:
           summary: "{{ $labels.instance }} sends {{ $value | humanize }}B/s across zones, and not in parcels"
           description: No record is at risk. At 2 cents a GB, each MB/s costs 52 dollars a month for each replica in another zone.
           command: flowstone cluster health
+      - alert: FlowstoneParcelsNotDeleted
+        expr: sum by (instance) (rate(flowstone_parcel_requests_total{operation="delete", result="ok"}[5m])) < 0.5 * sum by (instance) (rate(flowstone_parcel_requests_total{operation="put", result="ok"}[5m]))
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot delete its parcels"
+          description: They pile up in the bucket, and cost storage. The keys may lack the permission to delete.
+          command: journalctl -u flowstone
 
   - name: flowstone-mirrors
     rules:
