@@ -23,9 +23,9 @@
 //! acknowledged bytes per second * allowed latency, but at least 1 MiB
 //! ```
 //!
-//! The allowed latency then follows from the broker's least round trip since the last measurement began, and has no
-//! minimum. Batches are closed at a quarter of a broker's share of the window, but not below 256 KiB, so that client,
-//! link and broker each have one to work on.
+//! The allowed latency then follows from the broker's least round trip since the last measurement began, and is at
+//! least [`ALLOWED_MIN_IF_SHORT`]. Batches are closed at a quarter of a broker's share of the window, but not below
+//! 256 KiB, so that client, link and broker each have one to work on.
 //! On a fast link even 1 MiB is a queue, so the measurement sends one batch at a time, for [`SINGLY_FOR`].
 
 use std::collections::{HashMap, VecDeque};
@@ -41,6 +41,8 @@ pub(crate) const ALLOWED_MIN: Duration = Duration::from_micros(7_500);
 /// The same for a transactional producer. It needs a longer queue to keep working while the brokers end its previous
 /// transaction. In return, a commit at full load waits for that queue.
 pub(crate) const ALLOWED_MIN_IN_TRANSACTIONS: Duration = Duration::from_millis(50);
+/// The same for a short window. It bridges the time that a woken thread needs to get a core.
+const ALLOWED_MIN_IF_SHORT: Duration = Duration::from_micros(1_500);
 /// Interval between measurements of the latency without a queue.
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
 /// Number of acknowledged bytes over which that latency is averaged.
@@ -245,7 +247,9 @@ impl Window {
             None if !ticket.measures => {
                 let per_second = (self.acknowledged - ticket.acknowledged_before) as f64 / seconds;
                 let wanted = match least {
-                    Some(least) => (per_second * allowed(least).as_secs_f64()).max(BYTES_MIN as f64),
+                    Some(least) => {
+                        (per_second * allowed(least).max(ALLOWED_MIN_IF_SHORT).as_secs_f64()).max(BYTES_MIN as f64)
+                    }
                     None => per_second * allowed(self.unloaded).max(self.allowed_min).as_secs_f64() + BYTES_MIN as f64,
                 };
                 // The limit reaches the wanted value in about one round trip, however many batches that has.
@@ -427,6 +431,13 @@ mod tests {
                 "{producers}, {work_ms} + {delay_ms} ms: {busy}, {latency_ms} ms"
             );
         }
+    }
+
+    #[test]
+    fn short_window_of_a_fast_broker_bridges_a_wait_for_a_core() {
+        let mut world = World { work: Duration::from_micros(500), ..World::direct(1, 0, 0) };
+        world.run(1_000);
+        assert_eq!(world.run(1_000).1, ALLOWED_MIN_IF_SHORT.as_millis());
     }
 
     #[test]
