@@ -18,8 +18,8 @@ const PROBE_BYTES: u64 = 4 << 10;
 /// Number of full turns between two probes.
 const PROBE_AFTER: u32 = 32;
 /// A turn takes at most as long as this many undisturbed small flushes, or [`TURN_TIME_ALLOWED`] if that is longer.
-const SMALL_FLUSHES_PER_TURN: u32 = 8;
-const TURN_TIME_ALLOWED: Duration = Duration::from_millis(2);
+const SMALL_FLUSHES_PER_TURN: u32 = 5;
+const TURN_TIME_ALLOWED: Duration = Duration::from_micros(500);
 /// A gap takes at most this part of the turn before it, and at most [`GAP_MAX`]. Small flushes may never pause.
 const GAP_PARTS: u32 = 4;
 const GAP_MAX: Duration = Duration::from_millis(1);
@@ -258,7 +258,7 @@ mod tests {
     #[test]
     fn small_flushes_limit_the_turns_if_probes_write_large_pages() {
         // The device takes 2 ms for a MiB, and writes that much for a probe.
-        for (small_micros, expected) in [(100, TURN_TIME_ALLOWED), (500, Duration::from_millis(4))] {
+        for (small_micros, expected) in [(50, TURN_TIME_ALLOWED), (500, Duration::from_micros(2_500))] {
             let (mut turns, mut now) = (FlushTurns::default(), Instant::now());
             let time = |bytes: u64| Duration::from_micros(bytes * 2_000 / MIB);
             for number in 0..300 {
