@@ -116,6 +116,8 @@ def _writing(context: Context, cluster: Cluster) -> Iterator[None]:
     yield
     writer.expect_running()
     writer.kill()
+    # On a fast disk, two such runs would need more page cache than `ready_memory` has prepared.
+    flowstone.evict(cluster.brokers[0])
 
 
 @contextlib.contextmanager
