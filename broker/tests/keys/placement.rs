@@ -81,8 +81,10 @@ async fn no_key_is_absent_and_no_history_complete_while_its_records_may_lie_on_a
         other => Err(format!("{other:?}")),
     };
     // It hears that in the background, and gives up on a slow answer. Nothing but the outcome shows that it has heard.
-    for round in 1.. {
+    // So each round leaves it more time.
+    for round in 0.. {
         until("a complete history", async || complete().await).await;
+        tokio::time::sleep(round * std::time::Duration::from_millis(500)).await;
         world.stop(other).await;
         let Err(found) = complete().await else { break };
         assert!(round < 5, "{found}");
