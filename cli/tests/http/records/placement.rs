@@ -18,7 +18,8 @@ fn assert_says(text: &Value, part: &str) {
 
 #[tokio::test]
 async fn other_partitioner_is_recognized_and_no_key_moves_silently() {
-    let cluster = Cluster::open();
+    // `doctor` reads from every topic with keys, and other tests count what is read from theirs.
+    let cluster = Cluster::start(&["-n", "3"]);
     let api = cluster.api(1);
     let (original, copy) = (topic(&api, 4).await, topic(&api, 4).await);
     let placement = async |topic: &str| api.get(&format!("{topic}/placement")).await.ok();
