@@ -75,7 +75,7 @@ impl Loader {
     }
 
     /// Returns the batch that a reference names. Returns `None` if its section is gone or does not have that range.
-    /// The caller must then drop the whole message, so that Raft sends the bytes.
+    /// The caller must then drop all entries of that append, so that Raft sends the bytes.
     pub fn resolve(&mut self, reference: &Reference) -> Option<Bytes> {
         let (key, length) = ((reference.parcel, reference.section), reference.length as usize);
         let Some(kept) = self.sections.get_mut(&key) else {
