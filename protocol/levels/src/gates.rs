@@ -174,7 +174,7 @@ pub const SCHEMA_OPTIONS: FeatureGate = FeatureGate::at(5);
 /// From this level on, client ids have quotas. Older brokers cannot read these records of the metadata.
 pub const CLIENT_QUOTAS: FeatureGate = FeatureGate::at(5);
 
-// Level 6 is not released yet.
+// Level 6 came with release 0.5.0.
 
 /// From this level on, a partition is recovered as an empty log. Older brokers would begin it at offset 0, and delete
 /// the replicas that return.
