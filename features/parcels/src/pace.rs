@@ -9,13 +9,17 @@ use crate::settings::Settings;
 
 /// Longest pause after parcels that did not pay, in intervals.
 const PAUSE_MAX: u32 = 32;
+/// Longest lull that earlier traffic makes up for, in intervals.
+const LULL_MAX: u128 = 8;
 
 /// The rate of a broker's batches. It needs no timer: an interval ends with the first batch after its time.
 #[derive(Default)]
 pub(crate) struct Pace {
     interval: Option<Interval>,
-    last_interval_paid: bool,
-    /// Length of the last pause, in intervals; 0 if the last parcel has paid.
+    /// Bytes by which the latest intervals have exceeded their price; `None` if they have not reached it. Without a
+    /// surplus, each stall of a producer would send the following interval directly.
+    surplus: Option<u128>,
+    /// Length of the pause if the next parcel does not pay, in intervals; 0 if the last parcel has paid.
     pause: u32,
     paused_until: Option<Instant>,
 }
@@ -37,9 +41,11 @@ impl Pace {
     ) -> Option<Reason> {
         let length = settings.gather;
         if let Some(last) = self.interval.take_if(|it| now >= it.began + length) {
-            // Compares rates, because silence has made the interval longer. Bursts then count if they are large enough.
+            // Silence has made the interval longer, and so raises its price. Bursts then count if they are large enough.
             let price = settings.price(last.loaders.len()) as u128;
-            self.last_interval_paid = last.bytes as u128 * length.as_nanos() >= price * (now - last.began).as_nanos();
+            let owed = (price * (now - last.began).as_nanos()).div_ceil(length.as_nanos().max(1));
+            let brought = self.surplus.unwrap_or(0) + last.bytes as u128;
+            self.surplus = brought.checked_sub(owed).map(|surplus| surplus.min(price * LULL_MAX));
         }
         let interval = self.interval.get_or_insert_with(|| Interval { began: now, bytes: 0, loaders: Vec::new() });
         interval.bytes += bytes;
@@ -48,18 +54,19 @@ impl Pace {
                 interval.loaders.push(*loader);
             }
         }
-        if !self.last_interval_paid {
+        if self.surplus.is_none() {
             return Some(Reason::Quiet);
         }
         self.paused_until.is_some_and(|until| now < until).then_some(Reason::TooSmall)
     }
 
-    /// Notes whether a parcel has paid. Each one in a row that has not doubles a pause.
+    /// Notes whether a parcel has paid. One that has not may be due to a stall. Each further one in a row doubles a
+    /// pause.
     ///
     /// A producer with few small requests under way is fast until its batches wait, and then cannot fill a parcel.
     /// Without the pause it would wait in every second interval, and save nothing.
     pub(crate) fn closed(&mut self, has_paid: bool, settings: &Settings, now: Instant) {
-        self.pause = if has_paid { 0 } else { (self.pause * 2).clamp(1, PAUSE_MAX) };
         self.paused_until = (!has_paid).then(|| now + settings.gather * self.pause);
+        self.pause = if has_paid { 0 } else { (self.pause * 2).clamp(2, PAUSE_MAX) };
     }
 }

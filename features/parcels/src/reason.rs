@@ -7,9 +7,9 @@ pub enum Reason {
     NoBucket,
     /// No live broker in another rack has an in-sync replica.
     NoLoader,
-    /// The broker's last interval brought too few bytes for a parcel.
+    /// The broker's last intervals brought too few bytes for a parcel.
     Quiet,
-    /// The batch's parcel, or the one before it, closed with too few bytes.
+    /// The batch's parcel, or those before it, closed with too few bytes.
     TooSmall,
     /// Half of the request's timeout ends before the parcel is loaded.
     ShortTimeout,

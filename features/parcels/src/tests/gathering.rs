@@ -40,6 +40,33 @@ fn bursts_with_empty_intervals_between_them_are_gathered() {
 }
 
 #[test]
+fn stall_of_a_busy_producer_sends_no_later_batch_directly() {
+    for (stall, batches) in [300, 1_000].into_iter().flat_map(|stall| (100..125).map(move |batches| (stall, batches))) {
+        let mut scene = Scene::busy(settings());
+        for number in 0..batches + 60 {
+            // Three times the price in each interval.
+            assert_eq!(scene.offer(32, &[A, B]).err(), None, "batch {number}; {stall} ms after {batches} batches");
+            scene.pass(if number == batches { stall } else { 10 });
+            scene.deliver();
+        }
+    }
+}
+
+#[test]
+fn broker_that_has_become_quiet_stops_gathering_within_ten_intervals() {
+    let mut scene = Scene::busy(settings());
+    for _ in 0..100 {
+        scene.begin_parcel(&[A, B]);
+        scene.deliver();
+    }
+    for interval in 0..50 {
+        let offered = scene.offer(25, &[A, B]);
+        assert!(interval < 10 || offered == Err(Reason::Quiet), "{offered:?} in interval {interval}");
+        scene.pass(250);
+    }
+}
+
+#[test]
 fn parcel_closes_after_its_time_or_at_its_size() {
     let mut scene = Scene::busy(settings());
     scene.offer(LARGE, &[A]).expect("gathered");
