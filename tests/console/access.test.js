@@ -35,7 +35,7 @@ unit('the form of a quota changes only what differs', () => {
 
 test('a generated password is shown once, and logs in', async ({ cluster, open }) => {
   const name = unique('ann');
-  const page = await open('#/users');
+  const page = await open('#/users', { lateFrames: true });
   await press(page, 'Create user…');
   await fill(page, { Name: name, Roles: 'viewer' });
   await press(page, 'Create user');

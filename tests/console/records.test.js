@@ -136,7 +136,7 @@ test('keys select and open a record, and the address restores the whole view', a
 test('hostile text stays text in the list, the panel and copied commands', async ({ cluster, open }) => {
   const record = { key: HOSTILE, value: JSON.stringify({ [HOSTILE]: HOSTILE }), headers: [{ key: HOSTILE, value: HOSTILE }] };
   const topic = await topicWith(cluster, [record]);
-  const page = await open(`#/topics/${topic}?record=0:0`);
+  const page = await open(`#/topics/${topic}?record=0:0`, { lateFrames: true });
   await becomes(() => rows(page), [['0', '0', HOSTILE_SHOWN, HOSTILE_SHOWN]]);
   assert.equal(await page.getByRole('complementary').locator('dd .m').last().textContent(), `${HOSTILE_SHOWN} ${HOSTILE_SHOWN}`);
   for (const form of ['Decoded', 'Text', 'Hex']) {

@@ -11,6 +11,9 @@ export const tool = createRequire(new URL('../../../target/console/', import.met
 export const WIDE = { width: 1440, height: 900 };
 export const NARROW = { width: 390, height: 844 };
 
+/** How late a frame can be on a busy machine. A test then often acts or looks before the console has drawn. */
+const FRAME_DELAY_MS = 120;
+
 export function launch() {
   return tool('playwright-core').chromium.launch({
     executablePath: process.env.CHROMIUM,
@@ -22,11 +25,11 @@ export function launch() {
  * Opens the console at `view`, such as `#/topics`, in a browser profile of its own. Returns Playwright's page, with
  * `problems`: the script errors, violations of the policy and requests to other hosts so far.
  *
- * Options: `user` (null: no login), `broker`, `base` (a URL in place of the broker's), `narrow`, `dark`, `origins`
- * (further ones that may be asked), and those of Playwright's `newContext`.
+ * Options: `user` (null: no login), `broker`, `base` (a URL in place of the broker's), `narrow`, `dark`, `lateFrames`,
+ * `origins` (further ones that may be asked), and those of Playwright's `newContext`.
  */
 export async function openTab(browser, cluster, view, options = {}) {
-  const { user = 'admin', broker = 1, base = cluster.url(broker), narrow, dark, origins = [], ...rest } = options;
+  const { user = 'admin', broker = 1, base = cluster.url(broker), narrow, dark, lateFrames, origins = [], ...rest } = options;
   const context = await browser.newContext({
     viewport: narrow ? NARROW : WIDE,
     colorScheme: dark ? 'dark' : 'light',
@@ -34,6 +37,7 @@ export async function openTab(browser, cluster, view, options = {}) {
     ...rest,
   });
   context.setDefaultTimeout(PATIENCE_MS);
+  if (lateFrames || process.env.CONSOLE_LATE_FRAMES) await context.addInitScript(delayFrames, FRAME_DELAY_MS);
   const page = await context.newPage();
   if (user && cluster.password(user)) await logIn(page, base, user, cluster.password(user));
 
@@ -49,6 +53,21 @@ export async function openTab(browser, cluster, view, options = {}) {
   });
   await page.goto(`${base}/ui/${view}`);
   return page;
+}
+
+/** Runs in the tab. Delays what Chromium does before a frame: the callbacks, and the event of a closed dialog. */
+function delayFrames(delayMs) {
+  const beforeFrame = requestAnimationFrame.bind(window);
+  const callbacks = [];
+  window.requestAnimationFrame = (callback) => {
+    if (callbacks.push(callback) > 1) return;
+    setTimeout(() => callbacks.splice(0).forEach((due) => beforeFrame(due)), delayMs);
+  };
+  addEventListener('close', (event) => {
+    if (!event.isTrusted) return;
+    event.stopImmediatePropagation();
+    requestAnimationFrame(() => event.target.dispatchEvent(new Event('close')));
+  }, { capture: true });
 }
 
 async function logIn(page, base, user, password) {

@@ -2,7 +2,7 @@
 
 import { asError } from './api.js';
 import { button, command } from './controls.js';
-import { h, mount, redraw } from './dom.js';
+import { drawNow, h, mount, redraw } from './dom.js';
 import { field } from './fields.js';
 import { clusterMark } from './layout.js';
 import { refreshAll } from './poll.js';
@@ -43,11 +43,12 @@ export function dialog(title, view, options = {}) {
   const stop = mount(element, () => [h('h2', shown(title)), view(close)]);
   element.showModal();
   return new Promise((resolve) => {
-    element.addEventListener('close', () => {
+    // The event `close` comes only with the next frame. Until then, a closed dialog would keep the next one from opening.
+    new MutationObserver(() => {
       stop();
       element.remove();
       resolve();
-    });
+    }).observe(element, { attributeFilter: ['open'] });
   });
 }
 
@@ -100,8 +101,8 @@ class Steps {
       return h('div.form', this.#outcome,
         h('div.row.buttons', h('button.main', { onclick: close, ref: (element) => element.focus() }, 'Close')));
     }
-    // A field that this draw adds brings its default value.
-    queueMicrotask(() => this.#read());
+    // A field that this draw adds brings its default value. No frame may show a command that lacks it.
+    queueMicrotask(() => this.#read() && drawNow());
     const [refusal, needsPlan] = [this.#refusal(), this.#needsPlan()];
     const blocked = Boolean(this.#busy || (!needsPlan && !this.#isConfirmed()));
     const line = this.#command();
@@ -198,11 +199,12 @@ class Steps {
     this.#read();
   }
 
+  /** Takes the form's values. Returns whether they have changed. */
   #read() {
     const values = valuesOf(this.#form);
-    if (JSON.stringify(Object.entries(values)) === JSON.stringify(Object.entries(this.#values))) return;
+    if (JSON.stringify(Object.entries(values)) === JSON.stringify(Object.entries(this.#values))) return false;
     this.#values = values;
-    redraw();
+    return true;
   }
 
   /** Returns the command, or nothing while the form holds what cannot be written as one. */

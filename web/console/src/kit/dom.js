@@ -75,8 +75,13 @@ export function redraw() {
   scheduled = true;
   requestAnimationFrame(() => {
     scheduled = false;
-    for (const draw of roots) draw();
+    drawNow();
   });
+}
+
+/** Draws all views again at once. It must not be called during a draw. */
+export function drawNow() {
+  for (const draw of roots) draw();
 }
 
 /** Loads a style sheet. A page without its styles is still usable, so a failure is ignored. @param {URL} url */
