@@ -18,13 +18,18 @@ REQUESTS = 50_000
 BALANCE_MAX = 500_000
 
 
-def start(context: Context) -> tuple[Cluster, Mirror, Process, Process]:
-    """Returns the primary, its mirror, the copier and the job, once the mirror has some transfers."""
-    primary, standby = context.cluster(1), context.cluster(3)
+def create_topics(primary: Cluster) -> None:
+    """Creates the job's topics, and writes its requests."""
     primary.create_topic("requests")
     primary.create_topic("ledger", 3)
     primary.create_topic("balances", 1, {"cleanup.policy": "compact"})
     primary.cli("produce", "requests", "-k", " ", input="".join(f"{number} transfer\n" for number in range(REQUESTS)))
+
+
+def start(context: Context) -> tuple[Cluster, Mirror, Process, Process]:
+    """Returns the primary, its mirror, the copier and the job, once the mirror has some transfers."""
+    primary, standby = context.cluster(1), context.cluster(3)
+    create_topics(primary)
     mirror = Mirror(context, {"kafka": primary.bootstrap}, standby, groups=[".*"])
     copier, job = mirror.start(), teller(context, primary, "transfer", "topic=requests")
     job.wait_until("transfers", lambda: transferred(job) > 300)

@@ -21,6 +21,9 @@ Stored = tuple[Any, ...]
 class Mirror:
     """A mirror into `destination`. `keys` are the keys of its file; `source` is the table `from`."""
 
+    # Runs the copier and the other commands that take the file.
+    program: Path = FLOWSTONE
+
     def __init__(self, context: Context, source: dict[str, Any], destination: Cluster, **keys: Any) -> None:
         self._context = context
         self.destination = destination
@@ -30,7 +33,7 @@ class Mirror:
         self.file.write_text("".join(f"{key} = {_toml(value)}\n" for key, value in keys.items()))
 
     def start(self, *options: str, command: str = "run") -> Process:
-        return self._context.start([FLOWSTONE, "mirror", command, self.file, *options], name=f"mirror-{command}")
+        return self._context.start([self.program, "mirror", command, self.file, *options], name=f"mirror-{command}")
 
     def promote(self, *options: str) -> None:
         self.start("--yes", *options, command="promote").finish()
