@@ -1,4 +1,4 @@
-# The parts of `.ci/run --release`, side by side.
+# The parts of `.ci/run --release`, side by side. A skip does not fail a job, so a release needs the table of .ci/release.
 name: long checks
 
 on:
@@ -34,7 +34,7 @@ jobs:
   part:
     needs: dist
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 120
     strategy:
       fail-fast: false
       matrix:

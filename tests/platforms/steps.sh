@@ -32,8 +32,9 @@ part_portable() {
         # With the limit on open files that a shell has on macOS.
         step "portable quick start of $page" env PATH="$target/debug:$PATH" prlimit --nofile=256: .ci/quick-start "$page"
     done
+    # A test that passes may say that it has skipped something.
     step "portable tests" "${portable[@]}" cargo test --no-fail-fast --tests \
-        -p flowstone-platform -p flowstone-storage -p flowstone-broker-net -p flowstone-broker -- --test-threads 8
+        -p flowstone-platform -p flowstone-storage -p flowstone-broker-net -p flowstone-broker -- --test-threads 8 --show-output
 }
 
 part_macos() {
