@@ -86,7 +86,8 @@ impl Admin {
     /// Waits for `duration`, and returns the traffic of that time only, like [`Self::sum_rack_traffic`].
     ///
     /// # Errors
-    /// `TIMED_OUT` if a broker has stopped answering, has begun to, or has lost its figures meanwhile.
+    /// `TIMED_OUT` if a broker has stopped answering, has begun to, or has lost its figures meanwhile. Also if
+    /// the sums have fallen, because a deleted topic was brought back or its name was used again.
     pub async fn measure_rack_traffic(&self, duration: Duration) -> Result<RackTraffic> {
         let before = self.sum_rack_traffic_boxed(Duration::ZERO, 0).await?;
         tokio::time::sleep(duration).await;
@@ -123,11 +124,20 @@ impl RackTraffic {
         }
         let mut earlier: HashMap<_, _> = before.topics.into_iter().map(|it| (it.topic.clone(), it)).collect();
         let names: HashSet<_> = self.topics.iter().map(|it| it.topic.clone()).collect();
+        let fallen = || {
+            let text = "a deleted topic has come back or was created again during the measurement; measure again";
+            Error::new(ErrorCode::TimedOut, text)
+        };
+        if earlier.contains_key(&None) && !names.contains(&None) {
+            return Err(fallen());
+        }
         // The bytes of a topic that was deleted meanwhile are now among those of the deleted ones.
         let deleted = Vec::from_iter(earlier.extract_if(|name, _| !names.contains(name)).map(|(_, it)| it));
         for topic in &mut self.topics {
             let inherited = if topic.topic.is_none() { &deleted[..] } else { &[] };
-            earlier.get(&topic.topic).into_iter().chain(inherited).for_each(|earlier| topic.subtract(earlier));
+            for earlier in earlier.get(&topic.topic).into_iter().chain(inherited) {
+                topic.subtract(earlier).ok_or_else(fallen)?;
+            }
         }
         self.topics.retain(|it| *it != TopicRackTraffic { topic: it.topic.clone(), ..TopicRackTraffic::default() });
         Ok(Self { from_ms, coverage: Coverage { from_ms, known_since_ms, ..self.coverage }, ..self })
@@ -148,18 +158,20 @@ impl TopicRackTraffic {
         }
     }
 
-    fn subtract(&mut self, earlier: &Self) {
-        self.replication.subtract(earlier.replication);
-        self.moves.subtract(earlier.moves);
-        self.readers.subtract(earlier.readers);
-        self.producers.subtract(earlier.producers);
-        self.parcel_bytes = self.parcel_bytes.saturating_sub(earlier.parcel_bytes);
+    /// Returns `None` if a sum has fallen.
+    fn subtract(&mut self, earlier: &Self) -> Option<()> {
+        self.replication.subtract(earlier.replication)?;
+        self.moves.subtract(earlier.moves)?;
+        self.readers.subtract(earlier.readers)?;
+        self.producers.subtract(earlier.producers)?;
+        self.parcel_bytes = self.parcel_bytes.checked_sub(earlier.parcel_bytes)?;
         self.direct.retain_mut(|direct| {
             let before = earlier.direct.iter().find(|before| before.reason == direct.reason);
             direct.bytes = direct.bytes.saturating_sub(before.map_or(0, |before| before.bytes));
             direct.bytes > 0
         });
         self.direct.sort_by_key(|direct| Reverse(direct.bytes));
+        Some(())
     }
 }
 
@@ -169,10 +181,11 @@ impl RackBytes {
         Self { other_rack_bytes, same_rack_bytes, unknown_rack_bytes }
     }
 
-    fn subtract(&mut self, earlier: Self) {
-        self.other_rack_bytes = self.other_rack_bytes.saturating_sub(earlier.other_rack_bytes);
-        self.same_rack_bytes = self.same_rack_bytes.saturating_sub(earlier.same_rack_bytes);
-        self.unknown_rack_bytes = self.unknown_rack_bytes.saturating_sub(earlier.unknown_rack_bytes);
+    fn subtract(&mut self, earlier: Self) -> Option<()> {
+        self.other_rack_bytes = self.other_rack_bytes.checked_sub(earlier.other_rack_bytes)?;
+        self.same_rack_bytes = self.same_rack_bytes.checked_sub(earlier.same_rack_bytes)?;
+        self.unknown_rack_bytes = self.unknown_rack_bytes.checked_sub(earlier.unknown_rack_bytes)?;
+        Some(())
     }
 }
 
@@ -199,6 +212,15 @@ mod tests {
         let measured = answer(20, &[("", 141), ("busy", 8), ("idle", 7), ("new", 2)]).since(before).unwrap();
         assert_eq!(measured.topics, answer(0, &[("", 1), ("busy", 3), ("new", 2)]).topics);
         assert_eq!((measured.from_ms, measured.to_ms), (10, 20));
+    }
+
+    #[test]
+    fn measurement_fails_rather_than_show_old_bytes_of_a_topic_that_is_created_again_or_brought_back() {
+        let fails = |before, after| answer(20, after).since(answer(10, before)).is_err();
+        assert!(fails(&[("t", 50)], &[("", 50), ("t", 1)]), "created again");
+        assert!(fails(&[("", 50)], &[("t", 50)]), "the only deleted one is back");
+        assert!(fails(&[("", 70)], &[("", 20), ("t", 50)]), "one of two is back");
+        assert!(!fails(&[("t", 50)], &[]), "the caller may not see the deleted ones");
     }
 
     #[test]
