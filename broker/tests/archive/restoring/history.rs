@@ -89,7 +89,8 @@ async fn restore_whose_partition_does_not_open_says_so() {
     assert!(warnings.iter().any(|it| it.contains("1 of the restored partitions cannot be read yet")), "{warnings:?}");
     store.heal();
     assert_eq!(values(&client, "closed").await, ["a"]);
-    assert_eq!(restore("open").await.expect("restored").warnings, Vec::<String>::new());
+    let warnings = restore("open").await.expect("restored").warnings;
+    assert!(warnings.iter().all(|it| it.starts_with("left out: idempotent producers")), "{warnings:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,6 +7,8 @@ use flowstone_client::security::{Acl, Operation, QuotaKind, Resource};
 use super::restore;
 use crate::archive::support::{TestArchive, backup, client, cluster_id, configure, create};
 
+const PRODUCERS: &str = "idempotent producers (their sequence numbers)";
+
 /// Returns each warning's kind and names, without the reason.
 fn left_out(warnings: &[String]) -> Vec<&str> {
     let named = warnings.iter().filter_map(|warning| warning.strip_prefix("left out: ")?.split(';').next());
@@ -24,6 +26,7 @@ async fn dry_runs_name_each_kind_that_stays_behind() {
     create(&old, "people", 1, &[("flowstone.key.index", "true"), ("cleanup.policy", "compact")])
         .await
         .expect("created");
+    create(&old, "unarchived", 1, &[("remote.storage.enable", "false")]).await.expect("created");
     admin.move_partition("people", 0, &[1]).await.expect("pinned");
     admin.pause_autopilot().await.expect("paused");
     let queue = |name: &str| NewQueue::new(name).topic("orders");
@@ -48,17 +51,18 @@ async fn dry_runs_name_each_kind_that_stays_behind() {
     };
     assert_eq!(
         left_out(&plan(RestoreTopic::new("orders")).await),
-        ["queues (`deleted`)", "progress of queues (`recreated`)"]
+        ["queues (`deleted`)", "progress of queues (`recreated`)", PRODUCERS]
     );
     let pins = "pins (`people/0`)";
     assert_eq!(
         left_out(&plan(RestoreTopic::new("people").new_name("copy")).await),
-        ["ACLs (`deny User:ann read topic people`)", pins]
+        ["ACLs (`deny User:ann read topic people`)", pins, PRODUCERS]
     );
+    assert_eq!(left_out(&plan(RestoreTopic::new("unarchived").new_name("empty")).await), [""; 0]);
 
     let (new, _) = archive.fresh(1).await;
     client(&new).await.security().set_quotas("ann", [(QuotaKind::BytesIn, 1 << 20)]).await.expect("set");
     let planned = restore(&new, RestoreCluster::new(cluster_id(&old)).validate_only(true)).await.expect("a plan");
     let settings = "settings of the cluster (`cluster.name=prod`, `autopilot pause`)";
-    assert_eq!(left_out(&planned.warnings), ["quotas (`User:ann`)", settings, pins]);
+    assert_eq!(left_out(&planned.warnings), ["quotas (`User:ann`)", settings, pins, PRODUCERS]);
 }

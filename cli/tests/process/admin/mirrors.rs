@@ -47,7 +47,10 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     let edge = edge_setup.start();
     edge.run(&["topic", "create", "a", "b"]).ok();
     edge.feed(&["schema", "create", "a-value", "-", "--format", "avro"], b"\"int\"").ok();
-    let names_schemas = |said: &str| assert!(said.contains("left out: schemas (the source has some)"), "{said}");
+    let names_omissions = |said: &str| {
+        let omissions = ["left out: schemas (the source has some)", "left out: idempotent producers"];
+        assert!(omissions.iter().all(|omission| said.contains(omission)), "{said}");
+    };
     edge.feed(&["produce", "a"], b"1\n2\n").ok();
     edge.run(&["consume", "a", "-g", "g", "-n", "1"]).ok();
     edge.kill();
@@ -57,7 +60,7 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
 
     let planned = flowstone(&["mirror", "run", &alone, "--dry-run", "-o", "json"]);
     assert!(planned.stderr.contains("`c.*` matches no topic"), "{}", planned.stderr);
-    names_schemas(&planned.stderr);
+    names_omissions(&planned.stderr);
     let created = json!({"source": "a", "name": "alone.a", "partitions": 1, "action": "create", "reason": null});
     assert_eq!(planned.json()[0], created);
     centre.run(&["mirror", "describe", "alone"]).fails(3, &["no mirror `alone`"]);
@@ -78,6 +81,7 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     copier.end().ok();
     let described = centre.run(&["mirror", "describe", "alone", "-o", "wide"]).text();
     assert!(described.contains("synced at:") && described.contains("alone.b  0"), "{described}");
+    names_omissions(&described);
 
     edge.run(&["topic", "freeze", "a|b", "--dry-run"]).ok();
     edge.feed(&["produce", "b"], b"x\n").ok();
@@ -89,7 +93,7 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     let promote = |more: &[&str]| flowstone(&[&["mirror", "promote", &alone], more].concat());
     let planned = promote(&["--dry-run", "-o", "name"]);
     assert!(planned.stderr.contains("1 group") && !planned.stderr.contains("alone.g"), "{}", planned.stderr);
-    names_schemas(&planned.stderr);
+    names_omissions(&planned.stderr);
     assert_eq!(planned.text(), "alone.a\nalone.b\n");
     assert_eq!(centre.run(&["consume", "alone.a", "-g", "alone.g", "-e"]).text(), "2\n");
     let planned = promote(&["--dry-run"]);
@@ -101,7 +105,7 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     centre.feed(&["produce", "alone.a"], b"3\n").fails(1, &["mirror"]);
     let forced = promote(&["--force", "--topic", "a", "-o", "name"]);
     assert!(forced.stderr.contains("the recovery point is"), "{}", forced.stderr);
-    names_schemas(&forced.stderr);
+    names_omissions(&forced.stderr);
     assert_eq!(forced.text(), "alone.a\n");
     promote(&["--topic", "alone.a"]).ok();
     centre.feed(&["produce", "alone.a"], b"3\n").ok();

@@ -16,7 +16,7 @@ use crate::backup::Loaded;
 pub(super) fn of_cluster(table: &MetadataTable, old: &MetadataTable, settings: &ClusterConfig) -> Vec<String> {
     let topics = || old.topics().map(|topic| &**topic).filter(|topic| !topic.internal);
     let (own, access) = (table.access(), old.access());
-    warnings(Way::ClusterRestore, |kind| match kind {
+    warnings(Way::ClusterRestore, topics().any(|topic| old.is_archived(topic)), |kind| match kind {
         Kind::Users => {
             let kept = access.principals().filter(|(name, old)| {
                 own.principal(name).is_some_and(|own| own.keys != old.keys || own.disabled != old.disabled)
@@ -71,7 +71,7 @@ pub(super) fn of_cluster(table: &MetadataTable, old: &MetadataTable, settings: &
 pub(super) fn of_topic(table: &MetadataTable, loaded: &Loaded, old: &Topic, name: &str) -> Vec<String> {
     let queues = || loaded.table.queues().filter(|queue| queue.reads(&old.name));
     let reader = |queue: &str| table.queue(queue).filter(|queue| queue.reads(name));
-    warnings(Way::TopicRestore, |kind| match kind {
+    warnings(Way::TopicRestore, loaded.table.is_archived(old), |kind| match kind {
         Kind::Queues => some_of(queues().map(|queue| &queue.name).filter(|queue| reader(queue).is_none())),
         Kind::QueueProgress => {
             let restarted = queues().filter(|then| {
@@ -117,8 +117,10 @@ pub(super) fn of_topic(table: &MetadataTable, loaded: &Loaded, old: &Topic, name
     })
 }
 
-fn warnings(way: Way, lacking: impl Fn(Kind) -> Option<String>) -> Vec<String> {
-    Kind::ALL.iter().filter_map(|&kind| Some(way.answer(kind).warning(kind, &lacking(kind)?))).collect()
+/// Producers are named only if the restore `brings_records`, since no record can be stored twice otherwise.
+fn warnings(way: Way, brings_records: bool, lacking: impl Fn(Kind) -> Option<String>) -> Vec<String> {
+    let kinds = Kind::ALL.iter().filter_map(|&kind| Some(way.answer(kind).warning(kind, &lacking(kind)?)));
+    kinds.chain(way.forgotten_producers().filter(|_| brings_records)).collect()
 }
 
 /// Below feature level 5, the archive knows no later erasures. This then names the topics that can have some.
