@@ -7,7 +7,7 @@ use crate::output::stdio::say;
 use crate::output::{self, Format, List, Row};
 use clap::{Args, Subcommand};
 use flowstone_broker::Broker;
-use flowstone_broker::config::{ConnectionLimit, KEYS, this_machine};
+use flowstone_broker::config::{Config, ConnectionLimit, KEYS, Origin, this_machine, thread_count};
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -52,7 +52,7 @@ struct Explained {
     value: String,
     /// Where the value came from: `default`, `file PATH`, `env NAME` or `--set`.
     origin: String,
-    /// What `auto` means for a broker that is started here, with this command's limits on memory and open files.
+    /// What a broker uses in place of `value` if it is started here, with this command's cores, memory and open files.
     #[serde(skip_serializing_if = "Option::is_none")]
     effective: Option<Effective>,
 }
@@ -61,6 +61,40 @@ struct Explained {
 struct Effective {
     value: usize,
     source: String,
+    /// `value` with its unit.
+    #[serde(skip)]
+    shown: String,
+}
+
+impl Effective {
+    /// Returns the number that a broker uses for the key of `row`; `None` if it uses the configured value.
+    fn of(config: &Config, row: &flowstone_broker::Explained) -> Option<Self> {
+        let number = |value: usize, source: String| Self { value, source, shown: value.to_string() };
+        let window = |used: u32, configured: u32, source: &str| {
+            let shown = output::bytes(used.into());
+            (used != configured).then(|| Self { value: used as usize, source: source.to_owned(), shown })
+        };
+        let (limits, windows) = (&config.limits, config.windows());
+        match (row.key.as_str(), row.value.as_str()) {
+            ("limits.stream_window_bytes", _) => {
+                window(windows.call, limits.stream_window_bytes, "from `limits.connection_window_bytes`")
+            }
+            ("limits.connection_window_bytes", _) => {
+                let is_default = row.origin == Origin::Default;
+                let source = if is_default { "from `limits.stream_window_bytes`" } else { "the minimum" };
+                window(windows.connection, limits.connection_window_bytes, source)
+            }
+            ("node.socket_threads" | "storage.shards", "0") => {
+                Some(number(thread_count(0), "from the number of cores".to_owned()))
+            }
+            (key, "auto") => {
+                let limits = config.connection_limits().keys();
+                let ConnectionLimit { value, source, .. } = limits.iter().find(|limit| limit.key == key)?;
+                Some(number(*value, source.to_string()))
+            }
+            _ => None,
+        }
+    }
 }
 
 impl Row for Explained {
@@ -69,7 +103,7 @@ impl Row for Explained {
 
     fn cells(&self) -> Vec<String> {
         let value = match &self.effective {
-            Some(Effective { value, source }) => format!("{} (here {value}, {source})", self.value),
+            Some(Effective { shown, source, .. }) => format!("{} (here {shown}, {source})", self.value),
             None if self.value.is_empty() => "\"\"".to_owned(),
             None => self.value.clone(),
         };
@@ -115,17 +149,11 @@ pub(crate) fn run(command: &ConfigCommand, common: &Common) -> Outcome {
     for warning in config.connection_limits().warnings() {
         say(format_args!("warning: with the limits of this command, {warning}"));
     }
-    let limits = config.connection_limits().keys();
-    let effective = |row: &flowstone_broker::Explained| {
-        let ConnectionLimit { value, source, .. } =
-            limits.iter().find(|it| it.key == row.key && row.value == "auto")?;
-        Some(Effective { value: *value, source: source.to_string() })
-    };
     let explained: Vec<_> = config
         .explain()
         .into_iter()
         .map(|row| Explained {
-            effective: effective(&row),
+            effective: Effective::of(&config, &row),
             key: row.key,
             value: row.value,
             origin: row.origin.to_string(),

@@ -358,6 +358,26 @@ fn explain_shows_what_auto_means_here() {
 }
 
 #[test]
+fn explain_shows_the_windows_and_threads_in_effect() {
+    let (stream, connection) = ("limits.stream_window_bytes", "limits.connection_window_bytes");
+    let half_of_cores = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1) as u64);
+    for (set, wanted) in [
+        ("node.id=1", [(stream, None), (connection, Some(16 << 20))]),
+        ("limits.stream_window_bytes=1MiB", [(stream, None), (connection, None)]),
+        ("limits.connection_window_bytes=8MiB", [(stream, Some(2 << 20)), (connection, None)]),
+        ("storage.shards=3", [("storage.shards", None), ("node.socket_threads", Some(half_of_cores))]),
+    ] {
+        let rows = crate::running::flowstone(&["config", "explain", "--set", set, "-o", "json"]).json();
+        for (key, value) in wanted {
+            let row = rows.as_array().into_iter().flatten().find(|row| row["key"] == key).expect(key);
+            assert_eq!(row["effective"]["value"].as_u64(), value, "{key} with {set}");
+        }
+    }
+    let table = crate::running::flowstone(&["config", "explain"]).text();
+    assert!(table.contains("8 MiB (here 16.0 MiB, from `limits.stream_window_bytes`)"), "{table}");
+}
+
+#[test]
 #[cfg(target_os = "linux")]
 fn broker_starts_as_many_threads_for_sockets_as_are_set() {
     let folder = folder();
