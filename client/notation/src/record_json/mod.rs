@@ -145,6 +145,8 @@ mod tests {
         }
         for (json, says) in [
             ("1700000000", "timestamp 1700000000 is a time in seconds"),
+            ("-2", "timestamp -2 is before 1970"),
+            ("\"1969-07-20T20:17:00Z\"", "is before 1970"),
             ("1700000000.5", "milliseconds"),
             ("\"yesterday\"", "milliseconds"),
             ("1700000000123456", "microseconds"),

@@ -146,6 +146,12 @@ pub(super) fn parse_object(object: &[u8], origin: Origin) -> Result<Parsed, Stri
     // A record with an offset is a copy of a stored record, so its timestamp is kept without a check.
     let is_copy = !matches!(fields.offset, None | Some(b"null"));
     if let (Some(Timestamp(ms)), false) = (&timestamp, is_copy) {
+        // -1 is Kafka's value for a record without a timestamp.
+        if *ms < -1 {
+            return Err(format!(
+                "timestamp {ms} is before 1970; give a later one, or leave it out for the present time"
+            ));
+        }
         moment::check_unit(*ms).map_err(|error| format!("timestamp {error}"))?;
     }
     let mut partition = fields.partition.and_then(|json| serde_json::from_slice(json).ok()).filter(|it: &i32| *it >= 0);
