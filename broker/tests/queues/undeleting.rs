@@ -1,5 +1,6 @@
 //! Deleted topics and queues that come back, with their records, groups, jobs and transactions.
 
+use flowstone_client::spaces::NewSpace;
 use flowstone_protocol::pb::groups_client::GroupsClient;
 use flowstone_protocol::pb::{DeletedTopicState, JobOutcome};
 use flowstone_protocol::{Error, ErrorCode, TopicId, pb};
@@ -302,4 +303,30 @@ async fn deleted_queue_returns_with_its_progress() {
     worker.accept(&again).await;
     finished(&world, "mail-old").await;
     assert_refused(undelete("third").await, ErrorCode::UnknownQueue, "no deleted queue");
+}
+
+/// Waits until `is_wanted` accepts the deleted bytes of all spaces.
+async fn deleted_bytes(world: &World, is_wanted: fn(&[Option<u64>]) -> bool) {
+    let spaces = client(world).await.spaces();
+    until("the deleted bytes", async || {
+        let listed = spaces.list().await.map_err(|error| error.to_string())?;
+        let bytes: Vec<_> = listed.spaces.iter().map(|space| space.used.deleted_bytes).collect();
+        if is_wanted(&bytes) { Ok(()) } else { Err(format!("{bytes:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_bytes_of_a_space_are_unknown_while_one_of_their_brokers_is_silent() {
+    let mut world = World::with(3, &[KEEPS]).await;
+    let spaces = client(&world).await.spaces();
+    for name in ["ads", "pay"] {
+        spaces.create(NewSpace::new(name, format!("{name}."))).await.expect("created");
+    }
+    let topic = world.any().create("ads.clicks", 1, 3).await.expect("created");
+    world.produce(&topic, 0, "a").await;
+    world.any().delete("ads.clicks").await.expect("deleted");
+    deleted_bytes(&world, |bytes| matches!(bytes, [Some(1..), Some(0)])).await;
+    world.stop(3).await;
+    deleted_bytes(&world, |bytes| bytes == [None, Some(0)]).await;
 }

@@ -162,6 +162,13 @@ impl Survey {
         places.filter_map(|place| self.bytes.get(&place.replica)).sum()
     }
 
+    /// Returns the disk space that the files of `topic` take; `None` if one of its brokers has not answered. A broker
+    /// that was removed from the cluster does not count.
+    pub(super) fn known_bytes_of(&self, table: &MetadataTable, topic: &Topic) -> Option<u64> {
+        let is_silent = |broker: &BrokerId| !self.found.contains_key(broker) && table.broker(*broker).is_some();
+        (!brokers_of(topic).iter().any(is_silent)).then(|| self.bytes_of(topic))
+    }
+
     fn describe(&self, table: &MetadataTable, deleted: &DeletedTopic) -> pb::DeletedTopic {
         let DeletedTopic { topic, deletion, missed_erasure_at, .. } = deleted;
         let Wholeness { incomplete, awaited } = self.wholeness(table, topic);

@@ -70,10 +70,12 @@ impl Shown for SpaceDescription {
             ("queues", used.queues.to_string()),
             ("rules", if space.rules.is_empty() { "-".to_owned() } else { space.rules.join("  ") }),
         ];
-        let deleted = used.deleted_bytes.filter(|bytes| *bytes > 0).map(output::bytes);
-        facts.extend(
-            deleted.map(|bytes| ("deleted topics", format!("{bytes}, which give way if the space needs the room"))),
-        );
+        let deleted = match used.deleted_bytes {
+            None => Some("of unknown size".to_owned()),
+            Some(0) => None,
+            Some(bytes) => Some(format!("{}, which give way if the space needs the room", output::bytes(bytes))),
+        };
+        facts.extend(deleted.map(|text| ("deleted topics", text)));
         facts.extend(self.mirror.clone().map(|mirror| ("copied by mirror", mirror)));
 
         let mut rows = vec![["LIMIT", "USED", "MAX", "REFUSES"].map(str::to_owned).to_vec()];

@@ -160,16 +160,18 @@ pub(super) async fn sizes_of(node: &Node, deleted: &[&Arc<DeletedTopic>]) -> BTr
     deleted.iter().map(|deleted| (deleted.topic.id, survey.bytes_of(&deleted.topic))).collect()
 }
 
-/// Returns the disk space that the deleted topics of each of `spaces` take, by the space's name.
+/// Returns the disk space that the deleted topics of each of `spaces` take, by the space's name. A space is
+/// missing if a broker with such files has not answered.
 pub(super) async fn deleted_bytes(node: &Node, table: &MetadataTable, spaces: &[Arc<Space>]) -> BTreeMap<String, u64> {
     let names: BTreeSet<&str> = spaces.iter().map(|space| space.name.as_str()).collect();
     let mut bytes: BTreeMap<String, u64> = names.iter().map(|name| ((*name).to_owned(), 0)).collect();
     let mut deleted: Vec<_> = table.deleted_topics().all().collect();
     deleted.retain(|it| table.space_of_topic(&it.topic.name).is_some_and(|space| names.contains(space.name.as_str())));
-    let sizes = sizes_of(node, &deleted).await;
+    let survey = Survey::of(node, deleted.iter().map(|deleted| &*deleted.topic).collect()).await;
     for it in deleted {
-        if let Some(sum) = table.space_of_topic(&it.topic.name).and_then(|space| bytes.get_mut(&space.name)) {
-            *sum += sizes[&it.topic.id];
+        let Some(space) = table.space_of_topic(&it.topic.name) else { continue };
+        if let (Some(sum), Some(size)) = (bytes.remove(&space.name), survey.known_bytes_of(table, &it.topic)) {
+            bytes.insert(space.name.clone(), sum + size);
         }
     }
     bytes
