@@ -6,6 +6,7 @@
 
 mod alarm;
 mod bad_records;
+mod detaching;
 mod refusals;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -36,6 +37,7 @@ use tokio::time::Instant;
 
 use self::alarm::Alarm;
 use self::bad_records::BadRecords;
+use self::detaching::{detach, may_be_gathered};
 use self::refusals::Refusals;
 use crate::call::Call;
 use crate::cluster::{Endpoint, endpoint};
@@ -76,6 +78,8 @@ pub(crate) struct Producing {
     /// the order in which they arrived.
     refusals: Refusals,
     alarm: Alarm,
+    /// Whether the latest request may wait for a parcel, or behind a request that does.
+    may_wait: bool,
 }
 
 /// Identifies a produced batch by its `Produce` request and its index among that request's batches.
@@ -163,6 +167,7 @@ impl Producing {
             preparing: None,
             refusals: Refusals::default(),
             alarm: Alarm::default(),
+            may_wait: false,
         }
     }
 
@@ -225,7 +230,13 @@ impl Producing {
     }
 
     /// Starts to write the batches of a `Produce` request. The caller must then call [`Self::drive`].
-    pub(crate) fn begin(&mut self, call: Arc<Call>, request: ProduceRequest, reserved: Reserved) -> Begun {
+    pub(crate) fn begin(&mut self, call: Arc<Call>, mut request: ProduceRequest, reserved: Reserved) -> Begun {
+        // A batch that is still being checked has not begun its wait yet.
+        let follows_one = self.writer.waits_for_parcel() || (self.may_wait && self.writer.is_preparing());
+        self.may_wait = follows_one || may_be_gathered(&call.node, &request);
+        if self.may_wait {
+            detach(&mut request);
+        }
         let timeout = match u64::try_from(request.timeout_ms).unwrap_or_default() {
             0 if request.acks == 1 => TIMEOUT_UNNAMED,
             millis => Duration::from_millis(millis).max(TIMEOUT_MIN),
