@@ -1,7 +1,8 @@
-//! The notes that a broker adds to the cluster's health while batches that should go in parcels go directly.
+//! The notes that a broker adds to the cluster's health while its parcels fail, or stay in the bucket.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::config::parcels::uses_parcels;
@@ -10,7 +11,8 @@ use flowstone_parcels::Answer;
 use flowstone_protocol::peer::BrokerNote;
 use flowstone_protocol::{Advice, BrokerId, advice};
 
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, LISTING_MAX};
+use crate::failures::Streak;
 use crate::memory::Memory;
 
 /// What the operator pays meanwhile. Records are not at risk.
@@ -20,7 +22,15 @@ const PRICE: &str = "AWS charges 2 cents for each GB and replica in another zone
 pub(crate) fn watch(node: &Node, memory: &Arc<Memory>, bucket: Option<Arc<Bucket>>) {
     let (me, table, memory) = (node.id, node.table.clone(), Arc::clone(memory));
     node.health_notes.add_own(move || match &bucket {
-        Some(bucket) => outages(me, &memory, bucket, |id| table.with(|it| it.broker(id).is_some_and(|it| !it.fenced))),
+        Some(bucket) => {
+            let lives = |id| table.with(|it| it.broker(id).is_some_and(|it| !it.fenced));
+            let mut notes = outages(me, &memory, bucket, lives);
+            // The note on the outage has the same cause.
+            if !memory.status().is_bucket_away {
+                notes.extend(not_deleted(me, bucket, table.with(|it| it.config().parcel_times().sweep_interval)));
+            }
+            notes
+        }
         None => table.with(|table| not_configured(me, table)).into_iter().collect(),
     });
 }
@@ -59,7 +69,13 @@ fn outages(me: BrokerId, memory: &Memory, bucket: &Bucket, lives: impl Fn(Broker
     // A broker without `[parcels]` has a note of its own, and one that is down is a cause.
     let failing =
         status.absent_loaders.into_iter().filter(|(loader, answer)| *answer != Answer::Unable && lives(*loader));
-    let noted = failing.map(|(loader, _)| {
+    let noted = failing.map(|(loader, answer)| {
+        if answer == Answer::Full {
+            let remedy =
+                advice!(loader_gets_more_memory, "raise `limits.parcel_bytes` at broker {loader}, and restart it");
+            let what = format!("broker {loader} has no memory for the parcels of broker {me}, {cost}");
+            return note("parcels_loader_away", what, remedy);
+        }
         let remedy = advice!(
             parcels_get_their_bucket,
             "see the log of broker {loader}, and check that both brokers have the same `parcels.url`"
@@ -67,6 +83,22 @@ fn outages(me: BrokerId, memory: &Memory, bucket: &Bucket, lives: impl Fn(Broker
         note("parcels_loader_away", format!("broker {loader} does not load the parcels of broker {me}, {cost}"), remedy)
     });
     noted.collect()
+}
+
+fn not_deleted(me: BrokerId, bucket: &Bucket, sweep_interval: Duration) -> Option<BrokerNote> {
+    // The controller may try only once in each sweep.
+    let age_max = sweep_interval.saturating_add(LISTING_MAX);
+    let mut kinds = [("deletes", &bucket.failed_deletes), ("lists", &bucket.failed_lists)].into_iter();
+    let (requests, Streak { count, why, .. }) =
+        kinds.find_map(|(requests, failures)| Some((requests, failures.lasting(age_max, Instant::now())?)))?;
+    let what = format!(
+        "the last {count} {requests} of broker {me} have failed ({why}), so used parcels may stay in the bucket"
+    );
+    let remedy = advice!(
+        bucket_is_emptied_once_it_allows_that,
+        "let the keys of `[parcels]` list and delete; the controller then deletes what is left"
+    );
+    Some(note("parcels_not_deleted", what, remedy))
 }
 
 fn note(kind: &str, what: String, remedy: Advice) -> BrokerNote {

@@ -8,6 +8,7 @@
 
 mod broker_calls;
 mod bucket;
+mod failures;
 mod followers;
 mod health;
 mod loading;

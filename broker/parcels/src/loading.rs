@@ -46,7 +46,8 @@ impl Loads {
         let gets = join_all(loading.ranges().into_iter().map(|range| bucket.get(&name, range, deadline))).await;
         let sealed: Vec<_> = gets.into_iter().collect::<Option<_>>().ok_or(Answer::Failed)?;
         // Opening 8 MiB takes milliseconds, in which this thread would serve no connection.
-        let opened = tokio::task::spawn_blocking(move || loading.open(&sealed)).await.map_err(|_| Answer::Failed)??;
+        let opened = tokio::task::spawn_blocking(move || loading.open(&sealed)).await.map_err(|_| Answer::Failed)?;
+        let opened = opened.inspect_err(|_| bucket.note_damage(&name))?;
         self.memory.loaded.lock().keep(opened, Instant::now());
         Ok(())
     }

@@ -18,6 +18,8 @@ use crate::memory::Memory;
 
 /// Probes follow each other after this many deadlines, if that is sooner than their default.
 const DEADLINES_PER_PROBE: u32 = 5;
+/// Minimum time between two probes, which cost money.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Returns the settings of the sender and of the loader, by the broker's and the cluster's configuration.
 pub(crate) fn settings(node: &Node) -> Settings {
@@ -26,7 +28,7 @@ pub(crate) fn settings(node: &Node) -> Settings {
         gather: times.gather,
         deadline: times.deadline,
         memory_bytes: node.config.parcels.memory_bytes,
-        probe_interval: defaults.probe_interval.min(times.deadline * DEADLINES_PER_PROBE),
+        probe_interval: (times.deadline * DEADLINES_PER_PROBE).clamp(PROBE_INTERVAL_MIN, defaults.probe_interval),
         ..defaults
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of what a connection does while its batches wait for a parcel.
 
+use std::time::Duration;
+
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{ProduceRequest, ProduceResponse};
 use flowstone_test_support::until_within;
@@ -44,6 +46,8 @@ impl Stuck {
                 () = until_within(PATIENCE, "a request that hangs", async || !store.requests(kind).is_empty()) => break,
                 stored = next_offset(&mut client) => offset = stored + 1,
             }
+            // A broker gathers only after its first interval.
+            tokio::time::sleep(Duration::from_millis(100)).await;
             assert!(offset < 60, "the broker does not gather");
         }
         Self { racks, client, topic, offset }

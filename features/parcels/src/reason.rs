@@ -11,9 +11,9 @@ pub enum Reason {
     Quiet,
     /// The batch's parcel, or those before it, closed with too few bytes.
     TooSmall,
-    /// Half of the request's timeout ends before the parcel is loaded.
+    /// Half of the request's timeout ends before the parcel is loaded, or is likely to.
     ShortTimeout,
-    /// Three puts in a row have failed or were late, and three probes have not succeeded since.
+    /// Three puts in a row have failed or were late, and too few probes have succeeded since.
     BucketAway,
     /// A loader is no longer awaited.
     LoaderAway,
@@ -83,7 +83,7 @@ impl Reason {
             Self::LoadFailed => "a follower could not read a parcel",
             Self::Memory => "the leader or a follower has used up `limits.parcel_bytes`",
             Self::Withdrawn => "the leader was stopping, or the topic's setting changed",
-            Self::Exempt => "conditional appends and dead letters never wait for a parcel",
+            Self::Exempt => "conditional appends, dead letters and a mirror's copies never wait for a parcel",
         }
     }
 }

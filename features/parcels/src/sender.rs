@@ -107,8 +107,8 @@ pub struct Released {
 pub struct Status {
     /// Whether the broker has stopped gathering because puts fail or are late.
     pub is_bucket_away: bool,
-    /// The loaders that are not awaited, each with [`Answer::Failed`] or [`Answer::Unable`]. If gets fail and puts
-    /// do not, all loaders end up here.
+    /// The loaders that are not awaited, each with its last miss. If gets fail and puts do not, all loaders end up
+    /// here.
     pub absent_loaders: Vec<(BrokerId, Answer)>,
     /// Memory of the broker's own parcels and their batches.
     pub memory_bytes: usize,
@@ -290,8 +290,8 @@ impl Sender {
         if offer.loaders.iter().all(|loader| self.outages.is_absent(*loader)) {
             return Err(Reason::LoaderAway);
         }
-        let closes_at = open.map_or(now + self.settings.gather, Gathered::closes_at);
-        if offer.latest.is_some_and(|latest| latest <= closes_at) { Err(Reason::ShortTimeout) } else { Ok(()) }
+        let loaded_by = open.map_or(now + self.settings.gather, Gathered::closes_at) + self.settings.carrying();
+        if offer.latest.is_some_and(|latest| latest <= loaded_by) { Err(Reason::ShortTimeout) } else { Ok(()) }
     }
 
     /// Reserves memory for a batch. If there is too little, the places go that no link has asked for in time. Then the

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// Time in which a working bucket usually takes a parcel and gives it to its loaders.
+const CARRYING_MAX: Duration = Duration::from_millis(500);
+
 /// The settings of one broker. Operators set the first three. Only tests change the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -42,6 +45,12 @@ impl Settings {
     /// Returns the size from which a parcel with so many gets pays.
     pub(crate) fn price(&self, gets: usize) -> usize {
         self.put_bytes + gets * self.get_bytes
+    }
+
+    /// Returns how long a batch must be able to wait after its parcel has closed. With less time, it would often go
+    /// directly after the broker has paid for its parcel.
+    pub(crate) fn carrying(&self) -> Duration {
+        (self.deadline.saturating_sub(self.gather) / 2).min(CARRYING_MAX)
     }
 
     /// Returns the limit for own parcels, which is also the limit for loaded ones.

@@ -49,6 +49,30 @@ fn three_missed_parcels_stop_gathering_until_three_probes_in_a_row_succeed() {
 }
 
 #[test]
+fn each_quick_relapse_doubles_the_probes_that_end_an_outage() {
+    for (reason, first) in [(Reason::BucketAway, 3), (Reason::LoaderAway, 1)] {
+        let mut scene = Scene::busy(settings());
+        for (good_parcels, factor) in [(0, 1), (0, 2), (200, 4), (0, 8), (0, 16), (0, 16), (240, 1)] {
+            for _ in 0..good_parcels {
+                scene.begin_parcel(&[B]);
+                scene.deliver();
+            }
+            for _ in 0..3 {
+                scene.begin_parcel(&[B]);
+                scene.end_puts(reason == Reason::LoaderAway);
+                scene.refuse(B, Answer::Failed);
+            }
+            for _ in 0..first * factor {
+                scene.await_probe(&[B], reason);
+                scene.deliver();
+            }
+            assert_eq!(scene.sender.status().absent_loaders, []);
+            assert!(!scene.sender.status().is_bucket_away);
+        }
+    }
+}
+
+#[test]
 fn misses_that_are_not_in_a_row_change_nothing() {
     let mut scene = Scene::busy(settings());
     for _ in 0..3 {
@@ -109,15 +133,15 @@ fn loader_that_misses_three_parcels_is_left_out_until_it_loads_a_probe() {
 }
 
 #[test]
-fn loader_without_a_bucket_is_left_out_at_once_and_a_full_one_never() {
-    for (answer, times, absent) in [(Answer::Unable, 1, vec![(B, Answer::Unable)]), (Answer::Full, 5, vec![])] {
+fn loader_without_a_bucket_is_left_out_at_once_and_a_full_one_after_three_parcels() {
+    for (answer, times) in [(Answer::Unable, 1), (Answer::Full, 3)] {
         let mut scene = Scene::busy(settings());
         for _ in 0..times {
             scene.begin_parcel(&[B]);
             scene.end_puts(true);
             scene.refuse(B, answer);
         }
-        assert_eq!(scene.sender.status().absent_loaders, absent);
+        assert_eq!(scene.sender.status().absent_loaders, [(B, answer)]);
     }
 }
 

@@ -91,12 +91,12 @@ fn broker_that_stalls_past_the_deadline_puts_nothing() {
 fn short_timeout_releases_only_its_own_batch() {
     let mut scene = Scene::busy(settings());
     let batch = scene.batch(10);
-    let [hasty, impatient] = [250, 300].map(|millis| {
+    let [hasty, impatient] = [625, 650].map(|millis| {
         scene.offer_as(Offer { topic: TOPIC, batch: &batch, loaders: &[A], latest: Some(scene.now + ms(millis)) })
     });
     assert_eq!(hasty, Err(Reason::ShortTimeout));
     let (_, patient) = scene.begin_parcel(&[A]);
-    scene.pass(50);
+    scene.pass(400);
     assert_eq!(scene.released, [(impatient.expect("gathered"), Some(Reason::ShortTimeout))].into());
     scene.deliver();
     assert_eq!(scene.released[&patient], None);
