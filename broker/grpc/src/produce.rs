@@ -42,6 +42,7 @@ use tonic::body::Body;
 use super::produce_requests::ProduceRequests;
 use super::stream_guard::StreamGuard;
 use crate::bodies::respond;
+use crate::call_timeout::call_timeout;
 use crate::calls::{caller, unreadable};
 
 /// Maximum number of messages that a session handles before other tasks may run.
@@ -53,8 +54,13 @@ pub(crate) fn serve(node: Arc<Node>, request: http::Request<Body>) -> http::Resp
     let caller = caller(request.extensions());
     let user_agent = request.headers().get(http::header::USER_AGENT).and_then(|value| value.to_str().ok());
     let is_old_client = user_agent.is_some_and(knows_only_murmur2);
+    let timeout = call_timeout(request.headers());
     let requests = ProduceRequests::new(request.into_body(), node.config.limits.request_bytes);
-    respond(ProduceSession::new(node, caller, requests, held, is_old_client))
+    let mut session = ProduceSession::new(node, caller, requests, held, is_old_client);
+    if let Some(timeout) = timeout {
+        session.writer.set_timeout(timeout);
+    }
+    respond(session)
 }
 
 /// State of one `Produce` call: reads batches from the client, and returns a stream of answers.

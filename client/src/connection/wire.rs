@@ -17,6 +17,7 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flowstone_protocol::frames::{PREFIX_BYTES, fill_frame};
@@ -140,7 +141,35 @@ pub(crate) async fn open<S>(
 where
     S: Stream<Item = Outgoing> + Send + Unpin + 'static,
 {
-    let request = http::Request::post(path)
+    send(channel, http::Request::post(path), messages, message_bytes_max).await
+}
+
+/// Starts a `Produce` call like [`open`]. Tells the broker the `timeout` of each batch, which limits the wait for a parcel.
+pub(crate) async fn open_produce<S>(
+    channel: BrokerChannel,
+    timeout: Duration,
+    messages: S,
+    message_bytes_max: usize,
+) -> Result<Incoming, Status>
+where
+    S: Stream<Item = Outgoing> + Send + Unpin + 'static,
+{
+    // gRPC's format has at most eight digits. Its own header would limit the whole stream.
+    let timeout = format!("{}m", timeout.as_millis().min(99_999_999));
+    let request = http::Request::post("/flowstone.v1.Log/Produce").header("client-timeout", timeout);
+    send(channel, request, messages, message_bytes_max).await
+}
+
+async fn send<S>(
+    channel: BrokerChannel,
+    request: http::request::Builder,
+    messages: S,
+    message_bytes_max: usize,
+) -> Result<Incoming, Status>
+where
+    S: Stream<Item = Outgoing> + Send + Unpin + 'static,
+{
+    let request = request
         .version(http::Version::HTTP_2)
         .header(http::header::CONTENT_TYPE, "application/grpc")
         .header(http::header::TE, "trailers")

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use flowstone_coordination::metadata::commands::copy_target;
+use flowstone_parcels::Reason;
 use flowstone_protocol::batch::{CopyLimits, split_batches, split_copied, validate_copied};
 use flowstone_protocol::rewrite::with_narrow_zstd_window;
 use flowstone_protocol::{
@@ -119,6 +120,9 @@ async fn submit(
     if bytes > 0 {
         // Looks the counters up now, because the reply runs on the shard's thread, which must not wait for locks.
         node.counters(&partition);
+        if partition.config().uses_parcels {
+            node.count_direct(partition.tp.topic, Reason::Exempt.name(), bytes);
+        }
     }
     let tally = (bytes > 0).then(|| node.tally_writes(caller, &partition));
     let (node, replica, (sender, receiver)) = (Arc::clone(node), partition.replica.clone(), oneshot::channel());

@@ -107,7 +107,8 @@ async fn serve_link(core: &Arc<ProducerCore>, link: &Arc<Link>, answered: &mut b
     if settings.access.is_plain() {
         start_sending();
     }
-    let call = wire::open(channel, "/flowstone.v1.Log/Produce", outbound, settings.message_bytes_max).await;
+    let timeout = core.batching.delivery_timeout.saturating_sub(core.batching.linger);
+    let call = wire::open_produce(channel, timeout, outbound, settings.message_bytes_max).await;
     let mut answers = match call {
         Ok(answers) => answers,
         Err(status) => return Error::from_status(&address, status),
