@@ -24,6 +24,7 @@ use flowstone_random::Random;
 
 use self::plan::ParcelPlan;
 use self::state::Carrier;
+use crate::network::Weather;
 use crate::plan::{Fault, Plan};
 use crate::world::World;
 
@@ -76,7 +77,11 @@ impl World {
     /// Waits until parcels are at work, causes faults until one has hit a parcel, and lets the producers write on.
     pub(crate) fn play_parcels(&mut self, plan: ParcelPlan) {
         self.sweep_parcels(Sweep::new(self.plan.cluster()));
+        // Bad weather begins with the other faults. If it loses a tenth of the messages, an idempotent producer may
+        // store only 20 batches a minute. No parcel pays at that rate, and its repeated batches need no reference.
+        self.network.weather = Weather::CALM;
         self.expect_of_parcels("no reference is used", |world| world.counts.parcel_references > 0);
+        self.network.weather = self.plan.weather;
         if self.plan.faults.is_empty() {
             return self.run_for(self.plan.faulty_for);
         }

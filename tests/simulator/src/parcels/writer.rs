@@ -46,7 +46,7 @@ impl World {
         // Replicas that are behind or cut off count too, as they do for a leader that has not noticed it yet.
         let live = self.groups[group].places().map(|it| it.broker).filter(|it| self.brokers[*it].running.is_some());
         let loaders = loaders(rack(broker), live.map(|it| (broker_id(it), rack(it))));
-        let latest = self.random.one_in(10).then(|| now + self.random.millis(10, 200));
+        let latest = self.random.one_in(10).then(|| now + self.random.millis(10, 400));
         let it = self.parcels.carriers.get_mut(&broker).filter(|it| !it.is_direct)?;
         match it.sender.offer(Offer { topic: tp.topic, batch, loaders: &loaders, latest }, now) {
             Ok(ticket) => {

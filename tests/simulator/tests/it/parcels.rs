@@ -29,6 +29,14 @@ fn seeds_with_parcels_hold_and_have_every_kind_of_event() {
     panic!("{SEEDS_MAX} seeds never saw {:?}", counts.missing("parcel_"));
 }
 
+#[test]
+fn seeds_whose_network_stalls_the_producer_use_parcels_too() {
+    let _recording = panics::record();
+    for seed in [3750, 6597, 9817] {
+        assert_eq!(World::new(Plan::with_parcels(seed)).run().broken, None, "seed {seed}");
+    }
+}
+
 /// Returns a plan without faults, whose put costs as much as `put_bytes`.
 fn calm(put_bytes: usize) -> Plan {
     let settings = Settings { gather: Duration::from_millis(50), put_bytes, get_bytes: 0, ..Settings::default() };
