@@ -1,16 +1,17 @@
-//! Backups, moves, limits and upgrades, for a topic with parcels.
+//! Backups, moves, repairs, security and upgrades, for a topic with parcels.
 
 use flowstone_client::archive::RestoreCluster;
 use flowstone_client::security::{Acl, Operation, QuotaKind, Resource};
-use flowstone_client::{AlterTopic, Client, ErrorCode, Login, NewTopic, Secret};
+use flowstone_client::{AlterTopic, Client, ErrorCode, Login, NewTopic, Secret, StartAt};
 use flowstone_test_channels::lazy_channel;
 use flowstone_test_support::until_within;
 use flowstone_test_worlds::secured::{PASSWORD, login};
+use serde_json::Value;
 
 use crate::archive::support::{FaultyStore, TestArchive, backup, client, cluster_id, configure, enable};
 use crate::parcels::pump::{Pump, VALUE_BYTES, numbers};
 use crate::parcels::racks::{ALL, BUCKET, LONG, Racks, traffic};
-use crate::parcels::world::{PATIENCE, Topic, batch, soon, until};
+use crate::parcels::world::{PATIENCE, Topic, soon, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_without_the_section_restores_the_records_keeps_the_setting_and_says_so() {
@@ -62,32 +63,83 @@ async fn restarted_and_new_followers_catch_up_directly_and_then_load_parcels() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn permissions_and_quotas_apply_and_bytes_count_once() {
-    let racks = Racks::places().await.started().await;
-    let (load, forbidden) = (racks.topic("load", &[]).await, racks.topic("forbidden", &[]).await);
+async fn replica_of_a_lost_disk_is_rebuilt_directly_and_then_loads_parcels() {
+    let (mut racks, pump) = Racks::at_work().await;
+    // A load for a broker that has just stopped may wait for its deadline.
+    racks.set_deadline(LONG / 30).await;
+    pump.goes_on().await;
+    racks.world.stop(3).await;
+    let lost = (pump.stored() * VALUE_BYTES) as u64;
+    racks.world.wipe(3);
+    racks.world.start(3).await;
+    racks.set_deadline(LONG).await;
+    until_within(PATIENCE, "references", async || racks.metric(3, "parcel_used_bytes_total").await > 0).await;
+    pump.finish(&racks.world, &ALL).await;
+    let counted = traffic(&racks.client().await, "load").await;
+    assert!(counted.moves.other_rack_bytes >= lost, "{lost} bytes were lost: {counted:?}");
+}
+
+/// Enforces permissions. Returns an administrator's client, and the token of `ann`, who may only write to `load`.
+async fn secure(racks: &Racks) -> (Client, String) {
     let (security, password) = (racks.client().await.security(), Secret::new(PASSWORD));
     for user in ["root", "ann"] {
         security.create_user(user, &password).await.expect("created");
     }
     security.grant_role("admin", "root").await.expect("granted");
     security.add_acls([Acl::allow("ann", Operation::Write, Resource::topic("load"))]).await.expect("added");
-    // A parcel still pays at this rate, which is below that of the pump.
-    security.set_quotas("ann", [(QuotaKind::BytesIn, 1_900_000)]).await.expect("set");
     configure(&racks.world, &[("security.access", "enforce")]).await;
     let address = racks.world.running[&1].client_addr;
     let root = Client::builder(address.to_string()).login(Login::password("root", password)).request_timeout(PATIENCE);
     let root = root.connect().await.expect("logged in");
-    let token = login(lazy_channel(address), "ann", PASSWORD).await.expect("logged in");
+    (root, login(lazy_channel(address), "ann", PASSWORD).await.expect("logged in"))
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn quotas_apply_and_bytes_count_once() {
+    let racks = Racks::places().await.started().await;
+    let load = racks.topic("load", &[]).await;
+    let (root, token) = secure(&racks).await;
+    // A parcel still pays at this rate, which is below that of the pump.
+    root.security().set_quotas("ann", [(QuotaKind::BytesIn, 1_900_000)]).await.expect("set");
     let pump = Pump::start(&racks.world, load, Some(&token));
     until_within(PATIENCE, "a parcel", async || traffic(&root, "load").await.parcel_bytes > 0).await;
-    racks.world.client(1).produce(&forbidden, 0, batch(&["anonymous"])).await.expect_err("refused");
     root.security().set_quotas("ann", [(QuotaKind::BytesIn, 500_000)]).await.expect("set");
     until_within(PATIENCE, "a pause", async || pump.was_throttled()).await;
     let values = (pump.stop().await * VALUE_BYTES) as u64;
     let counted = traffic(&root, "load").await.producers.unknown_rack_bytes;
     assert!((values..values + values / 100).contains(&counted), "{counted} for {values}");
-    assert_eq!(traffic(&root, "forbidden").await.parcel_bytes, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn denial_waits_for_no_parcel_and_is_audited_as_is_the_setting() {
+    let racks = Racks::places().await.started().await;
+    let (load, forbidden) = (racks.topic("load", &[]).await, racks.topic("forbidden", &[]).await);
+    racks.set_replication("load", "direct").await;
+    let (root, token) = secure(&racks).await;
+    root.admin().alter_topic(AlterTopic::new("load").set(BUCKET.0, BUCKET.1)).await.expect("changed");
+    let pump = Pump::start(&racks.world, load, Some(&token));
+    until_within(PATIENCE, "a parcel", async || traffic(&root, "load").await.parcel_bytes > 0).await;
+
+    racks.hang(1, "put").await;
+    let denied = Pump::start(&racks.world, forbidden, Some(&token));
+    until_within(PATIENCE, "a refusal", async || denied.was_refused()).await;
+    let reader = async || root.consumer().topic("__audit").start_at(StartAt::Earliest).build().await;
+    let mut audit = until("the audit log", async || reader().await.map_err(|error| error.to_string())).await;
+    let (mut has_change, mut has_denial) = (false, false);
+    while !(has_change && has_denial) {
+        let record = soon("an event", audit.next_record()).await.expect("more").expect("read");
+        let event: Value = serde_json::from_str(&record.value_text()).expect("JSON");
+        let field = |key: &str| event[key].as_str().unwrap_or_default();
+        match ["principal", "operation", "resource", "result"].map(field) {
+            ["User:root", "AlterConfigs", "topic load", "allowed"] => has_change |= field("detail").contains(BUCKET.0),
+            ["User:ann", "Write", "topic forbidden", "denied"] => has_denial = true,
+            _ => {}
+        }
+    }
+    let direct = traffic(&root, "load").await.direct;
+    assert!(direct.iter().all(|it| it.reason != "deadline"), "the denial has waited for a parcel: {direct:?}");
+    racks.stores[&1].heal();
+    pump.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

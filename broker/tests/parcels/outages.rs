@@ -33,13 +33,12 @@ async fn quiet_topic_sends_no_request_and_busy_one_leaves_no_file() {
     assert!(racks.direct("quiet").await > 0 && racks.stores.values().all(|store| store.requests("").is_empty()));
 
     let pump = racks.pump().await;
-    until_within(PATIENCE, "ten parcels", async || racks.stores[&3].requests(" get").len() >= 10).await;
+    until_within(PATIENCE, "many parcels", async || racks.carried("load").await >= 40 * VALUE_BYTES as u64).await;
     let values = (pump.finish(&racks.world, &ALL).await * VALUE_BYTES) as u64;
     // Each follower has got each batch in one way or the other. Raft may have sent some again.
     let counted = traffic(&racks.client().await, "load").await;
     let direct: u64 = counted.direct.iter().map(|direct| direct.bytes).sum();
     assert!(counted.parcel_bytes + counted.replication.other_rack_bytes >= 2 * values, "{counted:?}");
-    assert!(counted.parcel_bytes >= 20 * VALUE_BYTES as u64, "{counted:?}");
     assert!(counted.parcel_bytes + 2 * direct <= 2 * counted.producers.unknown_rack_bytes, "{counted:?}");
     until_within(PATIENCE, "an empty bucket", async || racks.files().is_empty()).await;
     for (id, kind) in [(1, "own"), (2, "loaded"), (3, "loaded")] {
@@ -129,10 +128,11 @@ async fn parcel_is_unreadable_and_may_be_changed_cut_or_deleted() {
     let (racks, pump) = Racks::at_work().await;
     let damages: [Damage; 3] = [
         |mut bytes| {
-            bytes[100] ^= 1;
+            // One bit of each value, since the loaders may have different sections.
+            bytes.iter_mut().skip(100).step_by(VALUE_BYTES).for_each(|byte| *byte ^= 1);
             Some(bytes)
         },
-        |bytes| Some(bytes[..bytes.len() / 2].to_vec()),
+        |bytes| Some(bytes[..VALUE_BYTES / 2].to_vec()),
         |_| None,
     ];
     for damage in damages {

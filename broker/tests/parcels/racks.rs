@@ -79,6 +79,10 @@ impl Racks {
         let topic = create(&self.world, name, 1, &[&[BUCKET], settings].concat()).await.expect("created");
         self.world.hand_over(name, 0, 1).await;
         self.world.healthy().await;
+        // A producer with `acks=0` would lose the batches that it sends to the previous leader.
+        for id in ALL {
+            until_within(PATIENCE, "the new leader", async || self.world.leader(id, name, 0).await == 1).await;
+        }
         topic
     }
 

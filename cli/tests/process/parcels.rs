@@ -1,4 +1,4 @@
-//! Mirrors and tables of a topic with parcels. The program `broker` tests the other features with such a topic.
+//! Mirrors, tables and the export of a topic with parcels. The program `broker` tests the other features with such a topic.
 
 use crate::dev_cluster::DevCluster;
 use crate::running::{Running, flowstone};
@@ -22,7 +22,7 @@ fn write_parcels(cluster: &DevCluster) -> usize {
         let load = ["--topic", "clicks", "--size", "200000", "--records", &records, "--rate", "12"];
         cluster.run(&[&["bench", "produce"], &load[..]].concat()).ok();
         written += RECORDS;
-        traffic(cluster)["parcel_bytes"] != 0
+        traffic(cluster)["parcel_bytes"].as_u64() > Some(0)
     });
     written
 }
@@ -48,9 +48,23 @@ fn table_and_mirror_get_all_records_and_the_mirror_uses_parcels_after_its_promot
     let records = |cluster: &DevCluster| cluster.run(&["consume", "clicks", "-e", "-f", "%o %v"]).ok();
     assert!(records(&standby) == records(&source), "the mirror differs");
     let copied = traffic(&standby);
-    assert!(copied["parcel_bytes"] == 0 && copied["replication"]["other_rack_bytes"] != 0, "{copied}");
+    assert!(copied["parcel_bytes"] == 0 && copied["replication"]["other_rack_bytes"].as_u64() > Some(0), "{copied}");
 
     source.run(&["topic", "freeze", "clicks"]).ok();
     flowstone(&["mirror", "promote", &file]).ok();
     write_parcels(&standby);
+}
+
+#[test]
+fn exported_file_has_the_setting_and_applying_it_turns_parcels_on() {
+    let cluster = DevCluster::with_flags(3, None, &["--parcels"]);
+    let export = || cluster.run(&["export", "--only", "topics"]).text();
+    cluster.run(&["topic", "create", "clicks", "-p", "1", "-c", BUCKET]).ok();
+    let exported = until("the topic", || Some(export()).filter(|file| file.contains("\"bucket\"")));
+    cluster.run(&["topic", "alter", "clicks", "-c", "flowstone.replication=direct"]).ok();
+    until("an `apply` that finds the difference", || {
+        !cluster.feed(&["apply", "-f", "-"], exported.as_bytes()).text().is_empty()
+    });
+    write_parcels(&cluster);
+    assert_eq!(export(), exported);
 }

@@ -37,6 +37,8 @@ impl Racks {
                 .set(&format!("cluster.seeds={}", peers.join(",")))
                 .set(&format!("parcels.url={}", bucket.display()))
                 .set("group.initial_delay=0s")
+                // The tests look the leader up once.
+                .set("cluster.preferred_leaders=false")
         };
         let starting = [1, 2, 3].map(setup).map(|setup| std::thread::spawn(move || setup.start()));
         let racks = Self { brokers: starting.map(|broker| broker.join().expect("started")).into(), kafka, folder };
