@@ -19,10 +19,10 @@ mod writer;
 
 use std::time::Duration;
 
-use flowstone_parcels::Sweep;
+use flowstone_parcels::{Answer, Status, Sweep};
 use flowstone_random::Random;
 
-use self::plan::ParcelPlan;
+use self::plan::{ParcelPlan, SCARCE_MEMORY};
 use self::state::Carrier;
 use crate::network::Weather;
 use crate::plan::{Fault, Plan};
@@ -104,10 +104,12 @@ impl World {
             self.expect_of_parcels("no writes without the bucket", |world| world.counts.acknowledged >= wanted);
             self.counts.parcel_ends_without_bucket += 1;
         } else {
+            // Scarce memory is no fault that ends. A loader may then be left out again and again.
+            let is_excused = |answer| answer == Answer::Full && plan.settings.memory_bytes == SCARCE_MEMORY;
+            let is_well = |it: Status| !it.is_bucket_away && it.absent_loaders.iter().all(|(_, why)| is_excused(*why));
             self.expect_of_parcels("parcels do not return with the bucket", |world| {
-                let mut states = world.parcels.carriers.values().map(|it| it.sender.status());
                 world.counts.parcel_references > before.parcel_references
-                    && states.all(|it| !it.is_bucket_away && it.absent_loaders.is_empty())
+                    && world.parcels.carriers.values().all(|it| is_well(it.sender.status()))
             });
             self.counts.parcel_ends_with_bucket += 1;
         }

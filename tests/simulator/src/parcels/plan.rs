@@ -5,6 +5,9 @@ use std::time::Duration;
 use flowstone_parcels::Settings;
 use flowstone_random::Random;
 
+/// A memory for parcels that the load of a run can use up.
+pub(crate) const SCARCE_MEMORY: usize = 8 << 10;
+
 /// Settings of a run whose main topic has `flowstone.replication=bucket`.
 #[derive(Debug, Clone, Copy)]
 pub struct ParcelPlan {
@@ -23,7 +26,7 @@ impl ParcelPlan {
         let settings = Settings {
             gather: Duration::from_millis(random.one_of(&[20, 60])),
             deadline: Duration::from_millis(random.one_of(&[250, 400])),
-            memory_bytes: random.one_of(&[8 << 10, 1 << 20, 1 << 20]),
+            memory_bytes: random.one_of(&[SCARCE_MEMORY, 1 << 20, 1 << 20]),
             parcel_bytes_max: random.one_of(&[1 << 10, 64 << 10]),
             put_bytes: random.one_of(&[40, 40, 200]),
             get_bytes: 10,
