@@ -5,7 +5,7 @@ pub use flowstone_broker_config::{
     GroupConfig, HistoryConfig, HttpConfig, KEYS, KafkaAddress, KafkaConfig, Key, KeyIndexConfig, LimitSource,
     LimitsConfig, ListenerLimits, LocalSocket, LogConfig, LogFormat, Machine, Network, NodeConfig, OidcConfig, Origin,
     ParcelsConfig, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TlsMode, TransactionConfig, UpgradeConfig,
-    WebAddress, data_dir_warning, expand_home, resolve_data_dir, thread_count,
+    WebAddress, data_dir_warning, expand_home, resolve_data_dir,
 };
 
 /// Returns the resources that a broker with `config` would find if this process started it. See [`Config::fit_to`].

@@ -132,7 +132,7 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
 /// Creates the Tokio runtime for a broker's network I/O. If `threads` is 0, it gets half of the cores; the threads
 /// that run the partitions get the rest.
 fn serving(threads: usize) -> Outcome<tokio::runtime::Runtime> {
-    let runtime = build(flowstone_broker::config::thread_count(threads))?;
+    let runtime = build(if threads == 0 { (cores() / 2).max(1) } else { threads })?;
     runtime.spawn(memory::return_unused());
     Ok(runtime)
 }

@@ -37,7 +37,7 @@ pub use self::clock::now;
 pub use self::connections::{ConnectionLimit, ConnectionLimits, LimitSource, ListenerLimits};
 pub use self::http::{HttpConfig, Network, WebAddress};
 pub use self::keys::{KEYS, Key};
-pub use self::machine::{Machine, thread_count};
+pub use self::machine::Machine;
 pub use self::origin::{ConfigError, Explained, Origin};
 pub use self::parcels::ParcelsConfig;
 pub use self::paths::{data_dir_warning, expand_home, resolve_data_dir};

@@ -1,4 +1,4 @@
-//! Describes the machine that the limits on connections and the numbers of threads follow.
+//! Describes the machine that the limits on connections follow.
 
 /// The resources that a broker's process may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,14 +19,5 @@ impl Machine {
     /// Returns how many times `bytes` fit into the memory; 0 if the memory is unknown.
     pub(super) fn memory_in(self, bytes: u64) -> usize {
         self.memory_bytes.map_or(0, |memory| usize::try_from(memory / bytes).unwrap_or(usize::MAX))
-    }
-}
-
-/// Returns the number of threads for a value of `node.socket_threads` or `storage.shards`. With 0, each of the two gets
-/// half of the cores.
-pub fn thread_count(configured: usize) -> usize {
-    match configured {
-        0 => (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(1),
-        threads => threads,
     }
 }

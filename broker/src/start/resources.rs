@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use flowstone_broker_config::{Config, ConfigError, thread_count};
+use flowstone_broker_config::{Config, ConfigError};
 use flowstone_broker_node::clock::ClusterClock;
 use flowstone_broker_node::cluster::soft_state_file::SoftStateFile;
 use flowstone_broker_node::partitions::calls;
@@ -89,7 +89,11 @@ fn journal_location(config: &Config) -> Result<JournalLocation, StartError> {
 
 /// Returns the number of shard threads.
 pub(super) fn shard_count(config: &Config) -> usize {
-    thread_count(config.storage.shards)
+    match config.storage.shards {
+        // The other half of the cores is for network connections.
+        0 => (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(1),
+        shards => shards,
+    }
 }
 
 pub(super) async fn start_shards(

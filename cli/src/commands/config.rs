@@ -7,7 +7,7 @@ use crate::output::stdio::say;
 use crate::output::{self, Format, List, Row};
 use clap::{Args, Subcommand};
 use flowstone_broker::Broker;
-use flowstone_broker::config::{Config, ConnectionLimit, KEYS, Origin, this_machine, thread_count};
+use flowstone_broker::config::{Config, ConnectionLimit, KEYS, Origin, this_machine};
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -52,7 +52,7 @@ struct Explained {
     value: String,
     /// Where the value came from: `default`, `file PATH`, `env NAME` or `--set`.
     origin: String,
-    /// What a broker uses in place of `value` if it is started here, with this command's cores, memory and open files.
+    /// What a broker uses in place of `value` if it is started here, with this command's memory and open files.
     #[serde(skip_serializing_if = "Option::is_none")]
     effective: Option<Effective>,
 }
@@ -69,7 +69,6 @@ struct Effective {
 impl Effective {
     /// Returns the number that a broker uses for the key of `row`; `None` if it uses the configured value.
     fn of(config: &Config, row: &flowstone_broker::Explained) -> Option<Self> {
-        let number = |value: usize, source: String| Self { value, source, shown: value.to_string() };
         let window = |used: u32, configured: u32, source: &str| {
             let shown = output::bytes(used.into());
             (used != configured).then(|| Self { value: used as usize, source: source.to_owned(), shown })
@@ -84,13 +83,10 @@ impl Effective {
                 let source = if is_default { "from `limits.stream_window_bytes`" } else { "the minimum" };
                 window(windows.connection, limits.connection_window_bytes, source)
             }
-            ("node.socket_threads" | "storage.shards", "0") => {
-                Some(number(thread_count(0), "from the number of cores".to_owned()))
-            }
             (key, "auto") => {
                 let limits = config.connection_limits().keys();
                 let ConnectionLimit { value, source, .. } = limits.iter().find(|limit| limit.key == key)?;
-                Some(number(*value, source.to_string()))
+                Some(Self { value: *value, source: source.to_string(), shown: value.to_string() })
             }
             _ => None,
         }

@@ -358,14 +358,12 @@ fn explain_shows_what_auto_means_here() {
 }
 
 #[test]
-fn explain_shows_the_windows_and_threads_in_effect() {
+fn explain_shows_the_windows_in_effect() {
     let (stream, connection) = ("limits.stream_window_bytes", "limits.connection_window_bytes");
-    let half_of_cores = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1) as u64);
     for (set, wanted) in [
         ("node.id=1", [(stream, None), (connection, Some(16 << 20))]),
         ("limits.stream_window_bytes=1MiB", [(stream, None), (connection, None)]),
         ("limits.connection_window_bytes=8MiB", [(stream, Some(2 << 20)), (connection, None)]),
-        ("storage.shards=3", [("storage.shards", None), ("node.socket_threads", Some(half_of_cores))]),
     ] {
         let rows = crate::running::flowstone(&["config", "explain", "--set", set, "-o", "json"]).json();
         for (key, value) in wanted {
