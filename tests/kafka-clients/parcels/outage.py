@@ -28,7 +28,9 @@ def outage(context: Context) -> str:
     loads = {client: KafkaLoad(zones, client, client, MEGABYTES, seconds) for client in (JAVA, LIBRDKAFKA)}
     rust = RustLoad(zones, "produce", RUST, MEGABYTES, seconds)
     time.sleep(BEFORE)
-    expect(distance.count("get", 206) >= BEFORE, f"few parcels were loaded before the outage: {distance.requests}")
+    for client in (JAVA, LIBRDKAFKA, RUST):
+        row = zones.traffic(client)
+        expect(row["parcel_bytes"] > MEGABYTES * 1e6 * BEFORE / 2, f"{client} hardly used parcels before the outage: {row}")
 
     with distance.away():
         began = time.time()

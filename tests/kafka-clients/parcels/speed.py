@@ -16,6 +16,7 @@ MEGABYTES = float(os.environ.get("PARCELS_MEGABYTES", "10"))
 SECONDS = float(os.environ.get("PARCELS_SECONDS", "30"))
 QUIET_MEGABYTES = 0.1
 BETWEEN_BROKERS_MAX = 0.1
+SHORTER_GATHERS_MS = (200, 150)
 
 
 @check("parcels/busy", default=False)
@@ -35,6 +36,24 @@ def busy(context: Context) -> str:
             shares.append(it.between_brokers)
     expect(min(shares[::2]) >= 2, f"the sockets did not count two copies of direct records\n{markdown(rows)}")
     expect(max(shares[1::2]) < BETWEEN_BROKERS_MAX, f"too many bytes went between brokers\n{markdown(rows)}")
+    return markdown(rows)
+
+
+@check("parcels/gather", default=False)
+def gather(context: Context) -> str:
+    """A shorter gathering lowers the latency, and takes more requests."""
+    zones = Zones(context)
+    rows = [["gather", "between brokers", "write p50", "write p99", "to the consumer p99", "puts a second"]]
+    shares = []
+    for milliseconds in SHORTER_GATHERS_MS:
+        zones.set_gather(milliseconds)
+        for client in CLIENTS:
+            it = run(zones, client, "bucket", MEGABYTES, SECONDS)
+            times = [f"{time:.0f} ms" for time in (it.write.p50, it.write.p99, it.read.p99)]
+            puts = it.per_second().get("put", 0)
+            rows.append([f"{milliseconds} ms, {client}", f"{it.between_brokers:.3f}", *times, f"{puts:.1f}"])
+            shares.append(it.between_brokers)
+    expect(max(shares) < BETWEEN_BROKERS_MAX, f"too many bytes went between brokers\n{markdown(rows)}")
     return markdown(rows)
 
 

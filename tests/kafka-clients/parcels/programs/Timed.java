@@ -15,8 +15,8 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 /**
  * Writes records at a steady rate to all partitions in turn, and reads them in one rack.
  *
- * <p>The arguments are BOOTSTRAP TOPIC RACK RECORDS RATE SIZE. At the end it prints `write SENT TOOK` and `read SENT TOOK`
- * for each record, in microseconds, and `all done` on stderr. It stays connected until its input ends.
+ * <p>The arguments are BOOTSTRAP TOPIC RACK RECORDS RATE SIZE LINGER_MS. At the end it prints `write SENT TOOK` and
+ * `read SENT TOOK` for each record, in microseconds, and `all done` on stderr. It stays connected until its input ends.
  */
 public class Timed {
     public static void main(String[] arguments) throws Exception {
@@ -24,7 +24,7 @@ public class Timed {
         String bootstrap = arguments[0], topic = arguments[1];
         int records = Integer.parseInt(arguments[3]), rate = Integer.parseInt(arguments[4]);
         // Five requests are under way at most, and each waits for a parcel. So they must be large, and evenly spaced.
-        Map<String, Object> writing = Map.of("bootstrap.servers", bootstrap, "batch.size", 1_000_000, "linger.ms", 100,
+        Map<String, Object> writing = Map.of("bootstrap.servers", bootstrap, "batch.size", 1_000_000, "linger.ms", arguments[6],
             "buffer.memory", 256 << 20);
         var producer = new KafkaProducer<>(writing, new ByteArraySerializer(), new ByteArraySerializer());
         Map<String, Object> reading = Map.of("bootstrap.servers", bootstrap, "client.rack", arguments[2],

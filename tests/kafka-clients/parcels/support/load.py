@@ -16,6 +16,8 @@ JAVA, LIBRDKAFKA, RUST = CLIENTS = ("Java", "librdkafka", "Rust")
 VALUE_BYTES = 1000
 # The times of Kafka's clients leave out their first seconds, in which they connect and Java compiles its code.
 WARM_UP = 4
+# Java's linger spreads its requests over the longest wait: the gathering, and what follows it.
+BUCKET_AND_REPLICATION_MS, REQUESTS_UNDER_WAY = 250, 5
 
 
 @dataclass(frozen=True)
@@ -39,11 +41,12 @@ class KafkaLoad:
     def __init__(self, zones: Zones, client: str, topic: str, megabytes: float, seconds: float) -> None:
         rate = round(megabytes * 1e6 / VALUE_BYTES)
         self.records, self._seconds = round(rate * seconds), seconds
+        arguments = [zones.cluster.bootstrap, topic, RACKS[0], self.records, rate, VALUE_BYTES]
         if client == JAVA:
             program = clients.java(clients.KAFKA, PROGRAMS / "Timed.java")
+            arguments.append((zones.gather_ms + BUCKET_AND_REPLICATION_MS) // REQUESTS_UNDER_WAY)
         else:
             program = clients.python(clients.CONFLUENT_KAFKA, PROGRAMS / "timed.py")
-        arguments = [zones.cluster.bootstrap, topic, RACKS[0], self.records, rate, VALUE_BYTES]
         self._process = zones.context.start([*program, *arguments], name=client)
         # For `write` and `read`: when each record was sent, in seconds since 1970, and the milliseconds that it took.
         self._times: dict[str, list[tuple[float, float]]] = {"write": [], "read": []}

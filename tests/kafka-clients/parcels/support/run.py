@@ -37,7 +37,7 @@ class Run:
 
 
 def run(zones: Zones, client: str, replication: str, megabytes: float, seconds: float) -> Run:
-    topic, brokers = f"{client}-{replication}-{megabytes}", zones.cluster.brokers
+    topic, brokers = f"{client}-{replication}-{megabytes}-{zones.gather_ms}", zones.cluster.brokers
     zones.create_topic(topic, PARTITIONS, replication)
     first = len(zones.distance.requests)
     links = Meter(zones.context, [broker.peer for broker in brokers])
@@ -54,8 +54,7 @@ def run(zones: Zones, client: str, replication: str, megabytes: float, seconds: 
         of_clients = far.read() / produced
         load.close()
     between_brokers, requests = links.read() / produced, zones.distance.requests[first:]
-    [traffic] = (row for row in zones.cluster.json("cluster", "traffic")["topics"] if row["topic"] == topic)
-    direct = {row["reason"]: row["bytes"] / produced for row in traffic["direct"]}
+    direct = {row["reason"]: row["bytes"] / produced for row in zones.traffic(topic)["direct"]}
     zones.delete_topic(topic)
     return Run(write, read, between_brokers, of_clients, requests, seconds, direct)
 
