@@ -50,4 +50,14 @@ mod tests {
             assert_eq!(call_timeout(&headers), millis.map(Duration::from_millis), "{of_call}, {of_request}");
         }
     }
+
+    #[test]
+    fn every_short_text_is_refused_or_is_a_number_with_a_unit() {
+        const SIGNS: [&str; 9] = ["", "0", "9999", "+", "-", " ", "é", "H", "n"];
+        for number in 0..SIGNS.len().pow(4) {
+            let text: String = (0..4).map(|place| SIGNS[number / SIGNS.len().pow(place) % SIGNS.len()]).collect();
+            let digits = text.strip_suffix(['H', 'n']).filter(|digits| digits.len() <= DIGITS_MAX);
+            assert_eq!(parse(&text).is_some(), digits.is_some_and(|digits| digits.parse::<u32>().is_ok()), "{text}");
+        }
+    }
 }
