@@ -2,7 +2,7 @@
 
 use crate::command_line::args::Common;
 use crate::connect::connect;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::output::stdio::say;
 use crate::output::usage::{chosen, warn_of_doubts};
 use crate::output::{self, Shown, aligned, bytes, numbers, pairs, status};
@@ -14,6 +14,8 @@ use std::time::Duration;
 
 const HEADINGS: [&str; 6] = ["TOPIC", "CAUSE", "OTHER-RACK", "UNKNOWN-RACK", "SAME-RACK", "IN-PARCELS"];
 const CAUSES: [&str; 4] = ["replication", "moves", "readers", "producers"];
+/// The brokers refuse a longer window, but they would be asked only after the wait.
+const WAIT_MAX: Duration = Duration::from_secs(90 * 24 * 3600);
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -33,6 +35,9 @@ pub(crate) struct TrafficArgs {
 }
 
 pub(super) async fn run(args: &TrafficArgs, common: &Common) -> Outcome {
+    if args.duration.is_some_and(|duration| duration > WAIT_MAX) {
+        return Err(Failure::usage("`--for` can be 90 days at most"));
+    }
     let admin = connect(common).await?.admin();
     let traffic = match args.duration {
         Some(duration) => status::during("measuring", admin.measure_rack_traffic(duration)).await?,

@@ -210,6 +210,9 @@ impl<'a> Plan<'a> {
 
     /// Says what would be deleted, changed and left out.
     async fn tell(&self, file: &MirrorFile, client: &Client, common: &Common) {
+        for warning in self.topics.iter().filter_map(|(topic, _)| topic.findings.history_warning()) {
+            say(format_args!("warning: {warning}"));
+        }
         for topic in self.dropped() {
             let name = topic.reversal.name();
             let ends = topic.findings.ends().join("; ");

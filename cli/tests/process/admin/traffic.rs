@@ -46,6 +46,7 @@ fn traffic_shows_causes_and_reasons_and_names_a_silent_broker() {
         assert!(lines.iter().any(|line| line.starts_with(begin)), "{begin}: {table}");
     }
     run("cluster traffic --since 91d").fails(1, &["90 days"]);
+    run("cluster traffic --for 91d").fails(2, &["90 days"]);
     run("cluster traffic --since 1h --for 1s").fails(2, &["--for"]);
 
     cluster.signal(3, Signal::KILL);

@@ -71,13 +71,15 @@ pub(super) async fn examine(logs: &mut Logs<'_>, expected: &Expectations<'_>) ->
     let has_holes = losses.source().iter().any(|hole| overlap(&hole.offsets(), &logs.own));
     let begins_earlier = !logs.own.is_empty() && logs.own.start < logs.promoted.start;
     let has_earlier_records = has_holes || (begins_earlier && !expected.follows_log_start);
+    let trimmed_to = (begins_earlier && expected.follows_log_start).then_some(logs.promoted.start);
 
     if begins_earlier && logs.own.end <= logs.promoted.start {
         let why = format!(
             "its partition {partition} ends at offset {} and the promoted one begins at {}, so they cannot be compared",
             logs.own.end, logs.promoted.start
         );
-        return Ok(Standing { partition, parting: Some(Parting { why, end: End::Unknown }), has_earlier_records });
+        let parting = Some(Parting { why, end: End::Unknown });
+        return Ok(Standing { partition, parting, has_earlier_records, trimmed_to });
     }
 
     let last_shared = last_shared_record(logs).await?;
@@ -85,7 +87,7 @@ pub(super) async fn examine(logs: &mut Logs<'_>, expected: &Expectations<'_>) ->
         Some(difference) => Some(Parting { end: end_of(logs, last_shared, difference.at).await?, why: difference.why }),
         None => None,
     };
-    Ok(Standing { partition, parting, has_earlier_records })
+    Ok(Standing { partition, parting, has_earlier_records, trimmed_to })
 }
 
 /// Returns the standing of a partition that the promoted topic does not have.
@@ -100,7 +102,7 @@ pub(super) async fn of_extra_partition(
 
     let parting =
         Parting { why: format!("the promoted topic has no partition {partition}"), end: end_with(from, records) };
-    Ok(Standing { partition, parting: Some(parting), has_earlier_records: false })
+    Ok(Standing { partition, parting: Some(parting), has_earlier_records: false, trimmed_to: None })
 }
 
 fn losses_of(logs: &Logs<'_>, settings: &[Setting]) -> Losses {

@@ -41,6 +41,8 @@ pub(super) struct Standing {
     pub(super) parting: Option<Parting>,
     /// Whether it may have earlier records which a mirror would keep, and which a new copy would lack.
     pub(super) has_earlier_records: bool,
+    /// The promoted partition's log start, if the copier will delete the earlier records up to there.
+    pub(super) trimmed_to: Option<Offset>,
 }
 
 /// Why the promoted partition does not continue the former source's.
@@ -120,6 +122,23 @@ impl Findings {
             warnings.push(format!("it is unknown whether the promoted topic {topic} has missed erasures: {why}"));
         }
         warnings
+    }
+
+    /// Warns that the topic will lose the part of its history that the promoted one lacks, if there is such a part.
+    pub fn history_warning(&self) -> Option<String> {
+        let mut trimmed =
+            self.partitions.iter().filter_map(|standing| Some((standing.partition, standing.trimmed_to?)));
+        let (partition, start) = trimmed.next()?;
+        let others = match trimmed.count() {
+            0 => String::new(),
+            count => format!(", and those of {count} further partition(s)"),
+        };
+        Some(format!(
+            "topic {} begins earlier at `to` than at `from`, and will lose the older records: those of partition \
+             {partition} below offset {start}{others}; to keep them, first add a retention to the file, such as \
+             `topic = {{ \"retention.ms\" = \"365d\" }}`",
+            self.topic
+        ))
     }
 
     /// Says for each partition what [`Method::Drop`] takes from its end.
@@ -204,7 +223,7 @@ mod tests {
         let mut findings = Findings::of_frozen("t", false);
         for (partition, end) in (0..).zip(ends) {
             let parting = end.map(|end| Parting { why: "they differ".to_owned(), end });
-            findings.partitions.push(Standing { partition, parting, has_earlier_records: false });
+            findings.partitions.push(Standing { partition, parting, has_earlier_records: false, trimmed_to: None });
         }
         findings
     }

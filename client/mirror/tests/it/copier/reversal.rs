@@ -119,6 +119,28 @@ async fn end_inside_a_batch_of_the_promoted_topic_is_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn longer_history_is_warned_of_unless_the_mirror_keeps_it() {
+    let (first, second) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
+    let old = client(&first).await;
+    old.admin().create_topic(NewTopic::new("t")).await.unwrap();
+    for value in ["a", "b", "c"] {
+        send(&old, "t", 0, &[value]).await.unwrap();
+    }
+    old.mirrors().freeze(&["t".to_owned()], false).await.unwrap();
+    promote(&first, &second).await;
+    let warning_with = async |settings: &str| {
+        let found = reversals(&file(&second, &first, settings), &old).await.unwrap();
+        found[0].examine(&old).await.unwrap().history_warning()
+    };
+    assert_eq!(warning_with("").await, None);
+
+    client(&second).await.admin().trim("t", 0, 2).await.unwrap();
+    let warning = warning_with("").await.expect("two records would be lost");
+    assert!(warning.contains("partition 0 below offset 2"), "{warning}");
+    assert_eq!(warning_with(r#"topic = { "retention.ms" = "365d" }"#).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn missed_erasures_are_repeated_once_and_spare_a_key_that_is_in_use_again() {
     let (first, second) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let old = client(&first).await;
