@@ -46,6 +46,13 @@ async fn no_key_is_absent_and_no_history_complete_while_its_records_may_lie_on_a
     assert!(accounts.history(&new[0]).await.expect("an answer").is_complete(), "other keys are not affected");
 
     admin.alter_topic(AlterTopic::new("accounts").set(SETTING, "crc32")).await.expect("changed");
+    for id in world.ids() {
+        until("the new partitioner", async || match world.client(id).metadata("accounts").await {
+            Ok(metadata) if metadata.topics[0].key_partitioner == "crc32" => Ok(()),
+            other => Err(format!("broker {id}: {other:?}")),
+        })
+        .await;
+    }
     produce(&client, Record::to("accounts").key(moved).value("paid")).await.expect("stored");
     until("the whole history", async || match accounts.history(moved).await {
         Ok(history) if history.is_complete() && history.records().len() == 2 => Ok(()),

@@ -22,7 +22,7 @@ use flowstone_replication::{
     ReplicaSpec, ReplicaStatus, Reply, RetentionConfig, Role, ShardMetrics, Shards, ShardsConfig, Start, TrimTo,
     system_clock,
 };
-use flowstone_storage::{CompactionConfig, DataDir, Disk, HardStateFile, Log, RealDisk, ReplicaIdentity};
+use flowstone_storage::{Checkpoint, CompactionConfig, DataDir, Disk, HardStateFile, Log, RealDisk, ReplicaIdentity};
 use tokio::sync::oneshot;
 
 use crate::ledger::{Ledger, batch};
@@ -1412,6 +1412,13 @@ impl Cluster {
         files
     }
 
+    /// Returns the index of the last entry that a checkpoint of a broker's replica covers.
+    fn checkpointed(&self, at: usize) -> u64 {
+        let dir = self.brokers[at].as_ref().unwrap().data_dir.replica_dir(TP);
+        let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
+        names.filter_map(|name| Checkpoint::index_of_name(name.to_str()?)).max().map_or(0, |index| index.get())
+    }
+
     /// Replaces the replica on the broker with index `at` by a new one with the id `replica`. The old replica's files
     /// stay in the directory.
     fn replace(&mut self, at: usize, replica: u64) {
@@ -1437,12 +1444,14 @@ fn damage(path: &std::path::Path, position: u64) {
 
 #[test]
 fn replacement_replica_reuses_intact_data_of_old_one() {
-    let config = ShardsConfig { checkpoint_entries: 100, pull_bytes: 8 << 10, ..config() };
+    let config = ShardsConfig { checkpoint_entries: 10, pull_bytes: 8 << 10, ..config() };
     let mut cluster = Cluster::bootstrapped(config, small_segments());
     for _ in 0..10 {
         cluster.write_many(100);
     }
     cluster.until_equal(&[0, 1, 2]);
+    // Only entries up to the source's checkpoint are reused, and checkpoints are written in the background.
+    until("the checkpoints cover the writes", || (0..3).all(|at| cluster.checkpointed(at) >= 990).then_some(()));
     let at = (cluster.leader() + 1) % 3;
     let segments = cluster.segments(at);
     assert!(segments.len() > 10, "{segments:?}");

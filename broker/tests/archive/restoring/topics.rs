@@ -6,7 +6,7 @@ use flowstone_protocol::pb;
 
 use super::{assert_refused, send, setting, values};
 use crate::archive::support::{Fault, TestArchive, backup, calls, client, configure, create, status};
-use crate::archive::world::{soon, until};
+use crate::archive::world::{NOBODY_DIES, soon, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_topic_comes_back_and_outlives_its_backup() {
@@ -65,11 +65,14 @@ async fn deleted_topic_comes_back_and_outlives_its_backup() {
 #[tokio::test(flavor = "multi_thread")]
 async fn partition_continues_from_the_backup_unless_the_survivor_has_more() {
     let archive = TestArchive::new();
-    let (mut world, store) = archive.fresh(3).await;
+    let (mut world, store) = archive.places(3).await;
     for id in [4, 5] {
         world.add_place(id).await;
         archive.give(&mut world, id, &store);
     }
+    // On a busy machine, a broker would be put on trial, and refuse the moves.
+    world.set_all(&[NOBODY_DIES]);
+    world.start_all(&[1, 2, 3]).await;
     world.start_all(&[4, 5]).await;
     crate::archive::support::enable(&world).await.expect("enabled");
     let client = client(&world).await;
