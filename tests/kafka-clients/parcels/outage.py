@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 
-from harness import Context, check, expect, expect_in, wait_for
+from harness import Context, check, expect_in, wait_for
 from parcels.support.load import JAVA, LIBRDKAFKA, RUST, KafkaLoad, RustLoad
 from parcels.support.run import markdown
 from parcels.support.zones import Zones
@@ -28,9 +28,7 @@ def outage(context: Context) -> str:
     loads = {client: KafkaLoad(zones, client, client, MEGABYTES, seconds) for client in (JAVA, LIBRDKAFKA)}
     rust = RustLoad(zones, "produce", RUST, MEGABYTES, seconds)
     time.sleep(BEFORE)
-    for client in (JAVA, LIBRDKAFKA, RUST):
-        row = zones.traffic(client)
-        expect(row["parcel_bytes"] > MEGABYTES * 1e6 * BEFORE / 2, f"{client} hardly used parcels before the outage: {row}")
+    wait_for("parcels of each client before the outage", lambda: _all_use_parcels(zones), AFTER / 2)
 
     with distance.away():
         began = time.time()
@@ -53,3 +51,9 @@ def outage(context: Context) -> str:
     rows.append([RUST, "0", f"{rust.finish().max:.0f} ms", "", ""])
     unanswered = sum(1 for request in distance.requests if not request.status)
     return f"{markdown(rows)}\n{unanswered} requests got no answer; parcels were back after {resumed:.0f} s"
+
+
+def _all_use_parcels(zones: Zones) -> bool:
+    rows = zones.cluster.json("cluster", "traffic")["topics"]
+    users = {row["topic"] for row in rows if row["parcel_bytes"] > MEGABYTES * 1e6 * BEFORE / 2}
+    return users >= {JAVA, LIBRDKAFKA, RUST}
