@@ -60,7 +60,7 @@ def files_with(site: Site, *needles: bytes) -> list[Path]:
 
 def _age_interrupted_uploads(site: Site) -> None:
     """A killed broker may leave a part of an upload, which sweeps delete only after an hour. Lets that hour pass."""
-    for path in site.archive.rglob("*~unfinished"):
+    for path in traces.files_below(site.archive, "*~unfinished"):
         with contextlib.suppress(FileNotFoundError):
             long_ago = path.stat().st_mtime - 2 * 60 * 60
             os.utime(path, (long_ago, long_ago))

@@ -7,7 +7,7 @@ from typing import Any
 
 from harness import expect
 
-from .. import audit, office, setback
+from .. import audit, office, setback, traces
 from ..business import Shop
 from ..catalog import step
 from ..copier import Copier
@@ -79,7 +79,7 @@ def restore_with_loss(shop: Shop) -> None:
     site.stop_clients()
     site.api.call("DELETE", f"topics/{name}")
     _, lost, _ = shop.ledger.of(name)
-    objects = [path for path in site.archive.rglob(f"{lost.offset:020}-*") if id in str(path)]
+    objects = [path for path in traces.files_below(site.archive, f"{lost.offset:020}-*") if id in str(path)]
     expect(objects, f"the archive has no object that begins with {lost}")
     for path in objects:
         path.unlink()
