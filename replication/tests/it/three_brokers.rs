@@ -1450,14 +1450,19 @@ fn replacement_replica_reuses_intact_data_of_old_one() {
         cluster.write_many(100);
     }
     cluster.until_equal(&[0, 1, 2]);
-    // Only entries up to the source's checkpoint are reused, and checkpoints are written in the background.
+    // Only entries up to the source's checkpoint are reused, and checkpoints are written in the background. A replica
+    // may not have heard yet that its newest file is complete, so the test waits for one more.
     until("the checkpoints cover the writes", || (0..3).all(|at| cluster.checkpointed(at) >= 990).then_some(()));
+    cluster.write_many(20);
+    until("the next checkpoints are written", || (0..3).all(|at| cluster.checkpointed(at) >= 1010).then_some(()));
     let at = (cluster.leader() + 1) % 3;
-    let segments = cluster.segments(at);
+    let mut segments = cluster.segments(at);
+    let middle = |path: &std::path::Path| std::fs::metadata(path).unwrap().len() / 2;
+    // A segment may hold nothing but the entry of a new leader.
+    segments.retain(|path| middle(path) > 100);
     assert!(segments.len() > 10, "{segments:?}");
     cluster.kill(at, true);
     // Damages two bytes and deletes one file.
-    let middle = |path: &std::path::Path| std::fs::metadata(path).unwrap().len() / 2;
     damage(&segments[2], middle(&segments[2]));
     damage(&segments[5], 100);
     damage(&segments[5], middle(&segments[5]));
