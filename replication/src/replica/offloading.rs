@@ -12,8 +12,8 @@
 
 use flowstone_levels::gates;
 use flowstone_protocol::{Offset, RaftIndex, Timestamp};
-use flowstone_storage::CatalogChange;
 use flowstone_storage::segment_name::SegmentName;
+use flowstone_storage::{CatalogChange, NoRepair, OffsetCopy};
 
 use super::Replica;
 use crate::archive::Offloading;
@@ -86,6 +86,18 @@ impl<M: Machine> Replica<M> {
             Err(error) => tracing::warn!(%tp, segment = file, %error, "cannot delete a damaged, archived segment"),
         }
         offloaded.unwrap_or(false)
+    }
+
+    /// Starts repairing the damaged `segment` from a replica that has left the offsets below `start` to the archive.
+    pub fn copy_tail_to(&mut self, segment: SegmentName, start: Offset) -> Result<OffsetCopy, NoRepair> {
+        if !self.may_rely_on_archive() {
+            return Err(NoRepair::NotTrimmed);
+        }
+        let copy = self.raft.log_mut().copy_tail_to(segment, start).unwrap_or_else(|error| {
+            tracing::warn!(tp = %self.config.tp, %error, "cannot leave records to the archive for a repair");
+            Err(NoRepair::NotTrimmed)
+        });
+        Ok(copy?.with_sources_clean_to(self.aborts_forgotten_to()))
     }
 
     /// Returns the offset and index at which a copy of this replica begins if it leaves out the archived records.

@@ -7,7 +7,8 @@
 //! - A damaged compacted segment: the segment's offset range is copied from another replica, and the segment is written
 //!   again.
 //! - Data that all other replicas have compacted or deleted: all offsets up to the end of the damaged segment are
-//!   copied from another replica and stored as compacted segments.
+//!   copied from another replica and stored as compacted segments. Offsets that the other replica has left to the
+//!   archive are left to it here too.
 //! - An archived segment of a topic with a local limit: it is deleted, together with all segments before it.
 //!
 //! Each replica repairs one range at a time. Reads of the damaged range fail with a retriable error until it is
@@ -125,6 +126,7 @@ impl<M: Machine> Shard<M> {
                 Ok(work) => repairing.work = work,
                 // The segment was deleted or replaced meanwhile.
                 Err(NoRepair::Gone) => return self.next_repair(index),
+                Err(NoRepair::NotTrimmed) => return self.repair_above_archive(index),
                 Err(why) => return self.repair_waits(index, why),
             }
         }
@@ -161,6 +163,27 @@ impl<M: Machine> Shard<M> {
             drop(port.inbox.report(Message::Repaired { slot: key, number, outcome }));
         });
         self.shared.transport.pull(source, PullRequest { tp, of, what }, reply);
+    }
+
+    /// Continues a repair whose source begins later than this log, if the archive has the records in between.
+    ///
+    /// Waiting for this log to offload them may never end. Its segment may reach beyond the archived records, and a
+    /// leader archives nothing beyond its damage.
+    fn repair_above_archive(&mut self, index: u32) {
+        let Some(repairing) = self.slots[index as usize].repair.as_deref() else { return };
+        let (segment, way) = (repairing.rotten.segment, repairing.way);
+        let begun = match (way, self.replica_to_offload(index)) {
+            (Way::All { start: Some(start) }, Some(replica)) => replica.copy_tail_to(segment, start),
+            _ => Err(NoRepair::NotTrimmed),
+        };
+        match (begun, &mut self.slots[index as usize].repair) {
+            (Ok(copy), Some(repairing)) => {
+                repairing.work = Some(Work::Offsets(copy.into()));
+                self.drive_repair(index);
+            }
+            (Err(why), _) => self.repair_waits(index, why),
+            (Ok(_), None) => {}
+        }
     }
 
     fn repair_job(&mut self, index: u32, kind: JobKind, job: impl FnOnce() -> Repaired + Send + 'static) {

@@ -51,6 +51,15 @@ struct Given {
     control: Option<i16>,
 }
 
+/// Why a repair may leave out the offsets below its first one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EarlierOffsets {
+    /// This log has trimmed or offloaded them. If it has not, the repair is refused.
+    MustBeGone,
+    /// The objects of the durable checkpoint have them.
+    Archived,
+}
+
 /// How the leader epochs of received batches are checked.
 #[derive(Debug)]
 pub(crate) enum EpochCheck {
@@ -516,6 +525,15 @@ impl Log {
     /// The repair also replaces all local compacted segments, so that old data cannot conflict with the copy. The
     /// replaced range then counts as compacted: its batches can be read by offset, but not as Raft entries.
     pub fn copy_all_to(&self, segment: SegmentName, start: Offset) -> Result<OffsetCopy, NoRepair> {
+        self.copy_from(start, segment, EarlierOffsets::MustBeGone)
+    }
+
+    pub(crate) fn copy_from(
+        &self,
+        start: Offset,
+        segment: SegmentName,
+        earlier: EarlierOffsets,
+    ) -> Result<OffsetCopy, NoRepair> {
         let at = self.sealed.iter().position(|other| other.name == segment).ok_or(NoRepair::Gone)?;
         let count = (at + 1).max(self.compaction.cleaned_segments);
         let last = &self.sealed[count - 1];
@@ -526,18 +544,19 @@ impl Log {
                 last.end_index <= self.checkpoint.applied.next() && last.end_offset <= self.checkpoint.log_start;
             return Err(if is_covered { NoRepair::Gone } else { NoRepair::NoCheckpoint });
         }
-        if start > self.first_local_offset() || start >= last.end_offset {
+        let offloads = earlier == EarlierOffsets::Archived;
+        if (start > self.first_local_offset() && !offloads) || start >= last.end_offset {
             return Err(NoRepair::NotTrimmed);
         }
         // Files below the log start may only be removed if a checkpoint contains that log start. What the checkpoint
         // covers is committed and flushed.
         if last.end_index > self.checkpoint.applied.next()
-            || start > self.checkpoint.log_start.max(self.local_start().0)
+            || (start > self.checkpoint.log_start.max(self.local_start().0) && !offloads)
         {
             return Err(NoRepair::NoCheckpoint);
         }
         let (mut held, segments_max) = (Cleanness::of_nothing(last.end_offset), SegmentsMax::of(&self.config));
-        if self.is_offloaded() {
+        if self.is_offloaded() || offloads {
             // Readers get the offsets before the copy from objects, which may have records that it has tombstones for.
             held.clean_to = held.clean_to.min(self.checkpoint.catalog.clean_to());
         }

@@ -11,7 +11,9 @@ use super::age::age;
 use super::retention::RetentionConfig;
 use crate::catalog::{Catalog, CatalogChange};
 use crate::checkpoint::Checkpoint;
+use crate::compaction::copying::{EarlierOffsets, OffsetCopy};
 use crate::error::StorageError;
+use crate::repair::NoRepair;
 use crate::segment::segment_name::SegmentName;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
@@ -96,6 +98,25 @@ impl Log {
         Ok(true)
     }
 
+    /// Starts repairing the damaged `segment` like [`Self::copy_all_to`], from a source that has offloaded the offsets
+    /// below `start`. The repair offloads them here too, even if `start` lies inside a segment.
+    ///
+    /// The outer error is a failure of the disk.
+    pub fn copy_tail_to(
+        &mut self,
+        segment: SegmentName,
+        start: Offset,
+    ) -> Result<Result<OffsetCopy, NoRepair>, StorageError> {
+        if !self.may_offload(&self.catalog) || start > self.covered_by_next_checkpoint().end_offset {
+            return Ok(Err(NoRepair::NotTrimmed));
+        }
+        if start > self.covered().end_offset {
+            return Ok(Err(NoRepair::NoCheckpoint));
+        }
+        self.remove_checkpoints_without_catalog()?;
+        Ok(self.copy_from(start, segment, EarlierOffsets::Archived))
+    }
+
     /// Returns the offset and index at which a copy of this replica may begin, because the objects of the durable
     /// checkpoint have all earlier records. Returns `None` if the copy needs all segments. May wait for the disk.
     pub fn tail_start(&mut self) -> Result<Option<(Offset, RaftIndex)>, StorageError> {
@@ -157,7 +178,14 @@ impl Log {
     }
 
     fn offload_oldest(&mut self, count: usize) -> Result<(), StorageError> {
-        if count > 0 && self.may_have_checkpoint_without_catalog && !self.is_offloaded() {
+        if count > 0 {
+            self.remove_checkpoints_without_catalog()?;
+        }
+        self.delete_oldest(count)
+    }
+
+    fn remove_checkpoints_without_catalog(&mut self) -> Result<(), StorageError> {
+        if self.may_have_checkpoint_without_catalog && !self.is_offloaded() {
             // 1. The newest checkpoint gets damaged, and the log is opened from an older one without a catalog.
             // 2. The first segments are missing, so the log assumes that retention has deleted them.
             // 3. It raises its log start, and ignores the entries that add their objects.
@@ -167,6 +195,6 @@ impl Log {
             self.disk.sync_dir(&self.dir).map_err(StorageError::io("flush", &self.dir))?;
             self.may_have_checkpoint_without_catalog = false;
         }
-        self.delete_oldest(count)
+        Ok(())
     }
 }

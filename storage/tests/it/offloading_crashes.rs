@@ -315,6 +315,39 @@ fn copy_by_offset_of_an_offloaded_log_is_no_cleaner_than_the_objects() {
 }
 
 #[test]
+fn crash_at_any_point_of_a_repair_that_offloads_loses_nothing() {
+    for seed in [0, 2] {
+        for operations in 0.. {
+            let (mut it, source) = (offloaded_and_compacted(seed), offloaded_and_compacted(seed));
+            let files = it.files(".log");
+            let name = files[files.len() - 2].file_name().and_then(|name| name.to_str()).expect("a name");
+            let damaged = SegmentName::of_log_file(name).expect("a segment");
+            let archived_to = it.log.catalog().end().expect("objects");
+            let beyond_the_archive = it.log.copy_tail_to(damaged, archived_to.next()).expect("no fault");
+            assert_eq!(beyond_the_archive.err(), Some(NoRepair::NotTrimmed));
+
+            let mut copy = it.log.copy_tail_to(damaged, archived_to).expect("no fault").expect("begun");
+            assert_eq!(copy.held().clean_to, it.log.catalog().clean_to());
+            it.sim.crash_after(operations);
+            while let Some((from, to)) = copy.wanted() {
+                let range = source.log.offset_range(from, to, 500).expect("local").run().expect("read");
+                if copy.append(range.bytes, range.cleanness).is_err() {
+                    break;
+                }
+            }
+            it.log.copied(&mut copy);
+            drop(copy);
+            let is_done = !it.sim.is_crashed();
+            restart_and_check(&mut it, &format!("seed {seed}, {operations} operations"));
+            if is_done {
+                assert_eq!(it.log.first_local_offset(), archived_to);
+                break;
+            }
+        }
+    }
+}
+
+#[test]
 fn offloaded_log_is_repaired_only_from_a_source_that_has_all_its_local_offsets() {
     for seed in [0, 2] {
         let (mut it, source) = (offloaded_and_compacted(seed), offloaded_and_compacted(seed));
