@@ -53,7 +53,7 @@ struct Given {
 
 /// Why a repair may leave out the offsets below its first one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EarlierOffsets {
+enum EarlierOffsets {
     /// This log has trimmed or offloaded them. If it has not, the repair is refused.
     MustBeGone,
     /// The objects of the durable checkpoint have them.
@@ -528,12 +528,26 @@ impl Log {
         self.copy_from(start, segment, EarlierOffsets::MustBeGone)
     }
 
-    pub(crate) fn copy_from(
-        &self,
-        start: Offset,
+    /// Starts repairing the damaged `segment` like [`Self::copy_all_to`], from a source that has offloaded the offsets
+    /// below `start`. The repair offloads them here too, even if `start` lies inside a segment.
+    ///
+    /// The outer error is a failure of the disk.
+    pub fn copy_tail_to(
+        &mut self,
         segment: SegmentName,
-        earlier: EarlierOffsets,
-    ) -> Result<OffsetCopy, NoRepair> {
+        start: Offset,
+    ) -> Result<Result<OffsetCopy, NoRepair>, StorageError> {
+        if !self.may_offload_below(start) {
+            return Ok(Err(NoRepair::NotTrimmed));
+        }
+        if start > self.checkpoint.offloadable_to() {
+            return Ok(Err(NoRepair::NoCheckpoint));
+        }
+        self.remove_checkpoints_without_catalog()?;
+        Ok(self.copy_from(start, segment, EarlierOffsets::Archived))
+    }
+
+    fn copy_from(&self, start: Offset, segment: SegmentName, earlier: EarlierOffsets) -> Result<OffsetCopy, NoRepair> {
         let at = self.sealed.iter().position(|other| other.name == segment).ok_or(NoRepair::Gone)?;
         let count = (at + 1).max(self.compaction.cleaned_segments);
         let last = &self.sealed[count - 1];

@@ -11,9 +11,7 @@ use super::age::age;
 use super::retention::RetentionConfig;
 use crate::catalog::{Catalog, CatalogChange};
 use crate::checkpoint::Checkpoint;
-use crate::compaction::copying::{EarlierOffsets, OffsetCopy};
 use crate::error::StorageError;
-use crate::repair::NoRepair;
 use crate::segment::segment_name::SegmentName;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
@@ -98,23 +96,9 @@ impl Log {
         Ok(true)
     }
 
-    /// Starts repairing the damaged `segment` like [`Self::copy_all_to`], from a source that has offloaded the offsets
-    /// below `start`. The repair offloads them here too, even if `start` lies inside a segment.
-    ///
-    /// The outer error is a failure of the disk.
-    pub fn copy_tail_to(
-        &mut self,
-        segment: SegmentName,
-        start: Offset,
-    ) -> Result<Result<OffsetCopy, NoRepair>, StorageError> {
-        if !self.may_offload(&self.catalog) || start > self.covered_by_next_checkpoint().end_offset {
-            return Ok(Err(NoRepair::NotTrimmed));
-        }
-        if start > self.covered().end_offset {
-            return Ok(Err(NoRepair::NoCheckpoint));
-        }
-        self.remove_checkpoints_without_catalog()?;
-        Ok(self.copy_from(start, segment, EarlierOffsets::Archived))
+    /// Returns whether the offsets below `offset` may be offloaded once a checkpoint has the present catalog.
+    pub(crate) fn may_offload_below(&self, offset: Offset) -> bool {
+        self.may_offload(&self.catalog) && offset <= self.covered_by_next_checkpoint().end_offset
     }
 
     /// Returns the offset and index at which a copy of this replica may begin, because the objects of the durable
@@ -184,7 +168,8 @@ impl Log {
         self.delete_oldest(count)
     }
 
-    fn remove_checkpoints_without_catalog(&mut self) -> Result<(), StorageError> {
+    /// Must be called before anything is offloaded.
+    pub(crate) fn remove_checkpoints_without_catalog(&mut self) -> Result<(), StorageError> {
         if self.may_have_checkpoint_without_catalog && !self.is_offloaded() {
             // 1. The newest checkpoint gets damaged, and the log is opened from an older one without a catalog.
             // 2. The first segments are missing, so the log assumes that retention has deleted them.
