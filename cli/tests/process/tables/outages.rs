@@ -37,9 +37,13 @@ fn each_committed_record_is_one_row_after_pauses_and_kills() {
     paused.signal(Signal::CONT).expect("sent");
     until_logged(&mut paused, "another commit has moved");
 
-    let _last = site.writer("--commit-every 100ms");
-    site.produce(20);
+    let mut last = site.writer("--commit-every 100ms");
+    site.produce(10);
     drop((killed, paused));
+    // A writer that starts while the broker is away ends at once.
+    site.produce(5);
+    until_logged(&mut last, "committed");
+    site.produce(5);
     site.restart();
     site.run("topic alter t --partitions 5 --yes").ok();
     site.produce(20);
