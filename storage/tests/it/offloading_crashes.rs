@@ -348,7 +348,7 @@ fn crash_at_any_point_of_a_repair_that_offloads_loses_nothing() {
 }
 
 #[test]
-fn offloaded_log_is_repaired_only_from_a_source_that_has_all_its_local_offsets() {
+fn repair_that_does_not_offload_needs_a_source_with_all_local_offsets() {
     for seed in [0, 2] {
         let (mut it, source) = (offloaded_and_compacted(seed), offloaded_and_compacted(seed));
         let files = it.files(".log");

@@ -40,7 +40,7 @@ fn each_committed_record_is_one_row_after_pauses_and_kills() {
     let mut last = site.writer("--commit-every 100ms");
     site.produce(10);
     drop((killed, paused));
-    // A writer that starts while the broker is away ends at once.
+    // A writer that starts while the broker is away ends at once, so the restart waits for a commit of this one.
     site.produce(5);
     until_logged(&mut last, "committed");
     site.produce(5);
