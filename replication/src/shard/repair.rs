@@ -25,6 +25,7 @@ use flowstone_storage::{DamagedRange, NoRepair, OffsetCopy, StorageError};
 use super::Shard;
 use super::state::repair::{Repairing, Step, Way};
 use super::state::slot::State;
+use crate::archive::Offloading;
 use crate::effects::Event;
 use crate::port::{Message, Repaired, SlotKey, Work};
 use crate::reply::Reply;
@@ -186,6 +187,17 @@ impl<M: Machine> Shard<M> {
         }
     }
 
+    /// Returns whether the repair would delete local records, although the permission to offload has ended since it
+    /// began. They may be the last copy of what the archive has lost.
+    fn repair_offloads_without_permission(&self, index: u32) -> bool {
+        let slot = &self.slots[index as usize];
+        let (State::Running(replica) | State::Mending { replica, .. }) = &slot.state else { return false };
+        let Some(Way::All { start: Some(start) }) = slot.repair.as_ref().map(|repairing| repairing.way) else {
+            return false;
+        };
+        start > replica.log().first_local_offset() && self.offloading(index) == Offloading::Forbidden
+    }
+
     fn repair_job(&mut self, index: u32, kind: JobKind, job: impl FnOnce() -> Repaired + Send + 'static) {
         let (slot, number) = (self.key(index), self.repairs.next_number());
         self.slots[index as usize].jobs += 1;
@@ -251,6 +263,7 @@ impl<M: Machine> Shard<M> {
     /// Handles another broker's response to a request for intact data with which to repair a damaged local log. `index`
     /// is the position of the damaged replica in the shard's list of replicas.
     fn on_repair_answer(&mut self, index: u32, answer: Result<PullAnswer, Error>) {
+        let must_not_finish = self.repair_offloads_without_permission(index);
         let Some(repairing) = &mut self.slots[index as usize].repair else { return };
         let pulled = answer.as_ref().map_or(0, |answer| answer.bytes().len());
         self.port.counters.pulled_bytes.fetch_add(pulled as u64, Ordering::Relaxed);
@@ -265,6 +278,11 @@ impl<M: Machine> Shard<M> {
                     let error = repair.append(bytes).err();
                     Repaired::Taken(Work::Entries(repair), error)
                 });
+            }
+            // Any chunk may be the last one, whose job replaces the files.
+            (Some(Work::Offsets(copy)), ..) if must_not_finish => {
+                drop(copy);
+                self.repair_waits(index, NoRepair::NotTrimmed);
             }
             (Some(Work::Offsets(mut copy)), _, Ok(PullAnswer::Offsets { bytes, cleanness, .. })) => {
                 self.repair_job(index, JobKind::Clean, move || {

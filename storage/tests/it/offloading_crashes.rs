@@ -288,27 +288,27 @@ fn offloaded_and_compacted(seed: u64) -> ArchivedLog {
     it
 }
 
+/// Copies the log to a new disk, from which its next restart opens it. Returns how clean the copy began.
+fn copy_by_offset(it: &mut ArchivedLog) -> Option<Offset> {
+    let (target, file, config) = (SimDisk::new(9), it.log.checkpoint().encode(), it.log.config().clone());
+    let begun =
+        Install::begin_by_offset(&target.shared(), Path::new(DIR), identity(2), &file, it.log.local_start(), config);
+    let mut install = begun.expect("begun");
+    let clean_to = install.held_offsets().map(|held| held.clean_to);
+    while let Some((from, to)) = install.wanted_offsets() {
+        let range = it.log.offset_range(from, to, 500).expect("local").run().expect("read");
+        install.append_offsets(range.bytes, range.cleanness).expect("appended");
+    }
+    install.finish().expect("installed");
+    it.sim = target;
+    clean_to
+}
+
 #[test]
 fn copy_by_offset_of_an_offloaded_log_is_no_cleaner_than_the_objects() {
     for seed in [0, 2] {
         let mut it = offloaded_and_compacted(seed);
-        let (target, file, config) = (SimDisk::new(9), it.log.checkpoint().encode(), it.log.config().clone());
-        let begun = Install::begin_by_offset(
-            &target.shared(),
-            Path::new(DIR),
-            identity(2),
-            &file,
-            it.log.local_start(),
-            config,
-        );
-        let mut install = begun.expect("begun");
-        assert_eq!(install.held_offsets().map(|held| held.clean_to), Some(it.log.catalog().clean_to()));
-        while let Some((from, to)) = install.wanted_offsets() {
-            let range = it.log.offset_range(from, to, 500).expect("local").run().expect("read");
-            install.append_offsets(range.bytes, range.cleanness).expect("appended");
-        }
-        install.finish().expect("installed");
-        it.sim = target;
+        assert_eq!(copy_by_offset(&mut it), Some(it.log.catalog().clean_to()));
         restart_and_check(&mut it, "copied");
         assert!(it.log.is_offloaded());
     }
@@ -345,6 +345,32 @@ fn crash_at_any_point_of_a_repair_that_offloads_loses_nothing() {
             }
         }
     }
+}
+
+#[test]
+fn log_whose_first_segment_a_repair_has_offloaded_can_be_copied() {
+    let written = || {
+        let mut it = ArchivedLog::uploaded(0, KEEP_NOTHING, 1);
+        it.write(24, NOW);
+        it.checkpoint().expect("written");
+        it
+    };
+    let (mut it, source) = (written(), written());
+    let files = it.files(".log");
+    let name = files[files.len() - 2].file_name().and_then(|name| name.to_str()).expect("a name");
+    let (damaged, archived_to) = (SegmentName::of_log_file(name).expect("a segment"), it.log.catalog().end());
+    let mut copy = it.log.copy_tail_to(damaged, archived_to.expect("an object")).expect("no fault").expect("begun");
+    while let Some((from, to)) = copy.wanted() {
+        let range = source.log.offset_range(from, to, 500).expect("local").run().expect("read");
+        copy.append(range.bytes, range.cleanness).expect("appended");
+    }
+    it.log.copied(&mut copy);
+    drop(copy);
+    restart_and_check(&mut it, "repaired");
+    assert_eq!(Some(it.log.first_local_offset()), archived_to);
+
+    copy_by_offset(&mut it);
+    restart_and_check(&mut it, "copied");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Archived partitions on three brokers: offloading, copies without the archived records, damage and restores.
 
 use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use flowstone_replication::{
 use flowstone_storage::data_dir::SET_ASIDE_NAME;
 use flowstone_storage::{ArchiveConfig, Checkpoint};
 
-use super::{Cluster, TP, ask, broker_id, config, initial_voters, replica_id, until};
+use super::{Cluster, TP, ask, broker_id, config, damage, initial_voters, replica_id, until};
 use crate::archive::{append, archived};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -52,12 +53,17 @@ impl Cluster {
 
     /// Adds an object with all offsets from `from` on, and waits until all running replicas have it. Returns its end.
     fn upload(&self, from: Offset) -> Offset {
+        self.upload_below(from, Offset::new(i64::MAX))
+    }
+
+    fn upload_below(&self, from: Offset, limit: Offset) -> Offset {
         let has_local_limit = self.log.archive.is_some_and(|archive| archive.has_local_limit());
         let end = until("the object is in the catalog", || {
             let leader = self.handle(self.leader());
             let state = block_on(leader.archive_state()).ok()?;
             if state.upload_from == from && state.catalog.is_needed() == has_local_limit {
-                drop(block_on(leader.change_catalog(state.term, append(from.get()..state.high_watermark.get()))));
+                let offsets = from.get()..state.high_watermark.min(limit).get();
+                drop(block_on(leader.change_catalog(state.term, append(offsets))));
             }
             state.catalog.end().filter(|&end| end > from)
         });
@@ -179,6 +185,42 @@ fn damage_that_an_upload_finds_is_offloaded_with_permission_and_repaired_without
             assert_eq!(cluster.status(at).local_start(), intact.next);
         }
     }
+}
+
+#[test]
+fn repair_above_the_archive_deletes_nothing_after_the_permission_has_ended() {
+    let scrubbing =
+        ShardsConfig { scrub_bytes_per_second: 64 << 20, scrub_every: Duration::from_millis(50), ..quick() };
+    let mut cluster = Cluster::bootstrapped(scrubbing, archived(true));
+    // A segment of this replica reaches beyond the archive, so only the others can offload its first records.
+    cluster.log.segment_bytes *= 4;
+    cluster.reconfigure(0, cluster.flush);
+    let written: Vec<_> = (0..22).map(|_| cluster.write()).collect();
+    let archived_to = cluster.upload_below(Offset::ZERO, written[9]);
+    cluster.until_equal(&[0, 1, 2]);
+    for at in 0..3 {
+        cluster.allow_offloading(at, HOUR);
+    }
+    for at in 1..3 {
+        until("it has offloaded records", || (cluster.status(at).local_start() > written[0]).then_some(()));
+    }
+    cluster.until_catalog_is_durable(0, archived_to);
+    let is_full = |path: &PathBuf| std::fs::metadata(path).is_ok_and(|file| file.len() > 14 << 10);
+    let damaged = until("a segment is full", || cluster.segments(0).into_iter().find(is_full));
+
+    // Both others refuse the damaged entries. The copy by offset that follows gets no answer.
+    *cluster.network.ranges_left.lock().unwrap() = Some(2);
+    damage(&damaged, 600);
+    let last_pull = || cluster.network.pulls.lock().unwrap().last().map(|(_, _, what)| *what);
+    until("the copy has begun", || matches!(last_pull(), Some(PullWhat::Offsets { .. })).then_some(()));
+    cluster.allow_offloading(0, Duration::ZERO);
+    *cluster.network.ranges_left.lock().unwrap() = None;
+    let is_repaired = || cluster.metrics(0).repaired_ranges > 0;
+    until("the copy has ended", || (last_pull() == Some(PullWhat::Checkpoint) || is_repaired()).then_some(()));
+    assert!(!is_repaired() && damaged.exists());
+
+    cluster.allow_offloading(0, HOUR);
+    until("it is repaired", || (is_repaired() && cluster.status(0).local_start() == archived_to).then_some(()));
 }
 
 #[test]
