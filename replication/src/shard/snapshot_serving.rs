@@ -50,7 +50,7 @@ impl<M: Machine> Shard<M> {
                 let (disk, (_, path)) = (Arc::clone(&self.disk), log.newest_checkpoint_file());
                 // The copy leaves out what the archive has, as if this replica had deleted it.
                 let (first_offset, first_index) = tail_start.unwrap_or((log.first_offset(), log.first_index()));
-                let local_start = tail_start.unwrap_or(log.local_start());
+                let local_start = tail_start.unwrap_or(log.start_of_copy());
                 let aborts_forgotten_to = replica.aborts_forgotten_to();
                 Box::new(move || {
                     let bytes = checkpoint::read_file(&disk, &path)?;

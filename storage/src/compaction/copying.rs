@@ -29,7 +29,7 @@ use flowstone_protocol::{BatchError, BatchHeader, LeaderEpoch, Offset, RaftIndex
 use super::manifest::{CleanedSegment, Cleaning, Cleanness};
 use super::writer::{Writer, remove_files, within};
 use super::{Busy, Swap};
-use crate::checkpoint::{CREATION_INDEX, EpochStart};
+use crate::checkpoint::EpochStart;
 use crate::disk::Disk;
 use crate::disk::disk_space::check_disk_space;
 use crate::erasure::Erasures;
@@ -584,8 +584,6 @@ impl Log {
         let CopyExtent { start, oldest, held, segments_max } = extent;
         let (first, last) = (&self.sealed[range.start], &self.sealed[range.end - 1]);
         let cleaning = self.compaction.cleaning.clone();
-        // Only offset 0 can have a partition's first entry. Other replicas refuse to copy a log that says otherwise.
-        let lowest_index = if start > first.name.base_offset { CREATION_INDEX.plus(2) } else { CREATION_INDEX };
         let outputs = Outputs {
             disk: Arc::clone(&self.disk),
             dir: Arc::clone(&self.dir),
@@ -593,7 +591,7 @@ impl Log {
             writer: None,
             number: cleaning.next_number,
             next: start,
-            next_index: first.name.first_index.max(lowest_index),
+            next_index: first.name.first_index,
             epoch: first.files.epoch_before().filter(|_| start == first.name.base_offset),
             epochs: EpochCheck::of(self.control_format(), &self.epochs),
             end: last.end_offset,

@@ -35,6 +35,18 @@ impl Log {
         (oldest.base_offset, oldest.first_index)
     }
 
+    /// Returns the offset and index at which a copy of all segments begins.
+    ///
+    /// A repair that leaves out the first offsets of a segment keeps the segment's index, which is then too low. That
+    /// does no harm here. But the receiver must know the epoch of the entry before its first one.
+    pub fn start_of_copy(&self) -> (Offset, RaftIndex) {
+        let (offset, index) = self.local_start();
+        match self.epochs.first() {
+            Some(oldest) if offset > Offset::ZERO => (offset, index.max(oldest.index.next())),
+            _ => (offset, index),
+        }
+    }
+
     /// Builds a checkpoint as of the log entry at index `applied`. `membership` and `machine` are the encoded Raft
     /// membership and state machine after that entry. Write the checkpoint with [`Self::checkpoint_job`] once the log
     /// is flushed up to that entry. It has the current log start, catalog and erased keys: the caller must replace

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use flowstone_protocol::{BatchHeader, ControlType, LeaderEpoch, RaftIndex};
+use flowstone_protocol::{BatchHeader, ControlType, LeaderEpoch, Offset, RaftIndex};
 
 use crate::checkpoint::{CREATION_INDEX, CREATION_TERM};
 use crate::disk::{Disk, OpenMode};
@@ -64,8 +64,8 @@ impl SegmentInspector {
         };
         let file = disk.open(path, OpenMode::Read)?;
         let len = file.len()?;
-        let epoch =
-            (name.first_index == CREATION_INDEX.next()).then(|| LeaderEpoch::from_term(CREATION_TERM)).flatten();
+        let is_first = name.base_offset == Offset::ZERO && name.first_index == CREATION_INDEX.next();
+        let epoch = is_first.then(|| LeaderEpoch::from_term(CREATION_TERM)).flatten();
         let walker = Walker::new(file, len, 0, name.base_offset, name.first_index, epoch);
         let walker = if name.is_cleaned() { walker.of_cleaned() } else { walker };
         Ok(Self { name, walker, end: None })

@@ -292,7 +292,7 @@ fn offloaded_and_compacted(seed: u64) -> ArchivedLog {
 fn copy_by_offset(it: &mut ArchivedLog) -> Option<Offset> {
     let (target, file, config) = (SimDisk::new(9), it.log.checkpoint().encode(), it.log.config().clone());
     let begun =
-        Install::begin_by_offset(&target.shared(), Path::new(DIR), identity(2), &file, it.log.local_start(), config);
+        Install::begin_by_offset(&target.shared(), Path::new(DIR), identity(2), &file, it.log.start_of_copy(), config);
     let mut install = begun.expect("begun");
     let clean_to = install.held_offsets().map(|held| held.clean_to);
     while let Some((from, to)) = install.wanted_offsets() {
