@@ -233,7 +233,9 @@ impl Cluster {
 
     fn command_at(&self, servers: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.flowstone);
-        command.args(arguments).args(["--server", servers]).env_remove("FLOWSTONE_SERVER");
+        // What follows `--` belongs to another program.
+        let (own, rest) = arguments.split_at(arguments.iter().position(|it| *it == "--").unwrap_or(arguments.len()));
+        command.args(own).args(["--server", servers]).args(rest).env_remove("FLOWSTONE_SERVER");
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
