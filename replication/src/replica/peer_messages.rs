@@ -44,7 +44,8 @@ impl<M: Machine> Replica<M> {
                 tracing::error!(
                     tp = %self.config.tp, from = %message.from, %index, last_index = %self.raft.last_index(),
                     "dropping a follower's acknowledgement of entries that this leader does not have: the logs have \
-                     diverged"
+                     diverged, as after a restore from a copy; save the data directory of the follower's broker, \
+                     which may have the only copy of acknowledged records, and start that broker with an empty one"
                 );
                 return Ok(());
             }

@@ -106,6 +106,9 @@ fn diverged_replicas_are_saved_and_deleted() {
     operator.start(3);
     operator.sees(HEALTH, "broker 1 is down");
     operator.produce("t", "later");
+    // Broker 3 may lead the same term as in its forgotten run, and the two logs would then pass for equal.
+    operator.restart(3, "");
+    operator.produce("t", "in the next term");
     operator.start(1);
     operator.is_told(HEALTH, "save the records that you need from");
     operator.is_told(DOCTOR, "save what you need from");
