@@ -214,6 +214,14 @@ def archive() -> None:
     call("releaseHold", "nothing", status=404)
 
 
+def spaces() -> None:
+    call("createSpace", status=201, body={"name": "team", "prefix": "team.", "limits": {"partitions": 8}})
+    call("alterSpace", "team", body={"limits": {"groups": 2}, "add_rules": ["replicas>=3"]})
+    assert call("describeSpace", "team")["limits"]["groups"] == 2
+    call("listSpaces")
+    call("deleteSpace", "team")
+
+
 def access() -> None:
     call("createUser", status=201, body={"user": "ops", "roles": ["admin"]})
     call("createUser", status=201, body={"user": "ann"})
@@ -236,7 +244,7 @@ def access() -> None:
     call("logOut", status=204)
 
 
-for part in records, keys, queues, topics_and_groups, deleted, cluster, archive, access:
+for part in records, keys, queues, topics_and_groups, deleted, cluster, archive, spaces, access:
     part()
 assert called == set(OPERATIONS), f"add calls of these operations: {sorted(set(OPERATIONS) - called)}"
 print(f"the generated client has called all {len(called)} operations")

@@ -15,6 +15,9 @@ use crate::failure::Failure;
 use crate::response::json;
 use crate::route::Answer;
 
+/// Highest value of a limit. JavaScript would round a higher one.
+const VALUE_MAX: u64 = (1 << 53) - 1;
+
 /// Values by the name of their limit. `None` is no limit.
 type Limits = BTreeMap<String, Option<u64>>;
 
@@ -127,5 +130,8 @@ fn known(limits: Limits) -> Result<Vec<(Limit, Option<u64>)>, Failure> {
         let names = Vec::from_iter(Limit::ALL.iter().map(|limit| limit.as_str())).join(", ");
         Failure::invalid(format!("unknown limit `{name}`; a space has {names}"))
     };
+    if let Some((name, _)) = limits.iter().find(|(_, value)| **value > Some(VALUE_MAX)) {
+        return Err(Failure::invalid(format!("the limit `{name}` is above {VALUE_MAX}; null stands for no limit")));
+    }
     limits.into_iter().map(|(name, value)| Ok((limit_named(&name).ok_or_else(|| unknown(&name))?, value))).collect()
 }

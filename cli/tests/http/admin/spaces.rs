@@ -30,6 +30,7 @@ async fn space_keeps_what_a_change_leaves_out_and_its_owner_sees_it() {
     owner.delete(&path).await.fails(403, "PERMISSION_DENIED");
 
     api.send_json("PATCH", &path, json!({"limits": {"disk": 1}})).await.fails(400, "`disk`");
+    api.send_json("PATCH", &path, json!({"limits": {"groups": 1_u64 << 53}})).await.fails(400, "`groups` is above");
     let change = json!({"owner": null, "limits": {"groups": null, "bytes_in": 1000}, "add_rules": ["partitions<=1"]});
     let changed = api.send_json("PATCH", &path, change).await.ok();
     let limits = ["partitions", "groups", "bytes_in"].map(|limit| changed["limits"][limit].as_u64());
