@@ -37,8 +37,9 @@ impl Log {
 
     /// Returns the offset and index at which a copy of all segments begins.
     ///
-    /// A repair that leaves out the first offsets of a segment keeps the segment's index, which is then too low. That
-    /// does no harm here. But the receiver must know the epoch of the entry before its first one.
+    /// This differs from [`Self::local_start`] after a repair that has left out the first offsets of a segment. The
+    /// segment's name then keeps its index, which is too low. A receiver refuses an index unless it knows the epoch of
+    /// the entry before it, so the index is raised into the oldest known epoch.
     pub fn start_of_copy(&self) -> (Offset, RaftIndex) {
         let (offset, index) = self.local_start();
         match self.epochs.first() {
