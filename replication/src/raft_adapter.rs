@@ -347,10 +347,22 @@ impl RaftAdapter {
             self.gone = None;
         }
         let rival = matches!(message.body, PeerBody::Vote { pre: true, .. }).then_some(message.from);
+        // A candidate that cannot hear the answers goes on asking. That must not put off the next election.
+        let elapsed = self.has_granted(&message).then_some(self.node.raft.election_elapsed);
         let message = to_raft_message(message);
         // Raft drops messages that do not fit, such as an answer from an unknown replica, and repeats what matters.
         self.call(|node| drop(node.step(message)))?;
+        if let Some(elapsed) = elapsed {
+            self.node.raft.election_elapsed = elapsed;
+        }
         rival.map_or(Ok(()), |rival| self.stand_back_for(rival.get()))
+    }
+
+    /// Returns whether `message` requests a vote that this replica has already given.
+    fn has_granted(&self, message: &PeerMessage) -> bool {
+        matches!(message.body, PeerBody::Vote { pre: false, .. })
+            && message.term == self.term()
+            && message.from.get() == self.node.raft.vote
     }
 
     /// Appends committed entries from a snapshot transfer as if the leader had sent them. Does not reset the election

@@ -10,6 +10,9 @@
 //!
 //! The wait only follows a vote. It does not delay the first election after a leader's death, nor the pre-votes of a
 //! replica that finds no majority.
+//!
+//! The wait makes a failed election costly, so one lost message must not fail it. A candidate repeats its request to the
+//! voters that have not answered.
 
 /// Wait of a first round on a fast disk, in ticks. It doubles with each round that has failed.
 const WAIT_TICKS_MIN: u64 = 7;
@@ -17,6 +20,8 @@ const WAIT_TICKS_MIN: u64 = 7;
 const WAIT_TICKS_MAX: u64 = 100;
 /// Another voter's flush may have to wait for one that is already running.
 const FLUSHES_OF_A_VOTE: u64 = 2;
+/// Ticks between a candidate's requests to a voter that does not answer.
+const REPEAT_TICKS: u64 = 3;
 
 /// The latest election in which a replica has voted, for itself or for another.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +57,11 @@ impl ElectionRound {
         self.waits_until = now + (for_flushes + (WAIT_TICKS_MIN << doublings)).min(WAIT_TICKS_MAX);
     }
 
+    /// Returns the ticks until a candidate next repeats its requests, from 1 on; `None` while its vote is not durable.
+    pub(super) fn repeats_in(&self, now: u64) -> Option<u64> {
+        self.sent_at.map(|_| REPEAT_TICKS - self.ticks_since_sent(now) % REPEAT_TICKS)
+    }
+
     /// Returns the ticks since the vote has left. For the winner, that is at least a round trip to a majority.
     pub(super) fn ticks_since_sent(&self, now: u64) -> u64 {
         self.sent_at.map_or(0, |sent_at| now.saturating_sub(sent_at))
@@ -72,6 +82,14 @@ mod tests {
     fn wait_grows_with_the_flush_and_with_failed_rounds_up_to_a_bound() {
         assert_eq!([0, 1, 2, 3, 4, u64::MAX].map(|failed| wait_after(0, failed)), [7, 14, 28, 56, 100, 100]);
         assert_eq!([3, 30, 6_000].map(|flush| wait_after(flush, 0)), [13, 67, 100]);
+    }
+
+    #[test]
+    fn requests_are_repeated_only_once_the_vote_is_durable() {
+        let mut round = ElectionRound::begin(2, 0);
+        assert_eq!(round.repeats_in(9), None);
+        round.sent(10, 0);
+        assert_eq!([10, 11, 12, 13].map(|now| round.repeats_in(now)), [3, 2, 1, 3].map(Some));
     }
 
     #[test]

@@ -97,6 +97,32 @@ impl RaftAdapter {
         }
     }
 
+    /// Asks again for the votes that this candidate lacks. The Raft crate asks only once in a term.
+    ///
+    /// The request does not name a transfer of leadership, so a voter that still hears its leader ignores it.
+    fn repeat_requests(&mut self) -> Result<(), Panicked> {
+        let voters = self.voters.clone();
+        self.call(|node| {
+            let raft = &mut node.raft;
+            let mut request = Message::default();
+            request.set_msg_type(MessageType::MsgRequestVote);
+            (request.from, request.term) = (raft.id, raft.term);
+            (request.index, request.log_term) = (raft.raft_log.last_index(), raft.raft_log.last_term());
+            (request.commit, request.commit_term) = raft.raft_log.commit_info();
+
+            for to in voters {
+                if !raft.prs().votes().contains_key(&to) {
+                    raft.msgs.push(Message { to, ..request.clone() });
+                }
+            }
+        })
+    }
+
+    /// Returns the ticks until this replica repeats its requests for votes; `None` if it has none to repeat.
+    fn repeats_in(&self) -> Option<u64> {
+        self.round.repeats_in(self.ticks).filter(|_| self.role() == StateRole::Candidate)
+    }
+
     /// Gives up this replica's pre-vote if it has just granted one to `rival`, which comes first in this term.
     ///
     /// On a slow link the two requests cross. Both replicas would become candidates, and split the vote. A replica
@@ -165,7 +191,10 @@ impl RaftAdapter {
             // time must pass even if nothing else in the shard needs ticks.
             _ if !raft.promotable() => (raft.leader_id != raft::INVALID_ID && raft.election_elapsed < ELECTION_TICKS)
                 .then(|| (ELECTION_TICKS - raft.election_elapsed) as u64),
-            _ => Some((usize::from(self.timeout).saturating_sub(raft.election_elapsed) as u64).max(1)),
+            _ => {
+                let times_out_in = (usize::from(self.timeout).saturating_sub(raft.election_elapsed) as u64).max(1);
+                Some(self.repeats_in().map_or(times_out_in, |repeats_in| repeats_in.min(times_out_in)))
+            }
         }
     }
 
@@ -177,10 +206,15 @@ impl RaftAdapter {
 
     /// Handles one tick of the clock.
     pub(crate) fn tick(&mut self) -> Result<Ticked, Panicked> {
+        let is_repeat_due = self.repeats_in() == Some(1);
         self.ticks += 1;
         if !self.is_leader() {
             self.count_from(self.round.waits_until);
             let due = self.call(RawNode::tick)?;
+            if is_repeat_due && !due {
+                self.repeat_requests()?;
+                return Ok(Ticked::Step);
+            }
             return Ok(if due { Ticked::Step } else { Ticked::Done });
         }
         self.ticks_since_heartbeat += 1;

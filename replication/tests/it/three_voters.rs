@@ -4,6 +4,8 @@
 //!
 //! The simulation has no transport and no snapshot transfers, so logs keep all their entries.
 
+mod lost_votes;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
