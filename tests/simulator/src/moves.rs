@@ -59,16 +59,18 @@ impl World {
         // While the move can be cancelled, the partition needs none of its new replicas.
         let can_be_cancelled = !self.groups[0].leaving.is_empty() && !self.groups[0].may_remove;
         let needed: &[&[usize]] = if can_be_cancelled { &[&old] } else { &[&old, &new] };
-        let zone = failing(needed, &[&new[..], &old[..]].concat(), &mut random);
+        let mut zone = failing(needed, &[&new[..], &old[..]].concat(), &mut random);
         let written = (0..BROKERS).filter_map(|broker| self.end_on(broker)).max().unwrap_or(Offset::ZERO);
         self.fail_brokers(&zone, &mut random);
+        let what = format!("no writes without the brokers {zone:?} in a move from {old:?} to {new:?}");
         if let Some(&target) = zone.iter().find(|broker| !old.contains(broker))
             && can_be_cancelled
             && random.one_in(3)
         {
             self.give_empty_disk(target);
+            // It returns, and may lead before the producer's next write. Only the others can have given it the log.
+            zone.retain(|broker| *broker != target);
         }
-        let what = format!("no writes without the brokers {zone:?} in a move from {old:?} to {new:?}");
         self.expect(&what, |world| {
             let leader = world.leader_of(0).filter(|leader| !zone.contains(leader));
             let handle = leader.and_then(|leader| world.brokers[leader].handle(world.groups[0].tp));
