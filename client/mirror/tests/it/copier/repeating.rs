@@ -59,7 +59,13 @@ async fn mirror_repeats_erasures_on_request_and_before_its_promotion() {
     assert_eq!(values(&to).await, ["ada", "bob", "cy", "di", "new"]);
     copier.shutdown().await;
 
-    // The mirror misses this tombstone, which would stop it.
+    // A mirror that follows its source keeps the tombstone. A stopped one would erase that too.
+    let mut copier = run(&erasing);
+    mirror(&from, "ada", |it| it.records == PlaceState::Done).await;
+    assert_eq!(values(&to).await, ["bob", "cy", "di", "new"]);
+    copier.shutdown().await;
+
+    // The mirror misses this tombstone, which stops it until it has erased the key.
     from.admin().alter_topic(AlterTopic::new("t").set("delete.retention.ms", "0")).await.unwrap();
     from.keys("t").erase("bob").await.unwrap();
     // A start begins a round of retention, which would otherwise take up to 30 seconds.
