@@ -113,9 +113,12 @@ async fn reader_that_stalls_loses_its_search_and_its_connection() {
     let cluster = Cluster::start(&[]);
     let (api, topic) = (cluster.api(1), large_topic(&cluster.api(1)).await);
     let (search, began) = (format!("{topic}/records?filter=large"), Instant::now());
-    let (mut first, _second) = (api.events(&search).await, api.events(&search).await);
+    let (mut first, mut second) = (api.events(&search).await, api.events(&search).await);
     until("a search is free", async || api.get(&format!("{search}&from=end")).await.status == 200).await;
     assert!(began.elapsed() >= Duration::from_secs(29), "{:?}", began.elapsed());
-    // The stream would follow the topic for ever if it were still open.
-    while first.next().await.is_some() {}
+    // Either reader may have been given up first. A stream that is still open follows the topic for ever.
+    tokio::select! {
+        () = async { while first.next().await.is_some() {} } => {}
+        () = async { while second.next().await.is_some() {} } => {}
+    }
 }
