@@ -11,8 +11,8 @@
 //! The wait only follows a vote. It does not delay the first election after a leader's death, nor the pre-votes of a
 //! replica that finds no majority.
 //!
-//! The wait makes a failed election costly, so one lost message must not fail it. A candidate repeats its request to the
-//! voters that have not answered.
+//! The wait makes a failed election costly, so one lost message must not fail it. A candidate repeats its request to
+//! the voters that have not answered.
 
 /// Wait of a first round on a fast disk, in ticks. It doubles with each round that has failed.
 const WAIT_TICKS_MIN: u64 = 7;
