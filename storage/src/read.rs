@@ -92,8 +92,8 @@ impl ReadBytes {
         Self { chunks, first, next, place, has_right_crcs: false }
     }
 
-    /// Wraps batches that were loaded from the archive. A [`ReadError::Corrupt`] of their [`Self::verify`] names no
-    /// segment that exists.
+    /// Wraps batches that are in no local segment, such as those from the archive. A [`ReadError::Corrupt`] of their
+    /// [`Self::verify`] names no segment that exists.
     pub fn archived(chunks: Vec<Bytes>, first: Offset, next: Offset) -> Self {
         let segment = SegmentName::of_raft(first, RaftIndex::new(0));
         Self::new(chunks, first, next, FilePosition { segment, position: 0 })

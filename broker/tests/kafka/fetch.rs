@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use flowstone_client::{StartAt, StopAt};
 use flowstone_kafka::messages::{
     EndTxnRequest, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchablePartitionResponse as Answer,
     FindCoordinatorRequest, InitProducerIdRequest, ListOffsetsRequest, ProduceRequest,
@@ -327,6 +328,31 @@ async fn offsets_without_records_come_in_a_form_that_the_client_skips() {
         }
         assert!(found.len() < 40 && found.contains(&5) && found.last() == Some(&40) && end > 41, "{found:?} of {end}");
     }
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn readers_behind_the_last_record_reach_the_end_of_an_emptied_log() {
+    let mut world = start(&[]).await;
+    world.create("orders", 1).await;
+    let mut client = Client::of(&world).await;
+    let commit = EndTxnRequest { committed: true, ..open_transaction(&mut client, "last").await };
+    assert_eq!(client.call(5, &commit).await.error_code, ErrorCode::NONE);
+    until("the marker", async || (list(&mut client, LATEST).await.offset == 2).then_some(())).await;
+    trim(&mut world, 2).await;
+
+    assert_eq!(read(&mut client, 0).await.error_code, ErrorCode::OFFSET_OUT_OF_RANGE, "a record was missed");
+    for (version, isolation_level) in [(4, 0), (10, 1), (11, 0), (12, 1)] {
+        let request = FetchRequest { isolation_level, ..waiting([at(0, 1)]) };
+        let batches = fetch(&mut client, version, &request).await.remove(0).records.expect("records");
+        assert_eq!((records(&batches, 1), next_offset(&batches)), (vec![], 2), "version {version}");
+    }
+
+    let native = flowstone_client::Client::builder(world.broker.client_addr.to_string()).request_timeout(PROMPTLY);
+    let consumer = native.connect().await.expect("connected").consumer().topic("orders");
+    let mut consumer = consumer.start_at(StartAt::Offset(1)).stop_at(StopAt::End).build().await.expect("built");
+    let next = tokio::time::timeout(PROMPTLY, consumer.next_record()).await.expect("the consumer reaches the end");
+    assert!(next.is_none(), "{next:?}");
     world.stop().await;
 }
 

@@ -1,7 +1,8 @@
 //! Reads of committed batches, and reads that wait for new records.
 
+use flowstone_protocol::record::cleaning::empty_batch;
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset};
-use flowstone_storage::{Cleanness, Read, ReadBytes};
+use flowstone_storage::{Cleanness, Log, Read, ReadBytes};
 
 use super::Replica;
 use crate::effects::{Answer, Effects, ReadOrder, read_error};
@@ -73,7 +74,6 @@ impl<M: Machine> Replica<M> {
                 return;
             }
         }
-        let request = ReadRequest { from: self.resumes_at(request.from), ..request };
         // The offset is at the end or in the uncommitted part. There is nothing to read, which is no error.
         let readable = if request.committed { self.last_stable_offset() } else { high_watermark };
         if request.from >= readable && request.from <= end {
@@ -159,6 +159,7 @@ impl<M: Machine> Replica<M> {
         };
         let read = match self.new_records.as_deref().filter(is_asked_for) {
             Some(new) => Ok(Read::Bytes(new.clone())),
+            None if from > request.from && from == below => Ok(Read::Bytes(step_to_log_start(log))),
             None => log.read_below(from, request.max_bytes, below),
         };
         // The log replaces its segments and these offsets together, so the offsets fit the segments of this read.
@@ -265,4 +266,13 @@ impl<M: Machine> Replica<M> {
         // An epoch before the first known one ends where that one begins, at the latest.
         log.epoch_end(epoch).or_else(|| log.epochs().first().map(|start| start.offset))
     }
+}
+
+/// Returns an empty batch for the last deleted offset. Only a batch moves a client's position. So without this one, a
+/// reader that [resumes](Replica::resumes_at) in an empty log would never reach the end that it was told.
+fn step_to_log_start(log: &Log) -> ReadBytes {
+    let (last, log_start) = (log.log_start().plus(-1), log.log_start());
+    // The reader shows this epoch with its next request, so the epoch must not end before the log start.
+    let epoch = log.epoch_of_offset(last).or_else(|| log.epochs().first().map(|start| start.epoch));
+    ReadBytes::archived(vec![empty_batch(last, log_start, epoch.unwrap_or(LeaderEpoch::NONE))], last, log_start)
 }

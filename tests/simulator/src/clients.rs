@@ -765,7 +765,7 @@ impl World {
             self.counts.aborted_batches_passed += 1;
         }
         let is_hidden = is_injected(Bug::HideNewRecords) && header.base_offset.get() > 100;
-        if header.attributes.is_control() || is_aborted || is_hidden {
+        if header.attributes.is_control() || header.is_gap() || is_aborted || is_hidden {
             self.history.read_past(it.reader, log, next);
             it.position = it.position.max(next);
             return;
