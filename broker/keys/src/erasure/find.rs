@@ -85,7 +85,7 @@ async fn run(
 
 /// Returns verified batches from `offset` on, which is below the high watermark.
 async fn read(node: &Node, partition: &Arc<OpenPartition>, offset: Offset) -> Result<ReadBytes, Error> {
-    // Such a read could wait at the end of an empty log.
+    // Such a read might be served from the log start.
     if offset < partition.replica.status().log_start {
         return Err(Error::new(ErrorCode::OffsetOutOfRange, "the records are deleted"));
     }
