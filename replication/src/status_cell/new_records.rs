@@ -41,7 +41,7 @@ impl NewRecords {
     pub(crate) fn end_wait(&self, Round(round): Round) {
         let without_one = |waiting: u64| (waiting >> u32::BITS == round && waiting as u32 > 0).then(|| waiting - 1);
         // It fails if the round has ended.
-        let _ = self.waiting.fetch_update(Ordering::Relaxed, Ordering::Relaxed, without_one);
+        let _ = self.waiting.try_update(Ordering::Relaxed, Ordering::Relaxed, without_one);
     }
 
     /// Ends the waits of all readers, because they are being woken. Called only by the shard's thread.

@@ -28,7 +28,7 @@ impl Proxy {
             return Ok(None);
         }
         // A `/` or `@` in the password would make a part of the credentials pass for the host.
-        let found = Matcher::builder().https(&proxy).build().intercept(url).filter(|found| {
+        let found = Matcher::builder().https(&proxy).build_lossy().intercept(url).filter(|found| {
             matches!(found.uri().scheme_str(), Some("http" | "https"))
                 && proxy.matches('@').count() == usize::from(found.basic_auth().is_some())
         });
@@ -49,7 +49,8 @@ fn is_exempt(url: &Uri, no_proxy: &str) -> bool {
         .map(|entry| entry.strip_suffix(&port).unwrap_or(entry))
         .map(|entry| entry.strip_prefix("*.").unwrap_or(entry).trim_matches(['[', ']']))
         .collect();
-    entries.contains(&"*") || Matcher::builder().https("proxy").no(entries.join(",")).build().intercept(url).is_none()
+    entries.contains(&"*")
+        || Matcher::builder().https("proxy").no(entries.join(",")).build_lossy().intercept(url).is_none()
 }
 
 #[cfg(test)]

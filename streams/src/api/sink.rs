@@ -72,7 +72,7 @@ pub trait Sink<K, V>: Send + 'static {
 fn ignored_withdrawal(sink: &str) {
     static TOLD_AT: AtomicI64 = AtomicI64::new(0);
     let now = Timestamp::now().0;
-    if TOLD_AT.fetch_update(Relaxed, Relaxed, |told_at| (now - told_at >= 60_000).then_some(now)).is_ok() {
+    if TOLD_AT.try_update(Relaxed, Relaxed, |told_at| (now - told_at >= 60_000).then_some(now)).is_ok() {
         tracing::warn!("the sink `{sink}` keeps a result that was withdrawn; implement `Sink::correct`");
     }
 }

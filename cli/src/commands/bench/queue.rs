@@ -183,7 +183,7 @@ impl Backlog {
     /// counted beyond the wanted number.
     fn count(&self, jobs: u64) -> u64 {
         let (Ok(left) | Err(left)) =
-            self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| Some(left.saturating_sub(jobs)));
+            self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| Some(left.saturating_sub(jobs)));
         if (1..=jobs).contains(&left) {
             self.ended_at.send_replace(Some(Instant::now()));
         }
