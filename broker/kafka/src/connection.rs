@@ -427,7 +427,7 @@ impl Connection {
                 let request: ApiVersionsRequest = body.decode()?;
                 self.series = self.server.metrics.series(&request.client_software_name);
                 let software = format!("{}/{}", request.client_software_name, request.client_software_version);
-                let software = Some(software.as_str()).filter(|_| !request.client_software_name.is_empty());
+                let software = (!request.client_software_name.is_empty()).then_some(software.as_str());
                 self.note_sender(software);
                 ready(Ok(Some(encode_response(version, id, &api_versions(&call, &request))?).into())).boxed()
             }

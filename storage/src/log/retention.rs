@@ -201,7 +201,7 @@ impl Log {
 
     /// Forgets the epochs of which neither a segment nor an object has a readable offset.
     pub(crate) fn forget_deleted_epochs(&mut self) {
-        let archived_from = Some(self.checkpoint.log_start).filter(|_| !self.checkpoint.catalog.is_empty());
+        let archived_from = (!self.checkpoint.catalog.is_empty()).then_some(self.checkpoint.log_start);
         self.epochs.forget_before(self.oldest_segment().first_index, archived_from);
     }
 }

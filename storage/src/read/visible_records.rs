@@ -216,7 +216,7 @@ impl Stretch {
         match place {
             BatchLocation::Active { source, position, offset, count } => {
                 let batches = Batches { source, position, offset, count, from, to, is_all: true };
-                Ok(Some(batches).filter(|_| count <= count_max))
+                Ok((count <= count_max).then_some(batches))
             }
             BatchLocation::Sealed { files, view } => {
                 let (slot, count, is_all) = {

@@ -111,7 +111,7 @@ impl Run {
         let erasure = self.log.erasures().of(KeyHash::of(&self.written[&offset].0))?;
         match offset + 1 - erasure.end.get() {
             ..0 => Some(erasure.index),
-            0 => Some(erasure.last_index).filter(|_| erasure.tombstone_until.is_none()),
+            0 => erasure.tombstone_until.is_none().then_some(erasure.last_index),
             _ => None,
         }
     }

@@ -227,8 +227,7 @@ impl Run {
     fn stop(&mut self) {
         let mut are_all_closed = true;
         self.finish_flushes();
-        for number in 0..LOGS {
-            let tracked = &mut self.logs[number];
+        for tracked in &mut self.logs {
             match tracked.log.take().map(Log::close) {
                 Some(Ok(last)) => (tracked.flushed, tracked.noted) = (count(last), count(last)),
                 _ => are_all_closed = false,

@@ -451,7 +451,7 @@ impl Task {
                 time: times.firm,
                 provisional: Some(times.provisional).filter(|time| *time > times.firm),
                 jump: self.scope.timeline.jumps[input.id],
-                silent_since: Some(input.silent_since).filter(|_| plan.is_timed && !plan.is_shuffle()),
+                silent_since: (plan.is_timed && !plan.is_shuffle()).then_some(input.silent_since),
                 late: if index == 0 { self.late } else { 0 },
                 hot_key: input.keys.hot.clone(),
                 ..InputRecord::default()

@@ -223,6 +223,6 @@ impl Leftover {
         let name = name.strip_suffix(".shuffle").or_else(|| name.strip_suffix(".lookup.changelog"))?;
         let mut of_lookups =
             layout.plan.stores().filter_map(|(_, table)| name.strip_suffix(&table.name)?.strip_suffix('.'));
-        of_lookups.next().or(Some(name).filter(|_| layout.plan.stores().all(|(_, store)| store.name != name)))
+        of_lookups.next().or(layout.plan.stores().all(|(_, store)| store.name != name).then_some(name))
     }
 }

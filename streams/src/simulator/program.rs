@@ -264,7 +264,10 @@ impl Program {
             quiet_after: if always { random.one_of(&[GRID, GRID, 5 * GRID, DISORDER_MAX]) } else { DISORDER_MAX },
             jump_max: if always { random.one_of(&[10 * GRID, 30 * GRID, HOUR]) } else { HOUR },
             history: if random.one_in(3) { SHORT_HISTORY } else { 12 * HOUR },
-            time_to_live: Some(random.one_of(&[3, 10, 30]) * GRID).filter(|_| always && random.one_in(4)),
+            time_to_live: {
+                let time_to_live = random.one_of(&[3, 10, 30]) * GRID;
+                (always && random.one_in(4)).then_some(time_to_live)
+            },
             is_guarded: random.one_in(8),
             shuffles_table: random.one_in(2),
         };

@@ -138,7 +138,7 @@ impl<'a> World<'a> {
                 "is to get tasks"
             }
             2 | 3 => {
-                cluster.assignments[number].standby = Some(id).filter(|_| !random.one_in(4));
+                cluster.assignments[number].standby = (!random.one_in(4)).then_some(id);
                 "may become a standby"
             }
             4 => {

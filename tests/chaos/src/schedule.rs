@@ -207,7 +207,7 @@ mod tests {
             for kind in FaultKind::ALL {
                 assert!(steps.iter().any(|step| step.fault.kind == kind), "seed {seed}: no {kind}");
             }
-            for round in steps.chunks_exact(3) {
+            for round in steps.as_chunks::<3>().0 {
                 let hit: std::collections::BTreeSet<i32> = round.iter().map(|step| step.fault.broker).collect();
                 assert_eq!(hit.len(), 3, "seed {seed}: {round:?}");
             }

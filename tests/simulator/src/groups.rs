@@ -714,8 +714,7 @@ impl World {
             it.recovered,
             self.settled_at[group] == it.version
         );
-        for broker in 0..self.brokers.len() {
-            let is = &self.brokers[broker];
+        for (broker, is) in self.brokers.iter().enumerate() {
             match (&is.running, is.handle(it.tp)) {
                 (None, _) => text.push_str(&format!("\n  broker {}: down", broker_id(broker))),
                 (Some(running), None) => {

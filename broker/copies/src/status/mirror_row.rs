@@ -77,7 +77,7 @@ impl Ordered {
         let mut lacking: HashSet<[u8; HASH_BYTES]> = keys.iter().map(|key| KeyHash::of(key).0).collect();
         let mut latest = None;
         for order in newest_first {
-            for hash in order.hashes.chunks_exact(HASH_BYTES) {
+            for hash in order.hashes.as_chunks::<HASH_BYTES>().0 {
                 if lacking.remove(hash) {
                     latest = latest.or(Some(order.number));
                 }

@@ -106,7 +106,7 @@ async fn run(control: &ControllerClient, validate_only: bool) -> Result<pb::Reco
             );
             return Err(refused(text));
         } else {
-            let own = Some(control.metadata_id()).filter(|_| status.is_voter);
+            let own = status.is_voter.then(|| control.metadata_id());
             // While voters are swapped, the table's old voters are not all that an election needs.
             let members = group(&control.metadata()).await?.membership;
             let is_swapped =

@@ -83,7 +83,7 @@ pub(super) fn state(
         let queue = queue.ok_or_else(|| unknown_queue(&id.0.to_string()))?;
         let local = timeout_at(until, queues.local_state(id, wanted.jobs_max as usize)).await.map_err(|_| late())??;
         let names: HashMap<WorkerId, &str> = local.workers.iter().map(|it| (it.id, it.name.as_str())).collect();
-        let until = Some(until).filter(|_| wanted.with_lag);
+        let until = wanted.with_lag.then_some(until);
         let rows: Vec<_> = local.partitions.iter().map(|local| row(queues, &queue, local, &names, until)).collect();
         let partitions = stream::iter(rows).buffered(AT_ONCE).collect().await;
         Ok(LedState { queue: id.0, partitions, workers: local.workers.iter().map(show_worker).collect() })

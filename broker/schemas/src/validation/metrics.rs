@@ -45,8 +45,7 @@ impl Counters {
     pub(super) fn refused(&self, topic: TopicId, name: &Arc<str>, failing: &[(Reason, Failing)]) {
         for &(reason, _) in failing {
             let mut refused = self.refused.lock();
-            let own =
-                Some(topic).filter(|_| refused.len() < SERIES_MAX || refused.contains_key(&(Some(topic), reason)));
+            let own = (refused.len() < SERIES_MAX || refused.contains_key(&(Some(topic), reason))).then_some(topic);
             let name = || if own.is_some() { Arc::clone(name) } else { OTHERS.into() };
             refused.entry((own, reason)).or_insert_with(|| (name(), 0)).1 += 1;
         }

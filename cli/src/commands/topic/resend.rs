@@ -147,7 +147,7 @@ pub(super) async fn run(client: &Client, args: ResendArgs, common: &Common) -> O
 /// Returns the typed flags that choose the cluster, each with a space after it.
 fn cluster_flags(common: &Common) -> String {
     let flags = [
-        ("server", Some(&common.server).filter(|_| common.given.server == FlagSource::Flag)),
+        ("server", (common.given.server == FlagSource::Flag).then_some(&common.server)),
         ("profile", common.profile.as_ref().filter(|_| common.given.profile == FlagSource::Flag)),
         ("expect-cluster", common.expect_cluster.as_ref()),
     ];

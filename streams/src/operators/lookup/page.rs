@@ -149,7 +149,7 @@ impl OpenPage {
         let source = scope.origin.as_ref().and_then(|origin| {
             let (raw, topic) =
                 (origin.records.raw(origin.index)?, feeds.iter().position(|feed| *feed == origin.input)?);
-            let whole = Some(raw).filter(|_| waits && plan.settings.dead_letters.is_some());
+            let whole = (waits && plan.settings.dead_letters.is_some()).then_some(raw);
             let (key, value) = (whole.and_then(|raw| raw.key), whole.and_then(|raw| raw.value));
             Some((topic, raw.offset, raw.timestamp, key.map(Bytes::new), value.map(Bytes::new)))
         });

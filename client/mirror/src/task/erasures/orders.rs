@@ -297,7 +297,7 @@ impl Target<'_> {
 
         let begun_at = i64::try_from(self.order.number).ok();
         let mut erasures = Vec::new();
-        for hash in self.hashes.chunks_exact(HASH_BYTES) {
+        for hash in self.hashes.as_chunks::<HASH_BYTES>().0 {
             erasures.push(pb::ErasedHash { hash: self.hashes.slice_ref(hash), end, begun_at, ..Default::default() });
         }
         let request = pb::RepeatErasuresRequest { validate_only, ..self.sides.repetition(self.partition, erasures) };
