@@ -6,7 +6,6 @@ import { chart } from '../../kit/chart.js';
 import { button } from '../../kit/controls.js';
 import { h } from '../../kit/dom.js';
 import { ago, compact, count, duration, plural } from '../../kit/format.js';
-import { grouped } from '../../kit/grouped.js';
 import { axis, points, pollHistory, rangePicker } from '../../kit/history.js';
 import { bar, card, cardWith, causes, header } from '../../kit/layout.js';
 import { refusal } from '../../kit/session.js';
@@ -148,6 +147,6 @@ function members(page, group) {
 
 /** orders 0, 1 · bills 4 @param {Schemas['TopicPartition'][]} places */
 function partitionList(places) {
-  const byTopic = grouped(places, ({ topic }) => topic);
+  const byTopic = Map.groupBy(places, ({ topic }) => topic);
   return [...byTopic].map(([topic, own]) => `${shown(topic)} ${own.map(({ partition }) => partition).join(', ')}`).join(' · ');
 }

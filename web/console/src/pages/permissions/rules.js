@@ -1,6 +1,5 @@
 // ACLs as text: the form that makes them, and the commands that add, test and delete them.
 
-import { grouped } from '../../kit/grouped.js';
 import { commandLine } from '../../kit/shell.js';
 import { shown } from '../../kit/text.js';
 
@@ -109,9 +108,9 @@ export function aclsOf(values) {
 
 /** Returns the commands that add or delete ACLs, one line for each resource. @param {'add' | 'delete'} action @param {Acl[]} acls */
 export function aclCommands(action, acls) {
-  const lines = grouped(acls, (acl) => JSON.stringify({ ...acl, operation: null }));
+  const lines = Map.groupBy(acls, (acl) => JSON.stringify({ ...acl, operation: null }));
   return [...lines.values()].map((same) => {
-    const [{ principal, permission, resource, name, prefix, host }] = same;
+    const { principal, permission, resource, name, prefix, host } = /** @type {Acl} */ (same[0]);
     const words = [shortPrincipal(principal), ...same.map(({ operation }) => operation)];
     return commandLine(`acl ${action === 'add' ? permission : 'delete'}`, words, {
       [resource]: resource === 'cluster' || `${name}${prefix ? '*' : ''}`,

@@ -6,7 +6,6 @@ import { button, filterBox, select } from '../../kit/controls.js';
 import { change } from '../../kit/dialog.js';
 import { h } from '../../kit/dom.js';
 import { count, duration, listed, plural, time } from '../../kit/format.js';
-import { grouped } from '../../kit/grouped.js';
 import { card, causes, facts, flag, header, updated } from '../../kit/layout.js';
 import { refusal, session } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
@@ -90,7 +89,7 @@ function state(summary) {
 
 /** @param {Schemas['TopicPartition'][]} partitions */
 function places(partitions) {
-  return [...grouped(partitions, ({ topic }) => topic)].map(([topic, own]) => (
+  return [...Map.groupBy(partitions, ({ topic }) => topic)].map(([topic, own]) => (
     h('div', h('a', { href: href(['topics', topic]) }, shown(topic)), ` ${own.map(({ partition }) => partition).join(', ')}`)
   ));
 }
