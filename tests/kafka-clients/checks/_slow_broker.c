@@ -11,7 +11,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-static void delay(void) {
+static void delay() {
     const char *file = getenv("SLOW_FLUSHES");
     struct stat status;
     if (file && stat(file, &status) == 0) usleep(status.st_size * 1000);

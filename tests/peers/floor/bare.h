@@ -12,7 +12,6 @@
  * Goals are ratios to it, so keep its work as it is. */
 #pragma once
 #define _GNU_SOURCE
-#include <stdbool.h>
 
 #include "bytes.h"
 
@@ -29,7 +28,7 @@ extern struct options {
     struct { int client, peer, dialled; } ports[BROKERS_MAX];
     /* Whether flushes are rationed as by ../peers/volume.c. */
     bool on_volume;
-    /* File with a certificate and its key; NULL without TLS. */
+    /* File with a certificate and its key; nullptr without TLS. */
     const char *tls_file;
 } options;
 
@@ -56,18 +55,18 @@ struct connection {
     uint8_t received[READ_BYTES];
 };
 
-void open_sockets(void);
+void open_sockets();
 /* Connects to a broker that is already running. */
 struct connection *dial(int peer);
 /* Queues a frame. All frames of one round of the shard leave with one write for each connection. */
 void send_frame(struct connection *to, const void *head, size_t head_size, const void *rest, size_t rest_size);
 /* Wakes the thread for sockets if frames were queued. */
-void end_sending(void);
-_Noreturn void serve_sockets(void);
+void end_sending();
+[[noreturn]] void serve_sockets();
 
 /* ---- shard.c ---- */
 
-void start_shard(void);
+void start_shard();
 /* Hands a copy of a connection's frame to the shard. Without a connection, the bytes are the places of a flush. */
 void post(struct connection *from, const void *bytes, size_t size);
 
@@ -78,10 +77,10 @@ struct place {
     int64_t partition, index;
 };
 
-void start_journal(void);
+void start_journal();
 void add_to_journal(struct place place, struct buffer batch);
 /* Wakes a thread of the journal if one is needed for the entries that wait. */
-void call_journal(void);
+void call_journal();
 
 /* ---- partitions.c ---- */
 
@@ -89,7 +88,7 @@ struct entry {
     struct buffer batch;
     int64_t end_offset;
     bool is_flushed;
-    /* The request that has brought the batch; NULL on a follower. */
+    /* The request that has brought the batch; nullptr on a follower. */
     struct request *waiter;
 };
 
@@ -103,13 +102,13 @@ extern struct partition {
     struct buffer unwritten;
 } partitions[PARTITIONS];
 
-void open_partitions(void);
+void open_partitions();
 void greet_peer(int peer);
 void append(int partition, const uint8_t *batch, size_t size, struct request *waiter);
 void on_peer_frame(struct connection *from, const uint8_t *frame, size_t size);
 void on_flushed(const struct place *places, size_t count);
 /* Writes the flushed indexes of a round. Returns whether the round has committed a batch. */
-bool end_partitions_round(void);
+bool end_partitions_round();
 
 /* ---- kafka.c ---- */
 
@@ -124,4 +123,4 @@ struct request {
 void on_client_frame(struct connection *from, const uint8_t *frame, size_t size);
 /* Sends the answers that wait neither for a batch nor for an earlier answer. */
 void send_answers(struct connection *to);
-void retry_fetch(void);
+void retry_fetch();

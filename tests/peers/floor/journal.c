@@ -9,7 +9,7 @@
 enum { BLOCK_BYTES = 4096, FILE_BYTES = 4 << 20, GROUP_BYTES_MAX = 1 << 20 };
 /* Times are in nanoseconds. */
 enum { SECOND = 1000000000 };
-#define NEVER INT64_MAX
+constexpr int64_t NEVER = INT64_MAX;
 /* The pace of replication/src/shard/journal_queue/pace.rs, without its learning. Only a slow disk has overlap. */
 enum { OVERLAP_ON_VOLUME = 4, GAP = 350000 };
 /* As in ../peers/volume.c. */
@@ -33,7 +33,7 @@ static struct {
     bool is_watched;
 } journal = {.lock = PTHREAD_MUTEX_INITIALIZER, .called = PTHREAD_COND_INITIALIZER};
 
-static int64_t now(void) {
+static int64_t now() {
     struct timespec time;
     clock_gettime(CLOCK_MONOTONIC, &time);
     return (int64_t)time.tv_sec * SECOND + time.tv_nsec;
@@ -41,10 +41,10 @@ static int64_t now(void) {
 
 static void sleep_until(int64_t time) {
     struct timespec end = {time / SECOND, time % SECOND};
-    while (clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &end, NULL)) {}
+    while (clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &end, nullptr)) {}
 }
 
-static int64_t next_flush_at(void) {
+static int64_t next_flush_at() {
     if (!journal.bytes.size || journal.running == journal.running_max) return NEVER;
     return journal.running ? journal.last_began + GAP : 0;
 }
@@ -57,7 +57,7 @@ void add_to_journal(struct place place, struct buffer batch) {
     pthread_mutex_unlock(&journal.lock);
 }
 
-void call_journal(void) {
+void call_journal() {
     pthread_mutex_lock(&journal.lock);
     bool calls = next_flush_at() != NEVER && !journal.is_watched;
     journal.is_watched |= calls;
@@ -89,7 +89,7 @@ static void flush(struct group *group) {
     MUST(pwritev(group->file, &all, 1, group->position) == (ssize_t)group->size);
     if (options.on_volume) sleep_until(turn);
     MUST(fdatasync(group->file) == 0);
-    post(NULL, group->places.at, group->places.size);
+    post(nullptr, group->places.at, group->places.size);
     pthread_mutex_lock(&journal.lock);
     group->position += group->size;
     journal.running--;
@@ -114,10 +114,10 @@ static void *run(void *group) {
         }
         journal.is_watched = false;
     }
-    return NULL;
+    return nullptr;
 }
 
-void start_journal(void) {
+void start_journal() {
     static struct group groups[OVERLAP_ON_VOLUME];
     journal.running_max = options.on_volume ? OVERLAP_ON_VOLUME : 1;
     for (int number = 0; number < journal.running_max; number++) {
@@ -125,6 +125,6 @@ void start_journal(void) {
         group->file = create_file("journal", number, FILE_BYTES);
         group->bytes = memset(aligned_alloc(BLOCK_BYTES, GROUP_BYTES_MAX), 0, GROUP_BYTES_MAX);
         pthread_t thread;
-        MUST(pthread_create(&thread, NULL, run, group) == 0);
+        MUST(pthread_create(&thread, nullptr, run, group) == 0);
     }
 }

@@ -35,7 +35,7 @@ static struct request *waiting_fetch;
 
 void send_answers(struct connection *to) {
     for (struct request *request; (request = to->first) && !request->waits;) {
-        send_frame(to, request->answer.at, request->answer.size, NULL, 0);
+        send_frame(to, request->answer.at, request->answer.size, nullptr, 0);
         to->first = request->next;
         free(request->answer.at);
         free(request->fetch.at);
@@ -82,10 +82,10 @@ static void try_fetch(struct request *request) {
         for (; index < partition->committed; index++)
             add(out, entries[index % KEPT].batch.at, entries[index % KEPT].batch.size);
     }
-    waiting_fetch = request->waits ? request : NULL;
+    waiting_fetch = request->waits ? request : nullptr;
 }
 
-void retry_fetch(void) {
+void retry_fetch() {
     struct request *request = waiting_fetch;
     if (!request) return;
     try_fetch(request);

@@ -20,7 +20,7 @@ static int mark_files[MARK_FILES];
 static int unwritten_marks;
 static bool has_commits;
 
-void open_partitions(void) {
+void open_partitions() {
     for (int number = 0; number < PARTITIONS; number++) partitions[number].file = create_file("segment", number, 0);
     for (int number = 0; number < MARK_FILES; number++) mark_files[number] = create_file("marks", number, SECTOR_BYTES);
 }
@@ -113,7 +113,7 @@ void on_peer_frame(struct connection *from, const uint8_t *frame, size_t size) {
         peers[number] = from;
         break;
     case APPEND:
-        append(number, frame + PEER_HEAD_BYTES, size - PEER_HEAD_BYTES, NULL);
+        append(number, frame + PEER_HEAD_BYTES, size - PEER_HEAD_BYTES, nullptr);
         break;
     case FLUSHED:
         partitions[number].flushed[from->peer] = get(&index, 8);
@@ -121,7 +121,7 @@ void on_peer_frame(struct connection *from, const uint8_t *frame, size_t size) {
     }
 }
 
-bool end_partitions_round(void) {
+bool end_partitions_round() {
     static const uint8_t sector[SECTOR_BYTES];
     for (int file = 0; file < MARK_FILES; file++)
         if (unwritten_marks >> file & 1) MUST(pwrite(mark_files[file], sector, sizeof sector, 0) == sizeof sector);

@@ -64,7 +64,7 @@ static void *run(void *unused) {
     return unused;
 }
 
-void start_shard(void) {
+void start_shard() {
     pthread_t thread;
-    MUST(pthread_create(&thread, NULL, run, NULL) == 0);
+    MUST(pthread_create(&thread, nullptr, run, nullptr) == 0);
 }

@@ -44,7 +44,7 @@ static int listen_at(int port, uintptr_t tag) {
     return fd;
 }
 
-void open_sockets(void) {
+void open_sockets() {
     if (options.tls_file) {
         MUST(tls = SSL_CTX_new(TLS_method()));
         /* The cipher that the load's client and Flowstone's brokers choose. */
@@ -81,7 +81,7 @@ struct connection *dial(int peer) {
 }
 
 static void accept_all(int listener, int peer) {
-    for (int fd; (fd = accept(listener, NULL, NULL)) >= 0;) adopt(fd, peer, SSL_set_accept_state);
+    for (int fd; (fd = accept(listener, nullptr, nullptr)) >= 0;) adopt(fd, peer, SSL_set_accept_state);
 }
 
 /* ---- sending ---- */
@@ -103,7 +103,7 @@ void send_frame(struct connection *to, const void *head, size_t head_size, const
     has_output = true;
 }
 
-void end_sending(void) {
+void end_sending() {
     if (has_output) MUST(eventfd_write(wake_file, 1) == 0);
     has_output = false;
 }
@@ -124,7 +124,7 @@ static void seal(struct connection *connection) {
     BIO_read(sealed, grow(wire, size), size);
 }
 
-static void write_sockets(void) {
+static void write_sockets() {
     static struct buffer spare;
     pthread_mutex_lock(&outbox.lock);
     struct buffer dirty = outbox.dirty;
@@ -186,7 +186,7 @@ static void receive(struct connection *connection) {
     }
 }
 
-void serve_sockets(void) {
+[[noreturn]] void serve_sockets() {
     for (;;) {
         write_sockets();
         struct epoll_event ready[EVENTS_MAX];

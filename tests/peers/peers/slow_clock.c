@@ -29,9 +29,9 @@ static struct control {
 } before_loading, *control = &before_loading;
 static _Atomic int64_t counted_block;
 
-__attribute__((constructor)) static void load(void) {
+[[gnu::constructor]] static void load() {
     int file = open(getenv("SLOW_CLOCK_FILE"), O_RDONLY | O_CLOEXEC);
-    control = mmap(NULL, sizeof *control, PROT_READ, MAP_SHARED, file, 0);
+    control = mmap(nullptr, sizeof *control, PROT_READ, MAP_SHARED, file, 0);
     if (control == MAP_FAILED) abort();
     close(file);
 }
@@ -55,7 +55,7 @@ static struct timespec stretched(const struct timespec *time, int is_absolute) {
     return spec(from + (wait < WAIT_MAX ? wait : WAIT_MAX) * SLOWER);
 }
 
-static void end_block(void) {
+static void end_block() {
     int64_t block = control->block;
     if (block == counted_block || atomic_exchange(&counted_block, block) == block) return;
     CALLGRIND_START_INSTRUMENTATION;
@@ -87,7 +87,7 @@ int nanosleep(const struct timespec *time, struct timespec *left) {
 int epoll_wait(int poller, struct epoll_event *events, int count, int milliseconds) {
     if (control->slow_from && milliseconds > 0)
         milliseconds = milliseconds < INT_MAX / SLOWER ? milliseconds * SLOWER : INT_MAX;
-    return epoll_pwait(poller, events, count, milliseconds, NULL);
+    return epoll_pwait(poller, events, count, milliseconds, nullptr);
 }
 
 /* Rust's locks and condition variables wait through this function. */

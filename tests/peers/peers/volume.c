@@ -13,7 +13,7 @@ enum { SECOND = 1000000000, BETWEEN_FLUSHES = SECOND / 3000, LATENCY = SECOND / 
 
 static _Atomic int64_t next_turn;
 
-static void wait_for_turn(void) {
+static void wait_for_turn() {
     struct timespec clock;
     clock_gettime(CLOCK_MONOTONIC, &clock);
     int64_t now = (int64_t)clock.tv_sec * SECOND + clock.tv_nsec, free_at = next_turn, turn;
@@ -21,7 +21,7 @@ static void wait_for_turn(void) {
         turn = free_at > now ? free_at : now;
     } while (!atomic_compare_exchange_weak(&next_turn, &free_at, turn + BETWEEN_FLUSHES));
     struct timespec end = {(turn + LATENCY) / SECOND, (turn + LATENCY) % SECOND};
-    while (clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &end, NULL)) {}
+    while (clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &end, nullptr)) {}
 }
 
 int fdatasync(int file) {

@@ -62,7 +62,7 @@ impl Brokers {
         let mut brokers = Self { running: Vec::new(), folder: tempfile::tempdir().expect("a temporary folder") };
         let library = brokers.folder.path().join("hang.so");
         let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-x", "c", "-", "-o"]).arg(&library);
+        compiler.args(["-std=gnu23", "-shared", "-fPIC", "-x", "c", "-", "-o"]).arg(&library);
         Running::spawn(compiler).with_input(SOURCE.as_bytes()).ok();
         let peers: Vec<String> = racks.iter().map(|_| free_address().to_string()).collect();
         for (id, (rack, peer)) in (1..).zip(racks.iter().zip(&peers)) {

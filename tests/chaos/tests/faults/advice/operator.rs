@@ -81,7 +81,7 @@ impl Operator {
             let source = library.with_extension("c");
             std::fs::write(&source, code).expect("written");
             let mut compiler = Command::new("cc");
-            compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source);
+            compiler.args(["-std=gnu23", "-shared", "-fPIC", "-o"]).arg(&library).arg(source);
             assert!(compiler.status().expect("a compiler").success());
         }
         library

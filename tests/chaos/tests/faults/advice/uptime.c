@@ -8,7 +8,7 @@
 #include <sys/syscall.h>
 #include <time.h>
 
-static long skipped(void) {
+static long skipped() {
     struct stat file;
     return stat(getenv("SKIPPED"), &file) == 0 ? file.st_size : 0;
 }
