@@ -5,9 +5,9 @@
 #
 # docs/start/install.md shows a broker that keeps its data, with TLS and logins. docker-compose.yml runs three as a cluster.
 
-FROM rust:1.95-slim-trixie AS build
+FROM rust:1.100-slim-trixie AS build
 # For the training of the profile-guided optimization.
-COPY --from=golang:1.26-trixie /usr/local/go /usr/local/go
+COPY --from=golang:1.27-trixie /usr/local/go /usr/local/go
 RUN rustup component add llvm-tools
 WORKDIR /src
 COPY . .

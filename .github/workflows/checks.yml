@@ -15,12 +15,13 @@ concurrency:
 
 jobs:
   checks:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      - uses: ./.github/actions/toolchains
       - run: .ci/install-tools
       # Keeps the built libraries and cargo-deny. Its key has Cargo.lock and the toolchain, so it follows their installation.
       - uses: Swatinem/rust-cache@v2
@@ -34,13 +35,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        machine: [ubuntu-24.04-arm, macos-15]
+        machine: [ubuntu-26.04-arm, macos-26]
     runs-on: ${{ matrix.machine }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      - uses: ./.github/actions/toolchains
       - run: .ci/install-tools
       - uses: Swatinem/rust-cache@v2
         with:

@@ -11,20 +11,21 @@ permissions:
 
 jobs:
   dist:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 150
     outputs:
       parts: ${{ steps.list.outputs.parts }}
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - id: list
         shell: bash
         run: echo "parts=$(.ci/run --list | jq -Rnc '[inputs | split(" ")[0]] - ["dist"]')" >>"$GITHUB_OUTPUT"
+      - uses: ./.github/actions/toolchains
       - run: .ci/install-tools
       - run: .ci/run --release dist
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
           name: program
           path: target/ci/flowstone
@@ -33,22 +34,23 @@ jobs:
 
   part:
     needs: dist
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 120
     strategy:
       fail-fast: false
       matrix:
         part: ${{ fromJSON(needs.dist.outputs.parts) }}
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with:
           name: program
           path: target/ci
       # An artifact loses its mode.
       - run: chmod +x target/ci/flowstone
+      - uses: ./.github/actions/toolchains
       - run: .ci/install-tools "$PART"
         env:
           PART: ${{ matrix.part }}

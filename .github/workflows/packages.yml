@@ -12,17 +12,18 @@ jobs:
   packages:
     strategy:
       matrix:
-        machine: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
+        machine: [ubuntu-26.04, ubuntu-26.04-arm, macos-26]
     runs-on: ${{ matrix.machine }}
     timeout-minutes: 150
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      - uses: ./.github/actions/toolchains
       - run: .ci/install-tools
       - run: packaging/build-release "$GITHUB_REF_NAME"
       - run: PATH="$PWD/target/dist:$PATH" .ci/quick-start README.md
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
           name: packages-${{ runner.os }}-${{ runner.arch }}
           path: target/packages/${{ github.ref_name }}
@@ -31,15 +32,15 @@ jobs:
   image:
     strategy:
       matrix:
-        machine: [ubuntu-24.04, ubuntu-24.04-arm]
+        machine: [ubuntu-26.04, ubuntu-26.04-arm]
     runs-on: ${{ matrix.machine }}
     timeout-minutes: 150
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: packaging/build-image "$GITHUB_REF_NAME"
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
           name: image-${{ runner.arch }}
           path: target/images/${{ github.ref_name }}
@@ -48,15 +49,15 @@ jobs:
   # Only this job may write to the repository, and it runs nothing that was built.
   publish:
     needs: [packages, image]
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 15
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with:
           path: target/publish
           merge-multiple: true
