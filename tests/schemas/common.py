@@ -3,8 +3,6 @@
 Packages are installed once, into target/schemas. A check whose packages cannot be installed prints SKIPPED and passes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Seeded random `.proto` files, and random messages of their types."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

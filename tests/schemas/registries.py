@@ -1,7 +1,5 @@
 """Starts Flowstone's schema registry and Karapace on loopback, and sends them requests."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

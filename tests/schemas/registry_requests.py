@@ -1,7 +1,5 @@
 """Seeded requests to a schema registry. An episode changes a record step by step, in subjects of its own."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

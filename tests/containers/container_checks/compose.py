@@ -1,7 +1,5 @@
 """Checks of the cluster of docker-compose.yml."""
 
-from __future__ import annotations
-
 import json
 import os
 

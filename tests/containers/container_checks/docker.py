@@ -1,7 +1,5 @@
 """The containers, volumes, networks and images of this run. An engine's other ones are never touched."""
 
-from __future__ import annotations
-
 from .workspace import Workspace, expect, until
 
 

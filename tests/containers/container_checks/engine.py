@@ -1,7 +1,5 @@
 """Finds a Docker engine that answers, or starts one that the host does not notice."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

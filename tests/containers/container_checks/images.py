@@ -1,7 +1,5 @@
 """Builds the project's image, and one with a Kafka client."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Prepares an engine and the images, runs the checks, and removes all that they have made."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

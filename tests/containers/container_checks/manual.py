@@ -1,7 +1,5 @@
 """Runs the blocks of "As a container" in docs/start/install.md. Only the names of images, containers and volumes change."""
 
-from __future__ import annotations
-
 import re
 import urllib.request
 

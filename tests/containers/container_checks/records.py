@@ -1,7 +1,5 @@
 """Writes records with a client, and compares what a client reads."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from .workspace import Workspace, expect

@@ -1,7 +1,5 @@
 """Checks of single containers."""
 
-from __future__ import annotations
-
 from .images import Images
 from .records import expect_kafka_round_trip, expect_round_trip
 from .workspace import expect, until

@@ -1,7 +1,5 @@
 """A temporary folder, and the commands that run in it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex
@@ -11,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, TypeVar
+from typing import IO
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 CACHE = REPOSITORY / "target/containers"
@@ -19,8 +17,6 @@ TIMEOUT = 180
 INSTALL_TIMEOUT = 1800
 # Ends a command's children with it, and keeps their mounts from the host.
 CONFINED = ["setpriv", "--pdeathsig", "KILL", "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-
-T = TypeVar("T")
 
 
 class Failed(Exception):
@@ -36,7 +32,7 @@ def expect(holds: object, otherwise: str) -> None:
         raise Failed(otherwise)
 
 
-def until(what: str, condition: Callable[[], T | None]) -> T:
+def until[T](what: str, condition: Callable[[], T | None]) -> T:
     """Returns the first true result of `condition`."""
     deadline = time.monotonic() + TIMEOUT
     while not (result := condition()):

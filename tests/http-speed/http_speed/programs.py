@@ -1,7 +1,5 @@
 """Runs the programs that are measured or that make load: brokers, commands, wrk and Chromium."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

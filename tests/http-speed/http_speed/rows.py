@@ -1,7 +1,5 @@
 """The rows of the table. Each prepares its data, and returns two functions that measure once."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """All disks of a cluster are lost during transfers between accounts, and a smaller cluster is restored from S3."""
 
-from __future__ import annotations
-
 import collections
 import time
 

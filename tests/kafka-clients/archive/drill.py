@@ -1,7 +1,5 @@
 """An S3 server refuses 2 % of all requests, and loses three objects. Then all disks are lost, too."""
 
-from __future__ import annotations
-
 import re
 import time
 

@@ -1,7 +1,5 @@
 """A bucket with Object Lock, versions and a KMS key. Sweeps work, and deleting all files loses nothing."""
 
-from __future__ import annotations
-
 import re
 
 from archive.support.bucket import Bucket, archiving, lose_all_disks

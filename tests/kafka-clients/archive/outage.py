@@ -1,7 +1,5 @@
 """S3 hangs for a minute under load. Afterwards the backups continue, and deleted topics leave no objects."""
 
-from __future__ import annotations
-
 import json
 
 from archive.support.bucket import Bucket, archiving, wait_until_offloaded

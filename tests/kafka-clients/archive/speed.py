@@ -1,7 +1,5 @@
 """Measures the archive. Each row is a ratio of medians; its two sides run in turns. A directory archive is in memory."""
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

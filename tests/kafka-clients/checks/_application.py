@@ -1,7 +1,5 @@
 """What the checks of upgrades share: the last release's program, and an application that runs meanwhile."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Kafka producers that offer a cluster more records than it can take, and retry those that time out."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import threading

@@ -1,7 +1,5 @@
 """A light load of Kafka producers, a group, transactions and a queue, with a ledger of what each was told."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """A topic whose records can be checked one by one, with a ledger of their acknowledgements."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

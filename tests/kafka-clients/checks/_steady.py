@@ -1,7 +1,5 @@
 """A Kafka producer that writes keyed records at a steady rate, and times each acknowledgement."""
 
-from __future__ import annotations
-
 import collections
 import functools
 import random

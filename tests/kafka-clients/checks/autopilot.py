@@ -1,7 +1,5 @@
 """Measures how a cluster grows, heals and avoids a slow broker by itself, while a Kafka client writes."""
 
-from __future__ import annotations
-
 import os
 import re
 import statistics

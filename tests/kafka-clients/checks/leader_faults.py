@@ -5,8 +5,6 @@ client without idempotence may store a record twice. A client whose own retries 
 and then store others twice or late. No client may lose an acknowledged record.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

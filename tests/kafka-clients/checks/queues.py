@@ -1,7 +1,5 @@
 """Share consumers work on queues: with their defaults, with every outcome, in order by key, and while leaders fail."""
 
-from __future__ import annotations
-
 import collections
 import signal
 from typing import Any, NamedTuple

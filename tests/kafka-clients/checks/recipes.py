@@ -11,8 +11,8 @@ from harness import check, clients, expect_equal, expect_in, packages
 from harness.context import Context
 from harness.paths import FLOWSTONE, REPOSITORY
 
-PYTEST = "pytest==8.4.2"
-JUNIT = "org.junit.platform:junit-platform-console-standalone:1.13.4"
+PYTEST = "pytest==9.2.0"
+JUNIT = "org.junit.platform:junit-platform-console-standalone:6.1.3"
 SECTIONS = (REPOSITORY / "docs/build/integration-tests.md").read_text().split("\n## ")[1:]
 # The code blocks under each heading.
 BLOCKS = {part.split("\n")[0]: re.findall(r"^```\w*\n(.*?)^```", part, re.DOTALL | re.MULTILINE) for part in SECTIONS}

@@ -1,7 +1,5 @@
 """Kafka's tools for share groups. Their effects are compared with what the `flowstone` command shows."""
 
-from __future__ import annotations
-
 import re
 
 from harness import Context, check, expect_equal, expect_in, numbered, wait_for

@@ -1,7 +1,5 @@
 """Measures how a cluster fails over while all its disks or links are slow, or while it is overloaded."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

@@ -1,14 +1,12 @@
 """Forty spaces share three brokers. Three teams run into their limits, and the writes of the others go on."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools
 import threading
 import time
-from collections.abc import Iterator
-from typing import Any, Callable
+from collections.abc import Callable, Iterator
+from typing import Any
 
 from harness import Context, check, expect, expect_equal, wait_for
 from harness.cluster import Cluster

@@ -4,8 +4,6 @@ A client must print the records that the `flowstone` command reads, once and in 
 the log, and print the one record that is written next.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Callable, Iterable

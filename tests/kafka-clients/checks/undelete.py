@@ -1,7 +1,5 @@
 """Deleted topics come back whole, give way to living ones, and leave nothing that grows without a bound."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """A cluster of the last release is upgraded, taken back, upgraded again and finished, under a Kafka client."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from pathlib import Path

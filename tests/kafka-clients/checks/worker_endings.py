@@ -1,11 +1,10 @@
 """However share consumers end, Flowstone runs all healthy jobs, and so every job that Apache Kafka runs."""
 
-from __future__ import annotations
-
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
-from typing import Any, Callable, NamedTuple
+from typing import Any, NamedTuple
 
 from harness import Context, check, expect, expect_equal, tools
 from harness.clients import CONFLUENT_KAFKA, PROGRAMS, SHARE_CONSUMERS, check_each_client, python

@@ -1,7 +1,5 @@
 """Zones fall silent while the autopilot moves replicas, under a Kafka producer and a group."""
 
-from __future__ import annotations
-
 import random
 import signal
 import statistics

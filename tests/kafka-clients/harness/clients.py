@@ -13,13 +13,15 @@ from .registry import check
 PROGRAMS = SUITE / "programs"
 # Version of the current Java client and of Kafka's tools. The versions of the Go clients are in `programs/go/*.mod`.
 KAFKA = "4.4.0"
-CONFLUENT_KAFKA = ["confluent-kafka==2.16.2"]
-KAFKA_PYTHON = ["kafka-python==3.0.13", "lz4==4.4.5", "zstandard==0.26.0", "python-snappy==0.7.3", "cramjam==2.15.0"]
-AIOKAFKA = ["aiokafka==0.15.0", "cramjam==2.15.0"]
+CONFLUENT_KAFKA = ["confluent-kafka==2.17.0"]
+KAFKA_PYTHON = ["kafka-python==3.0.13", "lz4==4.4.5", "zstandard==0.26.0", "python-snappy==0.7.3", "cramjam==2.16.0"]
+AIOKAFKA = ["aiokafka==0.15.0", "cramjam==2.16.0"]
 KAFKAJS = "kafkajs@2.2.4"
+# These and the other old clients in `CLIENTS` stay old on purpose: users still run them.
 OLD_JAVA = "2.1.1"
 OLD_SARAMA = "sarama-1.45.mod"
-LOGGING = ("org.slf4j:slf4j-simple:1.7.36", "org.slf4j:slf4j-api:1.7.36")
+# The API is named too, since Kafka brings an older one that would not find this logger.
+LOGGING = ("org.slf4j:slf4j-simple:2.0.20", "org.slf4j:slf4j-api:2.0.20")
 
 
 def python(requirements, script):

@@ -18,6 +18,7 @@ from .paths import CACHE
 INSTALL_TIMEOUT = 900
 # Short-lived JVMs need about half the processor time with these options.
 JVM_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+C_STANDARD = "-std=gnu23"
 
 # Downloads that failed in this run, by directory. They are not tried again for each check.
 _unavailable = {}
@@ -84,7 +85,7 @@ def maven(*artifacts):
             f"<dependencies>{''.join(map(dependency, artifacts))}</dependencies></project>"
         )
         command = [tool("mvn"), "--batch-mode", "--quiet", "--update-snapshots", f"-Dmaven.repo.local={CACHE}/m2"]
-        command += ["org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath"]
+        command += ["org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"]
         command += ["-Dmdep.outputFile=class-path", "-DincludeScope=runtime"]
         options = " ".join([os.environ.get("MAVEN_OPTS", ""), *JVM_OPTIONS])
         # Two Maven processes must not write to one local repository.

@@ -1,7 +1,5 @@
 """The table of clients by topic states and faults. A check fills one column, with all clients at the same time."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

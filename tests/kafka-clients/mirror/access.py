@@ -3,8 +3,6 @@
 This Kafka's certificate names its host only in the CN.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """After a move from Apache Kafka, `flowstone cluster compare` finds all equal, and then each later change."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """An edge's link is cut for most of five minutes, and its broker is killed. The centre gets each record once."""
 
-from __future__ import annotations
-
 import os
 import time
 

@@ -1,7 +1,5 @@
 """Topics and groups move in from Apache Kafka while it is written to, and keep their offsets."""
 
-from __future__ import annotations
-
 import time
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The copier logs in at Apache Kafka in each way, and says what is wrong if it cannot."""
 
-from __future__ import annotations
-
 import base64
 import json
 import time

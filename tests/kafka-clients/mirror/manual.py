@@ -4,8 +4,6 @@ A `toml` block is saved under the name in its first line. A `sh` block that star
 that is followed by a `text` block is repeated until it prints that text, since mirroring takes a moment.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """The last release is one side of a mirror, which is promoted under a transactional job and then reversed."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

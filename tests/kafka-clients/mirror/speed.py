@@ -3,8 +3,6 @@
 The copier's times include its start. MirrorMaker's time begins with its first record.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """A standby is promoted under a transactional job, planned and forced. The sums are as `docs/operate/mirroring.md` says."""
 
-from __future__ import annotations
-
 import collections
 import time
 

@@ -1,7 +1,5 @@
 """The monthly bill at AWS's list prices, from the counted bytes and requests of librdkafka's producer and consumer."""
 
-from __future__ import annotations
-
 from harness import Context, check, expect
 from parcels.speed import MEGABYTES, SECONDS
 from parcels.support.load import LIBRDKAFKA

@@ -1,7 +1,5 @@
 """`flowstone verify` finds no anomaly while the bucket is emptied every second, and brokers are killed."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -1,7 +1,5 @@
 """The bucket answers no request for a long time, while three clients write. None of them may get an error."""
 
-from __future__ import annotations
-
 import os
 import time
 

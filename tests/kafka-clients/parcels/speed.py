@@ -3,8 +3,6 @@
 A wrong count fails a check. Times depend on the machine, so they are only printed beside their goals.
 """
 
-from __future__ import annotations
-
 import os
 
 from harness import Context, check, expect, expect_equal

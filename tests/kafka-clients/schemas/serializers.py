@@ -1,7 +1,5 @@
 """Confluent's serializers and franz-go's `sr` read what the others and the command line have written."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

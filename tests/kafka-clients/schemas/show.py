@@ -1,7 +1,5 @@
 """The registry from the first record to a restore: search, a refused change, a killed coordinator, lost disks."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import json

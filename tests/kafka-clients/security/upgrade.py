@@ -1,7 +1,5 @@
 """A secured cluster of the last release is upgraded broker by broker, under Kafka clients."""
 
-from __future__ import annotations
-
 import contextlib
 
 from checks._application import Application, earlier_program, feature_level

@@ -47,7 +47,7 @@ def _changes(reader):
 def changes_arrive_through_restarts(context):
     database = MariaDb(context)
     # The connector depends on the version of Connect that it was built for.
-    class_path = packages.maven("io.debezium:debezium-connector-mariadb:3.7.1.Final", jvm.LOGGER)
+    class_path = packages.maven("io.debezium:debezium-connector-mariadb:3.8.0.Final", *jvm.LOGGING)
     cluster = context.cluster()
     client = Client(context, cluster.bootstrap)
     password = secrets.token_hex(8)

@@ -6,12 +6,13 @@ from .support import jvm
 from .support.client import Client
 from .support.word_count import WordCount
 
+# Flink's Kafka connector has no release for a Flink after 2.2.
 MODULES = ["clients:2.2.1", "streaming-java:2.2.1", "connector-base:2.2.1", "connector-kafka:5.0.0-2.2"]
 
 
 @check("systems/flink", default=False)
 def restored_word_count_equals_plain_count(context):
-    flink = packages.maven(*(f"org.apache.flink:flink-{module}" for module in MODULES), jvm.LOGGER)
+    flink = packages.maven(*(f"org.apache.flink:flink-{module}" for module in MODULES), *jvm.LOGGING)
     class_path = jvm.program("FlinkWordCount", flink)
     cluster = context.cluster()
     words = WordCount(Client(context, cluster.bootstrap))

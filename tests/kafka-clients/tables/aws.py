@@ -1,7 +1,5 @@
 """Signed requests and vended credentials, against stand-ins for the catalogs and for S3."""
 
-from typing import Generic, TypeVar
-
 from harness import Context, check, expect, expect_equal, expect_in
 from harness.cluster import Cluster
 from harness.process import Process
@@ -13,10 +11,8 @@ OWN = Key("own", "own/secret+", TOKEN)
 NO_KEYS = {"AWS_ACCESS_KEY_ID": "", "AWS_SECRET_ACCESS_KEY": "", "AWS_SESSION_TOKEN": "", "AWS_REGION": ""}
 OWN_KEYS = NO_KEYS | {"AWS_ACCESS_KEY_ID": OWN.id, "AWS_SECRET_ACCESS_KEY": OWN.secret, "AWS_SESSION_TOKEN": TOKEN}
 
-Kind = TypeVar("Kind", bound=Catalog)
 
-
-class Site(Generic[Kind]):
+class Site[Kind: Catalog]:
     """A broker with the topic `orders`, and a catalog with its store."""
 
     def __init__(self, context: Context, kind: type[Kind], keys: dict[str, str]) -> None:

@@ -1,7 +1,5 @@
 """The view of the present state equals the source, or refuses: with added partitions and with changed keys."""
 
-from __future__ import annotations
-
 import json
 import random
 import sys

@@ -1,7 +1,5 @@
 """A topic with three types of events, in each of the ways in which serializers write those."""
 
-from __future__ import annotations
-
 import datetime
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Three writers copy orders while writers and brokers are killed and the lake is away. DuckDB must find the ledger."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,7 +1,5 @@
 """Tables that are partitioned by time, and tables whose owner changes them with pyiceberg."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import functools
@@ -17,7 +15,7 @@ from .support import readers
 from .support.orders import TOTALS, Orders
 from .support.table import KEY, SECRET, Lake, Table, bucket, catalog, directory
 
-MARCH = datetime.datetime(2024, 3, 1, tzinfo=datetime.timezone.utc)
+MARCH = datetime.datetime(2024, 3, 1, tzinfo=datetime.UTC)
 SPANS = {"day": datetime.timedelta(days=1), "hour": datetime.timedelta(hours=1)}
 PERIODS = 6
 
@@ -69,7 +67,7 @@ def query_of_one_period_reads_only_its_files(period: str, lake: Callable[[Contex
     start = MARCH + 2 * SPANS[period]
     condition = f"_time >= '{start.isoformat()}' AND _time < '{(start + SPANS[period]).isoformat()}'"
     [task] = opened.scan(condition).plan_files()
-    number = (start - datetime.datetime.fromtimestamp(0, datetime.timezone.utc)) // SPANS[period]
+    number = (start - datetime.datetime.fromtimestamp(0, datetime.UTC)) // SPANS[period]
     expect_equal(task.file.partition[0], number, "the file's partition")
 
     with _hidden(_files(opened.scan()) - {_path(task.file.file_path)}):

@@ -1,7 +1,5 @@
 """DuckDB, pyiceberg and polars read tables of each format and in each kind of lake, also after merges and erasures."""
 
-from __future__ import annotations
-
 import datetime
 import functools
 import json
@@ -18,7 +16,7 @@ from .support import readers
 from .support.orders import TOTALS, Orders
 from .support.table import Lake, Table, bucket, catalog, directory
 
-NOON = datetime.datetime(2024, 3, 1, 12, tzinfo=datetime.timezone.utc)
+NOON = datetime.datetime(2024, 3, 1, 12, tzinfo=datetime.UTC)
 TAGS = [{"key": "a", "value": 1}]
 
 

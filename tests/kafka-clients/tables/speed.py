@@ -1,7 +1,6 @@
 """Measures a writer's processor time and memory beside Iceberg's sink, and its commits as a table grows."""
 
-from __future__ import annotations
-
+import itertools
 import os
 import re
 import statistics
@@ -86,7 +85,7 @@ def cost_of_a_commit(context: Context) -> str:
             sums.append(1000 * float(re.findall(r"commit_seconds_total\S* (\S+)", text)[0]))
         writer.stop()
         expect_equal(readers.query(table, "SELECT count(*) FROM {}").fetchone(), (COMMITS,), "rows")
-        return [later - earlier for earlier, later in zip(sums, sums[1:])], table.describe()["files"]
+        return [later - earlier for earlier, later in itertools.pairwise(sums)], table.describe()["files"]
 
     # With this size, each file counts as large, and is never merged.
     (times, files), (_, merged) = commit("growing", "--commit-size=1KiB"), commit("merged")

@@ -1,9 +1,7 @@
 """The APIs that manage ACLs, quotas and SCRAM credentials."""
 
-from __future__ import annotations
-
 import itertools
-from typing import Any, Optional
+from typing import Any
 
 from twin import Known, Twin, scenario
 
@@ -15,7 +13,7 @@ DENY, ALLOW = 2, 3
 ALL, READ, IDEMPOTENT_WRITE, CREATE_TOKENS = 2, 3, 12, 13
 EXACT, DEFAULT, ANY_NAME = range(3)
 SHA_256, SHA_512 = 1, 2
-Entity = list[tuple[str, Optional[str]]]
+Entity = list[tuple[str, str | None]]
 
 NEVER_APPLIES = Known("ACLs", "CreateAcls.results.error_code", kafka="NONE", flowstone="INVALID_REQUEST")
 CLOSED = Known("malformed requests", "*Acls.error_code", kafka="CONNECTION_CLOSED")

@@ -1,7 +1,5 @@
 """The metadata quorum, and the data directories of a broker."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twin import Struct, Twin, scenario

@@ -1,8 +1,7 @@
 """Groups whose members assign the partitions: `JoinGroup`, `SyncGroup`, `Heartbeat` and `LeaveGroup`."""
 
-from __future__ import annotations
-
-from typing import Any, Callable
+from collections.abc import Callable
+from typing import Any
 
 from twin import Client, Known, Struct, Topic, Twin, scenario
 

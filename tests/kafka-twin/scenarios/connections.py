@@ -1,7 +1,5 @@
 """`ApiVersions`, and logins with SASL."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

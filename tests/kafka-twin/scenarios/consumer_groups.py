@@ -1,7 +1,5 @@
 """Groups whose partitions the broker assigns (KIP-848): `ConsumerGroupHeartbeat` and `ConsumerGroupDescribe`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twin import Known, Pair, Struct, Topic, Twin, each, scenario

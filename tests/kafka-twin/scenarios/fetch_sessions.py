@@ -1,7 +1,5 @@
 """Fetch sessions (KIP-227)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

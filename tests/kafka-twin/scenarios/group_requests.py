@@ -1,7 +1,5 @@
 """Requests that the scenarios about consumer groups share. Further arguments are fields or options of `send`."""
 
-from __future__ import annotations
-
 import struct
 import uuid
 from collections.abc import Sequence

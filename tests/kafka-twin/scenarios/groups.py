@@ -1,7 +1,5 @@
 """Coordinators, committed offsets, and groups without members."""
 
-from __future__ import annotations
-
 from twin import Known, Twin, scenario
 
 from .group_requests import (

@@ -1,7 +1,5 @@
 """`Metadata`, `DescribeCluster` and `DescribeTopicPartitions`."""
 
-from __future__ import annotations
-
 import uuid
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Groups that change between the classic protocol and that of KIP-848 while they have members."""
 
-from __future__ import annotations
-
 import struct
 
 from twin import Struct, Topic, Twin, scenario

@@ -1,7 +1,5 @@
 """`ListOffsets` and `OffsetForLeaderEpoch`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twin import PAST, Batch, Record, Struct, Topic, Twin, scenario

@@ -1,7 +1,5 @@
 """The versions of requests that Kafka 3 serves and Kafka 4 has removed."""
 
-from __future__ import annotations
-
 from twin import PAST, Batch, Known, Record, Topic, Twin, scenario
 
 ONE_EXACT_OFFSET = Known("old versions", "ListOffsets.*.old_style_offsets")

@@ -1,7 +1,5 @@
 """`ElectLeaders`, `AlterPartitionReassignments` and `ListPartitionReassignments`, as far as one broker can show them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twin import Struct, Twin, scenario

@@ -1,7 +1,5 @@
 """`Produce` and `Fetch`, without transactions."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from dataclasses import replace

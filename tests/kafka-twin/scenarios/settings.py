@@ -1,8 +1,6 @@
 """`DescribeConfigs`, `AlterConfigs`, `IncrementalAlterConfigs` and `ListConfigResources`."""
 
-from __future__ import annotations
-
-from typing import Any, Optional
+from typing import Any
 
 from twin import Known, Struct, Twin, scenario
 
@@ -11,7 +9,7 @@ from .metadata import NO_SHARE_STATE
 SET, DELETE, APPEND, SUBTRACT = range(4)
 TOPIC, BROKER, LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 Resource = tuple[int, str]
-Edit = tuple[int, str, Optional[str]]
+Edit = tuple[int, str, str | None]
 CLUSTER, THIS_BROKER = (BROKER, ""), (BROKER, "1")
 
 OWN_KEY = Known("values of settings", "*.configs[flowstone.*]", kafka="(missing)")

@@ -1,7 +1,5 @@
 """Which records a share group delivers, and what acknowledgements, expiry and the limits do to them."""
 
-from __future__ import annotations
-
 from twin import CODECS, PAST, Batch, Known, Record, Twin, scenario
 
 from .share_requests import (

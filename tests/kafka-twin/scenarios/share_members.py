@@ -1,7 +1,5 @@
 """Members of share groups, and the calls for other kinds of groups on a share group's name."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twin import Known, Twin, scenario

@@ -1,7 +1,5 @@
 """`DescribeShareGroupOffsets`, `AlterShareGroupOffsets` and `DeleteShareGroupOffsets`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twin import Known, Topic, Twin, scenario

@@ -1,10 +1,8 @@
 """Share groups and share sessions, for the scenarios about them. Further arguments are fields or options of `send`."""
 
-from __future__ import annotations
-
 import itertools
-from collections.abc import Sequence
-from typing import Any, Callable, Union
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from twin import Batch, Known, Pair, Record, Struct, Topic, Twin, each
 from twin.client import PATIENCE
@@ -17,9 +15,9 @@ from .settings import GROUP, SET, change
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 BATCH_OPTIMIZED, RECORD_LIMIT = range(2)
 # The first offset, the last offset, and one type for all offsets or one for each.
-Range = tuple[int, int, Union[int, list[int]]]
+Range = tuple[int, int, int | list[int]]
 # Ranges of partition 0, or by partition.
-Acknowledgements = Union[Sequence[Range], dict[int, Sequence[Range]]]
+Acknowledgements = Sequence[Range] | dict[int, Sequence[Range]]
 
 HEARTBEAT = "ShareGroupHeartbeat"
 # The servers count these in their own ways.

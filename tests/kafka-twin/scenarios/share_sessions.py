@@ -1,7 +1,5 @@
 """Share sessions: their epochs, their partitions, and what becomes of their records when they end."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twin import Known, Twin, scenario

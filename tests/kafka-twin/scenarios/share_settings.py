@@ -1,7 +1,5 @@
 """Settings of share groups, and their dead letters."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twin import PAST, Batch, Known, Record, Struct, Topic, Twin, scenario

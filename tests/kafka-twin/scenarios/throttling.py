@@ -1,7 +1,5 @@
 """Which quota applies to a client, which clients share it, and how a client over it is held back."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

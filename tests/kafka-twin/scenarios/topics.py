@@ -1,7 +1,5 @@
 """`CreateTopics`, `CreatePartitions`, `DeleteTopics` and `DeleteRecords`."""
 
-from __future__ import annotations
-
 import uuid
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Transactions in both protocols, and the APIs with which operators inspect and abort them."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Encodes and decodes record batches of format v2, with every codec."""
 
-from __future__ import annotations
-
 import functools
 import gzip
 import importlib
@@ -22,7 +20,7 @@ CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 # Default timestamp of records. It is an hour old, so that it cannot be mistaken for a time that a server has set.
 PAST = (int(time.time()) - 3600) * 1000
 
-_PACKAGES = ("lz4==4.4.5", "zstandard==0.26.0", "cramjam==2.15.0", "google-crc32c==1.7.1")
+_PACKAGES = ("lz4==4.4.5", "zstandard==0.26.0", "cramjam==2.16.0", "google-crc32c==1.9.1")
 _XERIAL_HEADER = b"\x82SNAPPY\x00" + struct.pack(">ii", 1, 1)
 _LOG_APPEND_TIME, _TRANSACTIONAL, _CONTROL, _DELETE_HORIZON = 8, 16, 32, 64
 # From the attributes to the number of records: the part of the header that the checksum covers.

@@ -1,13 +1,11 @@
 """Sends each request to both servers, and reports how the responses differ."""
 
-from __future__ import annotations
-
 import random
 import traceback
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Callable
+from typing import Any
 
 from harness.outcome import TIMEOUT, expect
 

@@ -1,7 +1,5 @@
 """Encodes and decodes any message of Kafka's protocol, in any version, from its definition."""
 
-from __future__ import annotations
-
 import struct
 import uuid
 from typing import Any

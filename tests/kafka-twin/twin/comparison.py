@@ -1,7 +1,5 @@
 """Compares two responses field by field, and merges them into one."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import time

@@ -1,12 +1,11 @@
 """One connection to one server."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct
 import time
-from typing import Any, Callable
+from collections.abc import Callable
+from typing import Any
 
 from harness.outcome import TIMEOUT, Failed
 
@@ -66,7 +65,7 @@ class Connection:
         except ConnectionError:
             self.close()
             return None
-        except socket.timeout:
+        except TimeoutError:
             raise Failed(f"{self._side} did not respond within {TIMEOUT} s") from None
 
     def _read(self, count: int) -> bytes:

@@ -1,11 +1,9 @@
 """Collects the scenarios and the known differences that the files in `scenarios` declare."""
 
-from __future__ import annotations
-
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Callable
+from typing import Any
 
 from .comparison import Difference
 

@@ -1,7 +1,5 @@
 """Counts requests and differences, and decides whether a run has passed."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The command line: selects scenarios, starts the servers, and runs the scenarios one after another."""
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import pkgutil

@@ -1,7 +1,5 @@
 """Loads the definitions of Kafka's messages and error codes from the jar of its Java client."""
 
-from __future__ import annotations
-
 import json
 import re
 import uuid

@@ -1,10 +1,9 @@
 """Starts Apache Kafka and Flowstone with matching settings, and waits for their background work."""
 
-from __future__ import annotations
-
 import itertools
 import time
-from typing import Any, Callable
+from collections.abc import Callable
+from typing import Any
 
 from harness import packages
 from harness.clients import KAFKA as KAFKA_VERSION

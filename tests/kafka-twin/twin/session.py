@@ -1,7 +1,5 @@
 """The object that a scenario receives: a client, with names, topics and further clients."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

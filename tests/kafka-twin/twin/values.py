@@ -1,10 +1,9 @@
 """The values in messages: structures, and pairs that have one value for each server."""
 
-from __future__ import annotations
-
 import operator
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Callable
+from typing import Any
 
 KAFKA, FLOWSTONE = SIDES = ("kafka", "flowstone")
 

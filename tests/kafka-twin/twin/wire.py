@@ -1,7 +1,5 @@
 """Reads and writes the numbers of Kafka's protocol."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

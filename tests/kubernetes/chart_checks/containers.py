@@ -4,8 +4,6 @@
     each pod        192.0.2.129 and up, never the same address twice
 """
 
-from __future__ import annotations
-
 import ctypes
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Kubernetes' own control plane. It listens on loopback only, and has no address of anything else."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import socket

@@ -1,7 +1,5 @@
 """A temporary folder, and the processes that run in it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -11,14 +9,13 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 CHART = str(REPOSITORY / "packaging/helm/flowstone")
 TIMEOUT = 240
 
 Json = dict[str, Any]
-T = TypeVar("T")
 
 
 class Failed(Exception):
@@ -34,7 +31,7 @@ def expect_in(part: str, text: str) -> None:
     expect(part in text, f"`{part}` is not in:\n{text}")
 
 
-def until(what: str, condition: Callable[[], T | None]) -> T:
+def until[T](what: str, condition: Callable[[], T | None]) -> T:
     """Returns the first true result of `condition`."""
     deadline = time.monotonic() + TIMEOUT
     while not (result := condition()):

@@ -1,7 +1,5 @@
 """Measures the everyday loads of `tests/peers/fleet` on Flowstone, the earlier program and Kafka."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import sys

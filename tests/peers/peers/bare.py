@@ -1,7 +1,5 @@
 """Builds and starts the bare server of `tests/peers/floor`."""
 
-from __future__ import annotations
-
 import platform
 from pathlib import Path
 
@@ -12,7 +10,7 @@ from . import zones
 from .servers import Server
 
 SOURCES = Path(__file__).resolve().parent.parent / "floor"
-FLAGS = ("-O2", "-flto", "-msse4.2", "-pthread", "-lssl", "-lcrypto")
+FLAGS = (packages.C_STANDARD, "-O2", "-flto", "-msse4.2", "-pthread", "-lssl", "-lcrypto")
 
 
 def program() -> Path:

@@ -1,7 +1,5 @@
 """The manual's rows on bulk and single records. They need no `bare`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """What the commands of `run` share: their usual options, and the loop over their parts."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import shutil

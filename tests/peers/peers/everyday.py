@@ -1,7 +1,5 @@
 """The command line and the table of `run everyday`: what applications do all day, beside Kafka."""
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import functools

@@ -1,7 +1,5 @@
 """Runs the program in `tests/peers/fleet` against brokers, and counts what they take of the cores and the disk."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

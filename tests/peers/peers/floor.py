@@ -1,7 +1,5 @@
 """The command `run floor`: what a small write costs Flowstone, beside a server that does only the unavoidable work."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterator
 

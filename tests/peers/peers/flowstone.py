@@ -143,7 +143,7 @@ def broker_without_flushes(context):
 def _preloaded(name, *flags):
     """Returns a context manager. Within it, the functions of the C file `name` replace libc's in new processes."""
     source = Path(__file__).with_name(f"{name}.c")
-    command = [packages.tool("cc"), "-shared", "-fPIC", *flags, "-o", f"{name}.so", source]
+    command = [packages.tool("cc"), packages.C_STANDARD, "-shared", "-fPIC", *flags, "-o", f"{name}.so", source]
     directory = packages.cached(name, [source, *flags], lambda context: context.run(command))
     return mock.patch.dict(os.environ, LD_PRELOAD=str(directory / f"{name}.so"))
 

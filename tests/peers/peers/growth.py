@@ -1,7 +1,5 @@
 """The command `run cores`: how the rate of one broker grows with its cores."""
 
-from __future__ import annotations
-
 import argparse
 import functools
 import json

@@ -7,8 +7,6 @@ The count must not depend on how fast or how busy the machine is. So all that ti
 - Races: one broker runs at a time, on one core, until all its threads sleep. A woken thread waits for the running one.
 """
 
-from __future__ import annotations
-
 import json
 import mmap
 import os
@@ -150,7 +148,8 @@ def _under_callgrind(context: Context, clock: _Clock) -> Path:
     headers, source = valgrind.resolve().parent.parent / "include", Path(__file__).with_name("slow_clock.c")
     if not (headers / "valgrind/callgrind.h").exists():
         raise Skipped(f"valgrind's headers are not in {headers}")
-    build = [packages.tool("cc"), "-O2", "-shared", "-fPIC", f"-I{headers}", "-o", "slow_clock.so", source, "-ldl"]
+    build = [packages.tool("cc"), packages.C_STANDARD, "-O2", "-shared", "-fPIC", f"-I{headers}"]
+    build += ["-o", "slow_clock.so", source, "-ldl"]
     library = packages.cached("slow_clock", [source], lambda context: context.run(build)) / "slow_clock.so"
     words = [packages.tool("chrt"), "--batch", 0, "env", f"LD_PRELOAD={library}", f"SLOW_CLOCK_FILE={clock.path}"]
     words += [valgrind, "--tool=callgrind", "--instr-atstart=no", "--vgdb=no", "--quiet", FLOWSTONE]

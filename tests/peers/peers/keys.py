@@ -1,7 +1,5 @@
 """The command line and the table of `run keys`: records by key beside NATS JetStream and PostgreSQL."""
 
-from __future__ import annotations
-
 import argparse
 import functools
 import shutil

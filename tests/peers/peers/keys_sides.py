@@ -1,7 +1,5 @@
 """The servers of `run keys`, each with its keys loaded, and their measurements. Latencies are in microseconds."""
 
-from __future__ import annotations
-
 import json
 import re
 import statistics

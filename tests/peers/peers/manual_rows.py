@@ -4,8 +4,6 @@ A row's `prepare` gets a context whose clusters are those of the side. It starts
 measurement of one turn.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import json

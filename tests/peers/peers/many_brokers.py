@@ -1,7 +1,5 @@
 """Measures a cluster of many real brokers on this machine: at rest, in a rolling restart, and with a dead broker."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

@@ -1,7 +1,5 @@
 """Measures the start after `kill -9` of a broker whose partition has very many segments."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from harness import Context, expect

@@ -1,7 +1,5 @@
 """Measures a Kafka producer's latency while the autopilot moves replicas from three brokers to two new ones."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

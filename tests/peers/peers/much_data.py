@@ -1,7 +1,5 @@
 """Measures a broker that holds ten times the usual data, beside one that holds the usual data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from harness import Context

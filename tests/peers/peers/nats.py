@@ -4,8 +4,8 @@ import re
 
 from harness import expect, packages
 
-SERVER = "github.com/nats-io/nats-server/v2@v2.15.3"
-TOOL = "github.com/nats-io/natscli/nats@v0.5.0"
+SERVER = "github.com/nats-io/nats-server/v2@v2.15.4"
+TOOL = "github.com/nats-io/natscli/nats@v0.5.1"
 # Values of `sync_interval`: a flush before each answer, and the default.
 FLUSHED, NOT_FLUSHED = "always", "2m"
 

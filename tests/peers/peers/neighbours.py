@@ -1,7 +1,5 @@
 """Measures how much a quiet topic suffers from a reader of old records or a bulk writer on the same broker."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import threading

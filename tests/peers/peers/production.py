@@ -4,8 +4,6 @@ Three JVMs starve on a small machine, so their highest rate would say little. Th
 keep up.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import os

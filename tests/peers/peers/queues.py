@@ -1,7 +1,5 @@
 """The command line and the table of `run queues`: queues beside Kafka, NATS JetStream, RabbitMQ and PostgreSQL."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import functools
@@ -10,7 +8,6 @@ import tempfile
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 from harness import Context, Failed, Skipped
 from harness.paths import FLOWSTONE, REPOSITORY
@@ -22,7 +19,6 @@ from .queues_sides import JOBS, SINGLE_WORKERS, WORKERS, Figures
 from .table import Row, at_least, at_most, render
 from .turns import Turns, finish_writing, say
 
-Server = TypeVar("Server")
 Measure = Callable[[], Figures]
 
 ROWS = ("tool", "backlog", "single", "ordered", "idle")
@@ -112,7 +108,7 @@ class Table:
         taken = self._turns.take(**{name: functools.partial(run, it) for name, it in measures.items() if it})
         return [taken.get(name, defaultdict(list)) for name in measures]
 
-    def _start(self, start: Callable[[], Server]) -> Server | None:
+    def _start[Server](self, start: Callable[[], Server]) -> Server | None:
         """Returns a peer's server, or `None` if it is not installed."""
         try:
             with self._disk():

@@ -1,7 +1,5 @@
 """The servers of `run queues`, and their measurements. Rates are thousands of jobs per second."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -1,7 +1,5 @@
 """The command `run releases`: the manual's rows for several sides of Flowstone in turns, without other systems."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 from collections.abc import Iterator

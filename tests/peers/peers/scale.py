@@ -1,7 +1,5 @@
 """The command `run scale`: measures what grows with the number of brokers, partitions and segments."""
 
-from __future__ import annotations
-
 import argparse
 import functools
 import shutil

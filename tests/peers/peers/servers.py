@@ -1,7 +1,5 @@
 """Starts the servers that are compared through Kafka's protocol, on the machine's disk or on a volume."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """The variants of Flowstone that take turns: programs, their settings, and their feature levels."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import shlex
@@ -9,7 +7,6 @@ import shutil
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 from harness import Context, expect, wait_for
 from harness.cluster import Cluster
@@ -20,7 +17,6 @@ OURS, EARLIER, BARE = "flowstone", "earlier", "bare"
 HELD = "held"
 
 Settings = Mapping[str, object]
-Started = TypeVar("Started", bound=Cluster)
 
 
 @dataclass(frozen=True)
@@ -36,7 +32,9 @@ class Side:
     created_by: Path | None = None
     produce_options: tuple[str, ...] = ()
 
-    def start(self, create: Callable[[Path, dict[str, object]], Started], settings: Settings | None = None) -> Started:
+    def start[Started: Cluster](
+        self, create: Callable[[Path, dict[str, object]], Started], settings: Settings | None = None
+    ) -> Started:
         """Returns a cluster at this side's level. `create` starts one with a program and settings."""
         if self.created_by:
             cluster = _at_highest_level(create(self.created_by, dict(settings or {})))
@@ -75,7 +73,7 @@ class _SideContext(Context):
         return self._side.start(lambda program, given: Cluster(self, size, given, relayed, program=program), settings)
 
 
-def _at_highest_level(cluster: Started) -> Started:
+def _at_highest_level[Started: Cluster](cluster: Started) -> Started:
     def has_risen() -> bool:
         upgrade = cluster.json("cluster", "upgrade")
         return bool(upgrade["feature_level"] == upgrade["newest_level"])

@@ -3,8 +3,6 @@
 Each function takes `Turns` and a `Plan`, and yields rows of the table.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The command line and the table of `run streams`: `flowstone-streams` beside Kafka Streams."""
 
-from __future__ import annotations
-
 import argparse
 import functools
 import os
@@ -50,7 +48,7 @@ MEGABYTES, SPARE_MEGABYTES = 4000, 500
 
 DESCRIPTION = f"""\
 Measures flowstone-streams beside Kafka Streams {KAFKA}, both exactly once, and prints a Markdown table.
-It takes about 20 minutes on two cores. It needs Go, and for Kafka Streams `mvn` and JDK 17.
+It takes about 20 minutes on two cores. It needs Go, and for Kafka Streams `mvn` and JDK 25.
 
 rows, with their sizes at scale 1:
   word-count  400 000 lines of ten words, with a shuffle. All of 1 M distinct words occur; 3 in 4 follow Zipf's law.

@@ -1,7 +1,5 @@
 """Runs one workload on one stream processor and its broker, and returns its rate and its memory."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -95,7 +93,7 @@ def java_on_flowstone(plan: Plan, workload: str, context: Context) -> Figures:
 
 
 def _java(plan: Plan, workload: str, context: Context, bootstrap: str) -> Figures:
-    library = packages.maven(f"org.apache.kafka:kafka-streams:{KAFKA}", jvm.LOGGER)
+    library = packages.maven(f"org.apache.kafka:kafka-streams:{KAFKA}", *jvm.LOGGING)
     class_path = packages.javac(library, SOURCES / "Workloads.java")
     settings = KAFKA_STREAMS_SETTINGS | plan.settings | {"bootstrap.servers": bootstrap}
     file = jvm.properties(context, "streams", settings | {"state.dir": context.path("state")})

@@ -1,7 +1,5 @@
 """What running processes take of the cores, exactly enough for a measurement of a second."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -1,7 +1,5 @@
 """A Kafka producer that sends exactly what it is told to, and nothing by itself. It has one partition."""
 
-from __future__ import annotations
-
 import select
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Starts three brokers as they run in production: in zones, on volumes, with TLS on every port, SCRAM and ACLs."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 

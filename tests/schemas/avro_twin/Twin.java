@@ -1,7 +1,5 @@
-import com.fasterxml.jackson.core.StreamWriteFeature;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
-import com.fasterxml.jackson.databind.json.JsonMapper;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.math.BigDecimal;
@@ -27,8 +25,7 @@ import org.apache.avro.util.internal.Accessor;
 
 /** Java's side of tests/schemas/avro. Reads a pair of schemas from each line, and writes Avro's results. */
 public class Twin {
-    /** The fast writer prints the shortest digits, which older JDKs do not. */
-    static final ObjectMapper JSON = JsonMapper.builder().enable(StreamWriteFeature.USE_FAST_DOUBLE_WRITER).build();
+    static final ObjectMapper JSON = new ObjectMapper();
     static final String[] TEXTS =
         {"", "int", "map", "string", "NaN", "AAAA", "A", "1970-01-01", "\u00e9\n\"\ud83d\ude00"};
 

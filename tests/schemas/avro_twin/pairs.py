@@ -1,7 +1,5 @@
 """Seeded random Avro schemas, and changes to them. Some of both are invalid."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import json

@@ -1,13 +1,11 @@
 """A lasting connection to the HTTP API and the schema registry of a cluster."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl
 import time
-from collections.abc import Container
-from typing import Any, Callable, NamedTuple
+from collections.abc import Callable, Container
+from typing import Any, NamedTuple
 
 from harness import expect
 from harness.outcome import TIMEOUT

@@ -1,11 +1,9 @@
 """Compares clusters with the ledger, and with each other."""
 
-from __future__ import annotations
-
 import functools
 import json
 import time
-from typing import Callable
+from collections.abc import Callable
 
 from harness import Failed, expect, wait_for
 from harness.outcome import TIMEOUT

@@ -1,13 +1,11 @@
 """The running shop: its clusters, its ledger, and its rounds of trade."""
 
-from __future__ import annotations
-
 import copy
 import itertools
 import random
 import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import Callable
 
 from harness import Context
 

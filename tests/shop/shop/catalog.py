@@ -1,11 +1,10 @@
 """The lists of steps, checks and trades. A file in one of their folders adds itself with a decorator."""
 
-from __future__ import annotations
-
 import importlib
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Callable
+from typing import TYPE_CHECKING
 
 from .ledger import Ledger
 from .site import Site

@@ -1,7 +1,5 @@
 """The mirror from the primary to the standby, and its copier."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs one seed: opens a shop, and audits it after each step."""
 
-from __future__ import annotations
-
 import random
 import time
 

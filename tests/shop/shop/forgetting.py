@@ -1,12 +1,11 @@
 """Waits until a receipt calls all copies of a key gone, and then searches every file for them."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Callable
+from typing import Any
 
 from harness import expect
 from harness.outcome import TIMEOUT

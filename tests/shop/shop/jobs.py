@@ -1,9 +1,8 @@
 """What the workers of all queues do with jobs, and which deliveries the ledger allows."""
 
-from __future__ import annotations
-
 import time
-from typing import Any, Callable, NamedTuple
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 from harness import expect, expect_equal
 from harness.outcome import TIMEOUT

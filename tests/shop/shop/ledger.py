@@ -1,7 +1,5 @@
 """What the shop was acknowledged, and so what its clusters must hold. This module calls no cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

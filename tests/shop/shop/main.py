@@ -1,7 +1,5 @@
 """The command line. Each seed runs in a process of its own."""
 
-from __future__ import annotations
-
 import argparse
 import faulthandler
 import logging
@@ -37,7 +35,7 @@ def main() -> int:
     parser.add_argument("--list", action="store_true", help="print the steps")
     options = parser.parse_args()
     try:
-        sys.path.append(str(packages.pip(*CONFLUENT_KAFKA, "fastavro==1.15.0")))
+        sys.path.append(str(packages.pip(*CONFLUENT_KAFKA, "fastavro==1.16.0")))
     except Skipped as reason:
         print(f"SKIPPED: {reason}")
         return 0

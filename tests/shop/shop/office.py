@@ -1,7 +1,5 @@
 """Administers the primary, and books each change."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads a cluster's records, its groups' offsets and its queues' progress."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterable

@@ -1,10 +1,8 @@
 """Shows that the shop can fail: each check and each rule must pass first, and then notice a fault."""
 
-from __future__ import annotations
-
 import copy
 import functools
-from typing import Callable
+from collections.abc import Callable
 
 from harness import Failed, expect_in
 

@@ -4,8 +4,6 @@ That state lies between two ledgers: the one at the recovery point, and the newe
 compare the records themselves, and so find a hole before the end of a partition.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Container
 from dataclasses import dataclass

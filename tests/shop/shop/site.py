@@ -1,12 +1,11 @@
 """One secured cluster of the shop, with the clients that are connected to it."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 import ssl
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Callable, TypeVar
+from typing import Any
 
 from harness import Context, expect, wait_for
 from harness.cluster import SETTINGS, Broker
@@ -16,8 +15,6 @@ from security.support.secured import Authority
 
 from . import log
 from .api import Api
-
-T = TypeVar("T")
 
 ADMINISTRATORS = ("ops", "copier")
 # The user of the shop's programs. It has only the rights that they need.
@@ -110,7 +107,7 @@ class Site:
             "logger": logging.getLogger(self.name),
         }
 
-    def client(self, name: str, create: Callable[[], T]) -> T:
+    def client[T](self, name: str, create: Callable[[], T]) -> T:
         """Returns a Kafka client that lasts over steps, until `stop_clients`."""
         if name not in self._clients:
             self._clients[name] = create()

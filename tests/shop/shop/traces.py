@@ -1,7 +1,5 @@
 """Searches files for bytes, without any help from Flowstone."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,10 +1,8 @@
 """Writes with Kafka's producers, and books the acknowledged records."""
 
-from __future__ import annotations
-
 import functools
 import time
-from typing import Callable
+from collections.abc import Callable
 
 from confluent_kafka import KafkaError, KafkaException, Message, Producer
 from harness import Failed, expect

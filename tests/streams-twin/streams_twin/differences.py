@@ -1,7 +1,5 @@
 """The known differences. Each is a row of a table in the manual, and a switch in the models."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 from harness.paths import REPOSITORY

@@ -1,7 +1,5 @@
 """Makes the records of a case from a seed."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, replace
 

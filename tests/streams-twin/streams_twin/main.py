@@ -1,7 +1,5 @@
 """Chooses the cases, runs both sides, and judges their outputs."""
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 import time
@@ -151,7 +149,7 @@ def main() -> int:
     has_passed = report.finish(is_full)
     print(
         f"{len({it.scenario.program for it in cases})} programs, {len(cases)} cases and "
-        f"{sum(len(it.records) for it in cases)} records beside Kafka Streams {sides.KAFKA_VERSION}; "
+        f"{sum(len(it.records) for it in cases)} records beside Kafka Streams {sides.KAFKA}; "
         f"{sum(report.failed.values())} cases unexplained; {time.monotonic() - began:.0f} s"
     )
     return 0 if has_passed else 1

@@ -1,7 +1,5 @@
 """The programs that both sides run. `streams/tests/it/twin.rs` and `Twin.java` define their words."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

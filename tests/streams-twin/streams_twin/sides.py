@@ -1,7 +1,5 @@
 """Runs cases through Kafka Streams and through `flowstone-streams`, each side in one process."""
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 import json
@@ -10,13 +8,12 @@ import subprocess
 from pathlib import Path
 
 from harness import Context, expect, packages
-from harness.clients import LOGGING
+from harness.clients import KAFKA, LOGGING
 from harness.paths import CACHE, REPOSITORY
 
 from .inputs import Record
 from .views import Output, Result
 
-KAFKA_VERSION = "4.4.0"
 TIMEOUT = 3600
 
 
@@ -37,7 +34,7 @@ def decode(line: str) -> Output:
 
 def kafka_class_path() -> str:
     packages.tool("java")
-    modules = [f"org.apache.kafka:{name}:{KAFKA_VERSION}" for name in ("kafka-streams-test-utils", "kafka-streams")]
+    modules = [f"org.apache.kafka:{name}:{KAFKA}" for name in ("kafka-streams-test-utils", "kafka-streams")]
     return packages.javac(packages.maven(*modules, *LOGGING), Path(__file__).resolve().parent.parent / "Twin.java")
 
 

@@ -1,9 +1,8 @@
 """What is compared of a side's output."""
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Callable, NamedTuple
+from typing import Any, NamedTuple
 
 
 class Result(NamedTuple):

@@ -1,7 +1,6 @@
 """An Apache Cassandra server on loopback, from the jars in Maven Central."""
 
 import json
-import re
 from pathlib import Path
 
 from harness import Context, Skipped, packages
@@ -25,7 +24,7 @@ class Cassandra:
     """One node. It starts no JMX server, because no property names a port for one."""
 
     def __init__(self, context: Context) -> None:
-        _expect_jdk_17(context)
+        java = _java_17()
         class_path = packages.maven(ARTIFACT)
         port, peer_port = context.free_port(), context.free_port()
         self.address = f"127.0.0.1:{port}"
@@ -54,7 +53,7 @@ class Cassandra:
         options += [f"-Dcassandra.triggers_dir={data}/triggers", "-Dcassandra.skip_wait_for_gossip_to_settle=0"]
         options += [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in OPENED]
         daemon = "org.apache.cassandra.service.CassandraDaemon"
-        server = context.start(packages.java(class_path, *options, daemon), name="cassandra")
+        server = context.start([java, *packages.JVM_OPTIONS, "-cp", class_path, *options, daemon], name="cassandra")
         with_shell = packages.javac(class_path, Path(__file__).with_name("Cql.java"))
         server.wait_for_text("Startup complete")
         self._shell = context.start(packages.java(with_shell, "-Xmx128m", logging, "Cql", port), name="cql")
@@ -67,7 +66,8 @@ class Cassandra:
         return [line.split("|") for line in self._shell.lines()[before:-1]]
 
 
-def _expect_jdk_17(context: Context) -> None:
-    version = context.run([packages.tool("java"), "--version"]).partition("\n")[0]
-    if not re.match(r"\S+ 17\b", version):
-        raise Skipped(f"Cassandra 5.0 is started with JDK 17, but `java` is {version}")
+def _java_17() -> Path:
+    """Cassandra 5.0 supports no newer Java."""
+    if java := min(Path("/usr/lib/jvm").glob("*-17-*/bin/java"), default=None):
+        return java
+    raise Skipped("Cassandra 5.0 needs Java 17 in /usr/lib/jvm; Debian has it in `openjdk-17-jre-headless`")

@@ -1,7 +1,5 @@
 """Debezium in a worker of Kafka Connect, which writes the changes of PostgreSQL's tables to `db.public.TABLE`."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 
@@ -13,7 +11,7 @@ from systems.support.connect_worker import Worker
 from .postgres import Postgres
 
 # Connect has the version that the connector was built for.
-ARTIFACTS = ["io.debezium:debezium-connector-postgres:3.7.1.Final", "org.apache.kafka:connect-runtime:4.3.1"]
+ARTIFACTS = ["io.debezium:debezium-connector-postgres:3.8.0.Final", f"org.apache.kafka:connect-runtime:{jvm.KAFKA}"]
 # PostgreSQL needs these settings.
 SERVER_SETTINGS = ["--wal_level=logical"]
 KINDS = {"r": "rows of snapshots", "c": "inserts", "u": "updates", "d": "deletes"}
@@ -23,7 +21,7 @@ ALL_KINDS = [*KINDS.values(), "tombstones", "changed keys"]
 class Debezium:
     def __init__(self, context: Context, cluster: Cluster, database: Postgres) -> None:
         self._cluster, self._database = cluster, database
-        self.worker = Worker(context, packages.maven(*ARTIFACTS, jvm.LOGGER), cluster)
+        self.worker = Worker(context, packages.maven(*ARTIFACTS, *jvm.LOGGING), cluster)
         self.worker.wait_until_ready()
 
     def capture(self, table: str, partitions: int, with_schemas: bool, more: dict[str, str] | None = None) -> None:

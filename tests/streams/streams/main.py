@@ -6,8 +6,8 @@ import signal
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import Callable
 
 from harness import Context, Failed, Skipped
 
@@ -17,7 +17,7 @@ HELP = """\
 checks:
   bank             50 writers decide on the histories of 10 accounts while leaders are killed, and no rule is broken
   postgres         hashtag counts in PostgreSQL equal a recount in SQL, after kills of workers and brokers
-  cassandra        the same with Apache Cassandra, which is installed with Maven; needs JDK 17
+  cassandra        the same with Apache Cassandra, which is installed with Maven; needs Java 17 in /usr/lib/jvm too
   change-capture   a join and a count of two tables that Debezium captures equal SQL, after kills of the app
   rolling-restart  three processes with large state restart in turn, and no result waits for more than a second
 

@@ -9,10 +9,10 @@ import re
 import subprocess
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import Callable
 
 from harness import Context, expect, expect_equal, wait_for
 from harness.cluster import Cluster

@@ -64,8 +64,9 @@ async fn commands_and_filters_of_the_manual_work() {
 #[tokio::test]
 async fn python_of_the_page_on_event_sourcing_never_spends_money_twice() {
     let python = || Command::new("python3");
-    if !python().args(["-c", "import sys; sys.exit(sys.version_info < (3, 9))"]).status().is_ok_and(|it| it.success()) {
-        eprintln!("SKIPPED: the program of docs/build/event-sourcing.md needs Python 3.9 or later");
+    if !python().args(["-c", "import sys; sys.exit(sys.version_info < (3, 15))"]).status().is_ok_and(|it| it.success())
+    {
+        eprintln!("SKIPPED: the program of docs/build/event-sourcing.md needs Python 3.15 or later");
         return;
     }
     let cluster = Cluster::open();
@@ -75,7 +76,7 @@ async fn python_of_the_page_on_event_sourcing_never_spends_money_twice() {
     let quoted = json!(name(&topic)).to_string();
     let program = program.replace("localhost:7073", &api.address).replace("\"wallets\"", &quoted);
     let mut command = python();
-    command.env("no_proxy", "*").env("PYTHONUTF8", "1").arg("-c").arg(format!("{program}TOPIC = {quoted}{RACE}"));
+    command.env("no_proxy", "*").arg("-c").arg(format!("{program}TOPIC = {quoted}{RACE}"));
     let printed = Running::spawn(command).end().text();
     assert_eq!(
         printed.lines().collect::<Vec<_>>(),

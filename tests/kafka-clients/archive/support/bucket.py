@@ -1,7 +1,5 @@
 """A real S3 server on loopback, and clusters that use it."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Starts the clients that the checks of the archive use."""
 
-from __future__ import annotations
-
 from harness import Context
 from harness.clients import CLIENTS, CONFLUENT_KAFKA, PROGRAMS, python
 from harness.cluster import Cluster

@@ -1,7 +1,5 @@
 """A TCP relay that delays each request, as the distance to a cloud does."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """An HTTP proxy before an S3 server that refuses a share of all requests, as a busy store does."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """Writes a copier's file, runs the copier, and compares a mirror with its source."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A TCP relay on loopback that behaves like a long link: it has a delay and a bandwidth, and it can be cut."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import socket

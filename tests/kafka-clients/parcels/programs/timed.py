@@ -1,7 +1,5 @@
 """Does what `Timed.java` does, with librdkafka. The producer has its default settings."""
 
-from __future__ import annotations
-
 import functools
 import os
 import sys

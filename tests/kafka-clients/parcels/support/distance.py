@@ -1,7 +1,5 @@
 """An HTTP proxy that makes an S3 server on loopback as slow as a cloud's, and counts the requests."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import http.server

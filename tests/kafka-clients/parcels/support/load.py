@@ -1,7 +1,5 @@
 """Writes records at a steady rate with one of three clients, reads them, and times both."""
 
-from __future__ import annotations
-
 import json
 import math
 from dataclasses import dataclass

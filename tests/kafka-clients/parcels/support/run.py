@@ -1,7 +1,5 @@
 """Runs one client against a new topic, and counts its bytes and requests."""
 
-from __future__ import annotations
-
 import collections
 import statistics
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Counts the bytes of TCP connections as Linux does, without the headers of packets."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

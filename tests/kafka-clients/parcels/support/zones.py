@@ -1,7 +1,5 @@
 """Three brokers in three racks, whose parcels go through a distant S3 server."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

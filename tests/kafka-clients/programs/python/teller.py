@@ -6,8 +6,6 @@ commit, and aborts every seventh transaction. `commit` writes transactions of on
 many it has committed.
 """
 
-from __future__ import annotations
-
 import collections
 import itertools
 import time

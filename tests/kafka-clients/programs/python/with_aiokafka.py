@@ -1,7 +1,5 @@
 """The common command line with aiokafka."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

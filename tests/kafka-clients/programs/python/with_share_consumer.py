@@ -1,7 +1,5 @@
 """The modes `accept`, `work` and `end` of the common command line with the share consumer of confluent-kafka."""
 
-from __future__ import annotations
-
 import os
 import time
 

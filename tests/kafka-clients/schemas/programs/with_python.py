@@ -1,7 +1,5 @@
 """Confluent's serializers for Python, and its Kafka client. `../support/programs.py` describes the requests."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

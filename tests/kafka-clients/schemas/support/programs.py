@@ -12,8 +12,6 @@ each request, so that no cache hides a call. A request has these fields:
 Only Python has a Kafka client, which carries the records of all. That saves building the others.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path
@@ -29,10 +27,10 @@ FILES = SUITE / "schemas/files"
 PROGRAMS = SUITE / "schemas/programs"
 PYTHON = [
     CONFLUENT_KAFKA[0].replace("==", "[avro,json,protobuf]=="),
-    "fastavro==1.15.0",
+    "fastavro==1.16.0",
     "jsonschema==4.26.0",
     "protobuf==7.37.1",
-    "googleapis-common-protos==1.76.0",
+    "googleapis-common-protos==1.76.1",
     "grpcio-tools==1.86.1",
 ]
 JAVASCRIPT = "@confluentinc/schemaregistry@1.10.1"

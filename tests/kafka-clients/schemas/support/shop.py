@@ -1,7 +1,5 @@
 """A cluster with its registry, the programs that use it, and the orders that they write."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -69,7 +69,7 @@ def start_with_listeners(context, listeners, settings):
 
 def start_with_zookeeper(context, version):
     """Starts one broker of a version before 4.0, and returns its address."""
-    class_path = packages.maven(f"org.apache.kafka:kafka_2.13:{version}", jvm.LOGGER)
+    class_path = packages.maven(f"org.apache.kafka:kafka_2.13:{version}", *jvm.LOGGING)
     port, address = context.free_port(), f"127.0.0.1:{context.free_port()}"
     settings = {"clientPortAddress": "127.0.0.1", "clientPort": port, "admin.enableServer": "false"}
     file = jvm.properties(context, "zookeeper", settings | {"dataDir": context.path("zookeeper-data")})

@@ -1,17 +1,16 @@
 """Installs, configures and starts Java programs."""
 
 from harness import packages
+from harness.clients import KAFKA, LOGGING
 from harness.paths import SUITE
 
-KAFKA_VERSION = "4.1.1"
-LOGGER = "org.slf4j:slf4j-simple:1.7.36"
 # Seconds to wait for a large program to start. On a busy machine this takes minutes.
 START_TIMEOUT = 300
 
 
 def kafka(*modules):
     """Returns the class path of modules of Apache Kafka."""
-    return packages.maven(*(f"org.apache.kafka:{module}:{KAFKA_VERSION}" for module in modules), LOGGER)
+    return packages.maven(*(f"org.apache.kafka:{module}:{KAFKA}" for module in modules), *LOGGING)
 
 
 def program(name, class_path):

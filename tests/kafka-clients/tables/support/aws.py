@@ -3,8 +3,6 @@
 They follow the vendors' documentation. botocore checks each signature, and pyiceberg checks and applies each commit.
 """
 
-from __future__ import annotations
-
 import hashlib
 import importlib
 import json
@@ -23,7 +21,7 @@ from harness import Context, packages
 
 from . import readers
 
-BOTOCORE = "botocore==1.43.11"
+BOTOCORE = "botocore==1.45.15"
 REGION = "eu-west-1"
 AUTHORIZATION = re.compile(
     r"AWS4-HMAC-SHA256 Credential=([^/]+)/\d{8}/([^/]+)/([^/]+)/aws4_request, ?SignedHeaders=([^,]+), ?Signature=(\w+)"

@@ -1,21 +1,20 @@
 """The Java programs around Iceberg, from Maven Central."""
 
-from __future__ import annotations
-
 from harness import packages
 from harness.paths import SUITE
 from systems.support import jvm
 
 VERSION = "1.12.0"
-HADOOP = [f"org.apache.hadoop:hadoop-client-{part}:3.4.3" for part in ("api", "runtime")]
+HADOOP = [f"org.apache.hadoop:hadoop-client-{part}:3.5.0" for part in ("api", "runtime")]
 CORE = f"org.apache.iceberg:iceberg-core:{VERSION}"
-CATALOG = [jvm.LOGGER, CORE, f"{CORE}:tests", "org.xerial:sqlite-jdbc:3.53.2.1", *HADOOP]
-CATALOG += ["org.eclipse.jetty.ee10:jetty-ee10-servlet:12.1.12"]
-SPARK = ["org.apache.spark:spark-sql_2.13:4.1.3", f"org.apache.iceberg:iceberg-spark-runtime-4.1_2.13:{VERSION}"]
-SINK = [jvm.LOGGER, *(f"org.apache.iceberg:iceberg-{part}:{VERSION}" for part in ("kafka-connect", "parquet", "orc"))]
-SINK += [f"org.apache.kafka:connect-runtime:{jvm.KAFKA_VERSION}", *HADOOP]
+CATALOG = [*jvm.LOGGING, CORE, f"{CORE}:tests", "org.xerial:sqlite-jdbc:3.55.0.0", *HADOOP]
+CATALOG += ["org.eclipse.jetty.ee10:jetty-ee10-servlet:12.1.16"]
+# Iceberg has no runtime for a Spark after 4.1.
+SPARK = ["org.apache.spark:spark-sql_2.13:4.1.4", f"org.apache.iceberg:iceberg-spark-runtime-4.1_2.13:{VERSION}"]
+SINK = [*jvm.LOGGING, *(f"org.apache.iceberg:iceberg-{part}:{VERSION}" for part in ("kafka-connect", "parquet", "orc"))]
+SINK += [f"org.apache.kafka:connect-runtime:{jvm.KAFKA}", *HADOOP]
 # Iceberg needs a newer version than Connect brings.
-SINK += ["com.fasterxml.jackson.core:jackson-annotations:2.22"]
+SINK += ["com.fasterxml.jackson.core:jackson-annotations:2.23"]
 
 
 def program(name: str, artifacts: list[str]) -> str:

@@ -1,7 +1,5 @@
 """Writes Avro orders in transactions with confluent-kafka, and keeps a ledger of the committed ones."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

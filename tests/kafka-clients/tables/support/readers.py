@@ -1,7 +1,5 @@
 """DuckDB, pyiceberg and polars. They get static keys and a loopback endpoint, and download nothing."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys
@@ -12,8 +10,9 @@ from harness import expect_equal, packages
 from .table import KEY, SECRET, Table
 
 EXTENSIONS = ["avro", "httpfs", "iceberg"]
-PACKAGES = ["duckdb==1.5.5", "pyiceberg==0.12.0", "pyarrow==27.0.0", "polars==2.2.0", "pytz==2026.6"]
-PACKAGES += [f"duckdb-extension-{name}==1.5.5" for name in EXTENSIONS]
+# An extension loads only into its own version of DuckDB, and none is published for 2.0.1.
+PACKAGES = ["duckdb==2.0.0", "pyiceberg==0.12.0", "pyarrow==27.0.0", "polars==2.2.0", "pytz==2026.6"]
+PACKAGES += [f"duckdb-extension-{name}==2.0.0" for name in EXTENSIONS]
 Row = dict[str, Any]
 
 

@@ -1,7 +1,5 @@
 """Iceberg's sink in a worker of Kafka Connect, with the settings that docs/build/tables.md prints."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """The three kinds of lake, and the commands for a table in one."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """A customer's records are erased."""
 
-from __future__ import annotations
-
 import json
 import struct
 import time

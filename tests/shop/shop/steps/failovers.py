@@ -1,7 +1,7 @@
 """The shop moves to its standby."""
 
 import time
-from typing import Callable
+from collections.abc import Callable
 
 from harness.outcome import TIMEOUT
 

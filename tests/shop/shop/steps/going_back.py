@@ -1,7 +1,5 @@
 """One side goes back in time, or deletes what the other still has. Then a guest of the shop is erased."""
 
-from __future__ import annotations
-
 import copy
 import shutil
 import time

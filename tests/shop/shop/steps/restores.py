@@ -1,7 +1,5 @@
 """Restores of the cluster and of a topic."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from typing import Any
 

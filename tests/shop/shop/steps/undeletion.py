@@ -1,7 +1,5 @@
 """A topic is deleted by mistake, and undeleted. The ledger does not change, and the standby must go on by itself."""
 
-from __future__ import annotations
-
 from harness import expect_equal
 
 from .. import jobs

@@ -1,7 +1,5 @@
 """Turns each order into an invoice, exactly once. It decodes the orders with the cluster's registry."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

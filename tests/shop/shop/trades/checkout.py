@@ -1,7 +1,5 @@
 """Takes orders. One transaction has the Avro orders, which the brokers validate, and their jobs."""
 
-from __future__ import annotations
-
 import io
 import struct
 

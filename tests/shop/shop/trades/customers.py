@@ -1,7 +1,5 @@
 """Changes and deletes customers in an indexed, compacted topic, on the condition that they are unchanged."""
 
-from __future__ import annotations
-
 from harness import expect_equal
 
 from .. import office

@@ -1,7 +1,5 @@
 """Works on the queue `mail` with Kafka's share consumer."""
 
-from __future__ import annotations
-
 from confluent_kafka import AcknowledgeType, ShareConsumer
 from harness.outcome import TIMEOUT
 

@@ -1,7 +1,5 @@
 """Works on the queue `shipping` over HTTP, where a worker can also release a job with a delay."""
 
-from __future__ import annotations
-
 from .. import jobs, office
 from ..business import Shop
 from ..catalog import trade

@@ -4,8 +4,6 @@ With no row switched on, the output must be that of Kafka Streams. With all rows
 each difference exactly.
 """
 
-from __future__ import annotations
-
 from ..differences import Row
 from ..inputs import Record
 from ..views import Output, Result

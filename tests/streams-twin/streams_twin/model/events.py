@@ -1,7 +1,5 @@
 """The values that flow through a model, and the functions that both sides apply to them."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Models of joins of two streams, and of lookups."""
 
-from __future__ import annotations
-
 import itertools
 from typing import NamedTuple
 

@@ -1,9 +1,7 @@
 """Models of sums for each key, of regrouping, and of the inner join by a foreign key."""
 
-from __future__ import annotations
-
 from collections import defaultdict
-from typing import Callable
+from collections.abc import Callable
 
 from ..differences import Row
 from .events import Event, Run, has_foreign_key, new_key, number

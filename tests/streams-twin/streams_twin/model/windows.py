@@ -1,7 +1,5 @@
 """Models of fixed windows and of sessions."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from dataclasses import dataclass
