@@ -12,6 +12,8 @@ from .support.client import Client
 MODULES = ["spark-sql_2.13", "spark-sql-kafka-0-10_2.13"]
 # `spark-submit` opens these packages too.
 OPTIONS = [f"--add-opens=java.base/{name}=ALL-UNNAMED" for name in ("java.nio", "sun.nio.ch", "sun.util.calendar")]
+# Without it, Netty takes buffers that Arrow cannot read.
+OPTIONS += ["--sun-misc-unsafe-memory-access=allow"]
 WINDOW = 5
 
 

@@ -11,8 +11,11 @@ CATALOG = [*jvm.LOGGING, CORE, f"{CORE}:tests", "org.xerial:sqlite-jdbc:3.55.0.0
 CATALOG += ["org.eclipse.jetty.ee10:jetty-ee10-servlet:12.1.16"]
 # Iceberg has no runtime for a Spark after 4.1.
 SPARK = ["org.apache.spark:spark-sql_2.13:4.1.4", f"org.apache.iceberg:iceberg-spark-runtime-4.1_2.13:{VERSION}"]
+# The Hadoop that this Spark brings does not run on Java 25.
+SPARK += HADOOP
 SINK = [*jvm.LOGGING, *(f"org.apache.iceberg:iceberg-{part}:{VERSION}" for part in ("kafka-connect", "parquet", "orc"))]
-SINK += [f"org.apache.kafka:connect-runtime:{jvm.KAFKA}", *HADOOP]
+# The sink calls `AppInfoParser`, which Kafka 4.4 has moved.
+SINK += ["org.apache.kafka:connect-runtime:4.3.2", *HADOOP]
 # Iceberg needs a newer version than Connect brings.
 SINK += ["com.fasterxml.jackson.core:jackson-annotations:2.23"]
 

@@ -75,7 +75,7 @@ def rows(table: Table) -> list[Row]:
 def rows_in_any_file(table: Table, key: str) -> int:
     """Counts a key's rows in all Parquet files of the folder, whether a snapshot uses them or not."""
     files = f"read_parquet('{table.describe()['location'].removeprefix('file://')}/data/*.parquet')"
-    return duckdb(table.lake.endpoint).sql(f"SELECT count(*) FROM {files} WHERE _key = '{key}'").fetchone()[0]
+    return duckdb(table.lake.endpoint).execute(f"SELECT count(*) FROM {files} WHERE _key = '{key}'").fetchone()[0]
 
 
 def _plain(value: Any) -> Any:

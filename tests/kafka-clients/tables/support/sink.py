@@ -34,4 +34,4 @@ class Sink:
         return max((int(snapshot["summary"]["total-records"]) for snapshot in snapshots), default=0)
 
     def count_and_total(self) -> tuple[int, int]:
-        return readers.duckdb().sql(f"SELECT count(*), sum(total) FROM iceberg_scan('{self._table}')").fetchone()
+        return readers.duckdb().execute(f"SELECT count(*), sum(total) FROM iceberg_scan('{self._table}')").fetchone()
