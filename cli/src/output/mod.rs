@@ -6,7 +6,6 @@ pub(crate) mod moves;
 pub(crate) mod new_file;
 pub(crate) mod pager;
 pub(crate) mod record_form;
-pub(crate) mod shell;
 pub(crate) mod status;
 pub(crate) mod stdio;
 pub(crate) mod template;
@@ -16,6 +15,7 @@ mod yaml;
 
 use crate::failure::{Failure, Outcome};
 use clap::ValueEnum;
+pub(crate) use flowstone_advice::shell;
 use serde::Serialize;
 use std::io::{self, Write};
 

@@ -107,7 +107,8 @@ pub(crate) async fn add_tables(client: &Client, topic: &str, receipt: &mut Recei
     }
     for table in groups.iter().filter_map(|listed| listed.group.strip_prefix(TABLE_GROUP)) {
         receipt.out_of_reach.push(format!(
-            "the table {table} of {topic}; erase there with `flowstone table erase {table} KEY... --in LAKE`"
+            "the table {table} of {topic}; erase there with `flowstone table erase {} KEY... --in LAKE`",
+            flowstone_protocol::shell::quoted(table)
         ));
     }
 }

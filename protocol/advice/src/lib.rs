@@ -1,9 +1,12 @@
 //! What `cluster health` and `doctor` tell an operator to do.
 //!
 //! Their causes, notes and findings take an [`Advice`], and [`advice!`] makes one only with the name of a test.
-//! `tests/advice.md` lists all of them, and says what such a test must do.
+//! `tests/advice.md` lists all of them, and says what such a test must do. A name that clients choose goes into an
+//! advised command through [`shell`].
 
 #![forbid(unsafe_code)]
+
+pub mod shell;
 
 use std::fmt;
 

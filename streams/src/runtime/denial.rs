@@ -1,8 +1,8 @@
 //! Adds all permissions that an app needs to the error about the first one that it lacks.
 
+use flowstone_advice::shell::quoted;
 use flowstone_client::Client;
 
-use super::prepare::quoted;
 use crate::error::{Error, ErrorKind};
 use crate::plan::{Delivery, Plan};
 

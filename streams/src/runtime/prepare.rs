@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_advice::shell::quoted;
 use flowstone_client::placement::KeyPartitioner;
 use flowstone_client::{AlterTopic, Client, ErrorCode, NewTopic};
 
@@ -165,14 +166,6 @@ async fn sources(client: &Client, plan: &Plan) -> Result<BTreeMap<String, Existi
         plan.name
     );
     Err(Error::new(ErrorKind::Setup, message))
-}
-
-/// Returns a word as a shell needs it.
-pub(super) fn quoted(word: &str) -> String {
-    match !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
 }
 
 /// Creates an internal topic if it is missing. Another process may do the same at this moment.

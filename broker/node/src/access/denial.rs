@@ -2,7 +2,7 @@
 //! it.
 
 use flowstone_coordination::access::{Acl, Operation, Resource};
-use flowstone_protocol::{Error, ErrorCode};
+use flowstone_protocol::{Error, ErrorCode, shell};
 
 use super::identity::Identity;
 use super::reach::permission_reach;
@@ -45,7 +45,9 @@ pub(super) fn denied(
         None if identity.is_anonymous() => LOG_IN.to_owned(),
         None if !is_literal(resource.to_pb().1) => "ask an administrator for an ACL".to_owned(),
         None => {
-            let user = principal.strip_prefix("User:").filter(|name| is_shell_word(name) && !name.contains(':'));
+            let user = principal
+                .strip_prefix("User:")
+                .filter(|name| shell::quoted(name) == *name && !name.starts_with('-') && !name.contains(':'));
             // Producers and consumers are denied `describe` first, but need more.
             let more = match (operation, resource) {
                 (Operation::Describe, Resource::Topic(_)) => ", or `produce` or `consume` in place of `describe`",
@@ -58,7 +60,10 @@ pub(super) fn denied(
             let warning = permission_reach(word, kind)
                 .map(|reach| format!("; warning: that permission lets the user {reach}"))
                 .unwrap_or_default();
-            format!("run `flowstone acl allow {} {word} {flag}`{more}{warning}", quoted(user.unwrap_or(principal)))
+            format!(
+                "run `flowstone acl allow {} {word} {flag}`{more}{warning}",
+                shell::quoted(user.unwrap_or(principal))
+            )
         }
     };
     let error = Error::new(ErrorCode::PermissionDenied, format!("{principal} may not {verb} {shown}; {remedy}"));
@@ -72,8 +77,7 @@ pub(super) fn denied(
 /// command. `kind` is that command's flag without the dashes.
 fn named(kind: &str, name: &str) -> (String, String) {
     let name = repeated(name).to_string();
-    let separator = if name.starts_with('-') { '=' } else { ' ' };
-    (format!("{} `{name}`", kind.replace('-', " ")), format!("--{kind}{separator}{}", quoted(&name)))
+    (format!("{} `{name}`", kind.replace('-', " ")), shell::flag(kind, &name))
 }
 
 /// Returns two names of an operation: the verb for an error message, and the argument for `flowstone acl`.
@@ -94,17 +98,6 @@ fn words(operation: Operation) -> (&'static str, &'static str) {
 /// that ends in `*` cannot, because the command would treat it as a wildcard.
 fn is_literal(name: &str) -> bool {
     !name.ends_with('*') && !name.contains(char::is_control) && repeated(name) == name
-}
-
-fn is_shell_word(text: &str) -> bool {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-@:/".contains(letter);
-    !text.is_empty() && !text.starts_with('-') && text.chars().all(is_plain)
-}
-
-/// Quotes a name for use in a shell command that an error message suggests. This is needed because clients choose the
-/// names, and administrators paste such commands into a shell.
-fn quoted(text: &str) -> String {
-    if is_shell_word(text) { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 #[cfg(test)]
@@ -139,6 +132,6 @@ mod tests {
         );
         assert!(!message("billing", Operation::Read, Resource::Group("*")).contains("acl allow"));
         let message = message("CN=a b", Operation::Read, Resource::Group("x'; $(y)"));
-        assert!(message.ends_with(r"`flowstone acl allow 'User:CN=a b' read --group 'x'\''; $(y)'`"), "{message}");
+        assert!(message.ends_with(r#"`flowstone acl allow 'User:CN=a b' read --group "x'; "'$(y)'`"#), "{message}");
     }
 }

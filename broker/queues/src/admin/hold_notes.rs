@@ -7,7 +7,7 @@ use flowstone_broker_node::health_notes::Concerned;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::config::units::show_bytes;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::{PartitionId, advice, pb};
+use flowstone_protocol::{PartitionId, advice, pb, shell};
 use flowstone_queues::QueueId;
 use tokio::time::Instant;
 
@@ -71,7 +71,8 @@ pub(super) fn hold_note(table: &MetadataTable, hold: &FilledHold) -> Option<pb::
     concerned.add(&hold.topic, PartitionId::new(hold.partition));
     let remedy = advice!(
         stalled_and_full_queue_goes_on,
-        "add workers, run or drop the oldest job, or raise the bound with `flowstone queue alter {name} --hold SIZE`"
+        "add workers, run or drop the oldest job, or raise the bound with `flowstone queue alter {name} --hold SIZE`",
+        name = shell::quoted(name)
     );
     Some(concerned.note(KIND, what, remedy))
 }

@@ -8,7 +8,7 @@ use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::health_notes::{Concerned, note};
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::{BrokerId, PartitionId, advice, pb};
+use flowstone_protocol::{BrokerId, PartitionId, advice, pb, shell};
 use flowstone_queues::QueueId;
 use parking_lot::Mutex;
 
@@ -74,7 +74,8 @@ impl Reports {
                 what,
                 advice!(
                     stalled_and_full_queue_goes_on,
-                    "`flowstone queue describe {name}` shows the cause in each partition"
+                    "`flowstone queue describe {name}` shows the cause in each partition",
+                    name = shell::quoted(name)
                 ),
             )
         });
@@ -91,7 +92,8 @@ fn missing_topic_note(table: &MetadataTable, queue: &Queue) -> Option<pb::Health
     if queue.topics.is_empty() {
         let remedy = advice!(
             queues_get_their_topics_back,
-            "add one with `flowstone queue alter {name} --add-topic TOPIC`, or delete the queue"
+            "add one with `flowstone queue alter {name} --add-topic TOPIC`, or delete the queue",
+            name = shell::quoted(name)
         );
         return Some(note(KIND, format!("queue `{name}` reads no topic"), remedy));
     }
@@ -113,13 +115,15 @@ fn missing_topic_note(table: &MetadataTable, queue: &Queue) -> Option<pb::Health
         let what = format!("queue `{name}` still has the name `{first}` of its topic `{}`", renamed.name);
         let remedy = advice!(
             queues_get_their_topics_back,
-            "remove the old name with `flowstone queue alter {name} --remove-topic {first}`"
+            "remove the old name with `flowstone queue alter {name} --remove-topic {first}`",
+            name = shell::quoted(name)
         );
         return Some(note(KIND, what, remedy));
     }
     let remedy = advice!(
         queues_get_their_topics_back,
-        "restore or create the topic, or remove it with `flowstone queue alter {name} --remove-topic {first}`"
+        "restore or create the topic, or remove it with `flowstone queue alter {name} --remove-topic {first}`",
+        name = shell::quoted(name)
     );
     Some(note(KIND, format!("{topics} deleted, with any unfinished records"), remedy))
 }
@@ -139,7 +143,7 @@ fn missing_dead_letter_notes(table: &MetadataTable) -> impl Iterator<Item = pb::
             None => advice!(
                 stalled_and_full_queue_goes_on,
                 "create the topic, or name another one with `flowstone queue alter {} --dead-letters TOPIC`",
-                queue.name
+                shell::quoted(&queue.name)
             ),
         };
         queue.live_mirror(table).is_none().then(|| note(KIND, what, remedy))

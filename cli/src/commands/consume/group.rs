@@ -4,6 +4,7 @@ use super::ends::{Ends, Goal};
 use super::{ConsumeArgs, LOOK_EVERY, PATIENCE, Printing, places, shorter_than, start_at};
 use crate::command_line::args::{Common, FlagSource};
 use crate::failure::{Exit, Failure, Outcome, chain};
+use crate::output::shell;
 use crate::output::stdio::{remark, stdout_closed};
 use crate::signals::StopSignals;
 use crate::values::moment;
@@ -356,9 +357,10 @@ impl Reading {
         Err(Failure::new(
             Exit::Unreachable,
             format!(
-                "group {group} {what}, and nothing has changed for {}; `flowstone group describe {group}` shows which member \
+                "group {group} {what}, and nothing has changed for {}; `flowstone group describe {}` shows which member \
                  is stuck, `flowstone doctor` which broker is down; --timeout waits longer",
-                moment::span(i64::try_from(silence.as_millis()).unwrap_or(i64::MAX))
+                moment::span(i64::try_from(silence.as_millis()).unwrap_or(i64::MAX)),
+                shell::quoted(&group)
             ),
         ))
     }

@@ -10,6 +10,17 @@ fn squeezed(table: &str) -> String {
 }
 
 #[test]
+fn advice_of_the_health_quotes_the_name_of_a_queue() {
+    let site = Site::new();
+    site.run("queue create mail$(date) --topic jobs").ok();
+    site.run("topic delete jobs --now --yes").ok();
+    until("the advice", || {
+        let health = String::from_utf8_lossy(&site.run("cluster health -o json").stdout).into_owned();
+        if health.contains("queue alter 'mail$(date)' --remove-topic jobs") { Ok(()) } else { Err(health) }
+    });
+}
+
+#[test]
 fn queue_is_created_changed_listed_and_deleted() {
     let site = Site::new();
     let topics = || site.run("topic list -o name").text();

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flowstone_advice::shell;
 use flowstone_client::schemas::{SchemaVersion, Subject};
 
 use super::report::{Item, Report};
@@ -60,8 +61,7 @@ pub(super) fn find(
 
 /// Returns the advice to delete a subject, with a command that a shell can take.
 fn delete(subject: &str, flags: &str) -> String {
-    let is_plain = subject.chars().all(|it| it.is_ascii_alphanumeric() || "-_./".contains(it));
-    let name = if is_plain { subject.to_owned() } else { format!("'{}'", subject.replace('\'', r"'\''")) };
+    let name = shell::quoted(subject);
     let arguments = if subject.starts_with('-') { format!("{flags} -- {name}") } else { format!(" {name}{flags}") };
     format!("if it was removed there, run `flowstone schema delete{arguments}` here, in the mode READWRITE")
 }

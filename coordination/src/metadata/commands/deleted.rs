@@ -84,8 +84,9 @@ pub fn check_may_return(
     if let Some(queue) = deleted.queues(table).filter(is_deleted).find(|queue| queue.settings.hold_bytes.is_some()) {
         let text = format!(
             "the deleted queue `{0}` has held jobs in this topic, which retention would delete at once; first run \
-             `flowstone queue undelete {0}`, or give its jobs up with `flowstone queue purge {0}`",
-            queue.name.escape_debug()
+             `flowstone queue undelete {1}`, or give its jobs up with `flowstone queue purge {1}`",
+            queue.name.escape_debug(),
+            flowstone_protocol::shell::quoted(&queue.name)
         );
         return Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(topic.name.as_str()));
     }

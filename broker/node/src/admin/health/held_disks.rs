@@ -1,7 +1,7 @@
 //! The remedy for a full disk on which queues keep retention from deleting records.
 
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::{Advice, BrokerId, advice};
+use flowstone_protocol::{Advice, BrokerId, advice, shell};
 
 /// Maximum number of queues that the remedy names.
 const NAMED_MAX: usize = 5;
@@ -15,7 +15,7 @@ pub(super) fn remedy(table: &MetadataTable, broker: BrokerId) -> Option<Advice> 
     let holding: Vec<_> = table.queues().filter(|queue| queue.held_topics().any(is_there)).collect();
     let name = match holding[..] {
         [] => return None,
-        [only] => only.name.to_string(),
+        [only] => shell::quoted(&only.name),
         _ => "QUEUE".to_owned(),
     };
     let mut named: Vec<String> =
