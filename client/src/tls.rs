@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use flowstone_security::rustls::ClientConfig;
+use flowstone_security::small_file;
 use flowstone_security::tls::{self, Identity, Roots, TlsError};
 
 use crate::error::{Error, ErrorCode, Result};
@@ -109,7 +110,7 @@ fn read_identity(OwnFiles { certificate, key }: &OwnFiles) -> Result<Identity> {
 }
 
 fn read(role: &str, path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(|error| unusable(role, path, error))
+    small_file::read(path).map_err(|error| unusable(role, path, error))
 }
 
 fn unusable(role: &str, path: &Path, error: impl std::error::Error + Send + Sync + 'static) -> Error {

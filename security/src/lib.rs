@@ -1,7 +1,8 @@
 //! TLS, SCRAM, tokens and certificates for Flowstone's brokers and clients.
 //!
-//! This crate opens no sockets. Only [`Secret::read`] and [`tls::Roots::system`] read files. The login protocols take
-//! the current time and their nonces as arguments. The Cargo feature `server` adds the parts that clients do not need.
+//! This crate opens no sockets. Only [`small_file`], [`Secret::read`] and [`tls::Roots::system`] read files. The login
+//! protocols take the current time and their nonces as arguments. The Cargo feature `server` adds the parts that clients
+//! do not need.
 
 #[cfg(feature = "server")]
 pub mod authority;
@@ -20,6 +21,7 @@ pub mod scram;
 mod secret;
 #[cfg(feature = "server")]
 pub mod session;
+pub mod small_file;
 pub mod tls;
 #[cfg(feature = "server")]
 pub mod token;

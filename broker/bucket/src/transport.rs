@@ -12,6 +12,7 @@ use bytes::Bytes;
 use flowstone_broker_config::ArchiveConfig;
 use flowstone_broker_net::sockets::outgoing::{self, Socket};
 use flowstone_broker_net::sockets::proxy::Proxy;
+use flowstone_security::small_file;
 use flowstone_security::tls::Roots;
 use futures::future::BoxFuture;
 use http::header::USER_AGENT;
@@ -71,7 +72,7 @@ impl Transport {
             true => Some(Roots::system().map_err(|error| format!("archive.ca is not set, and {error}"))?),
             false => {
                 let invalid = |why: String| format!("archive.ca = `{}`: {why}", config.ca.display());
-                let file = std::fs::read(&config.ca).map_err(|error| invalid(format!("cannot read it: {error}")))?;
+                let file = small_file::read(&config.ca).map_err(|error| invalid(format!("cannot read it: {error}")))?;
                 let own = Roots::from_pem(&file).map_err(|error| invalid(error.to_string()))?;
                 // The cloud's service for tokens has a public certificate.
                 Some(Roots::system().ok().filter(|_| is_platform).map_or(own.clone(), |system| system.with(&own)))

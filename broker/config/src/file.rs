@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use flowstone_security::small_file;
 use toml_edit::{Document, Item, Value};
 
 use super::origin::ConfigError;
@@ -10,7 +11,7 @@ use super::syntax::EMPTY_LIST;
 /// Reads a configuration file. Returns its keys, as `section.key`, with their values as text. An empty section is
 /// returned as its name without a value.
 pub(super) fn read_file(path: &Path) -> Result<Vec<(String, Option<String>)>, ConfigError> {
-    let bytes = std::fs::read(path).map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
+    let bytes = small_file::read(path).map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
     let malformed = |reason: String| ConfigError::Malformed { path: path.to_owned(), reason };
     let text = String::from_utf8(bytes)
         .map_err(|_| malformed("its encoding is not UTF-8 but, for example, UTF-16; save it as UTF-8".to_owned()))?;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 
 use flowstone_security::certificate::Certificate;
+use flowstone_security::small_file;
 use flowstone_security::tls::{Identity, Roots, TlsError};
 
 use super::origin::ConfigError;
@@ -44,7 +45,7 @@ impl TlsFiles {
     /// Reads the certificate, key and CA files named in the `[tls]` section of `config`. `tls.certificate` must be set.
     pub fn read(config: &Config) -> Result<Self, ConfigError> {
         let read = |key: &str, path: &Path| {
-            std::fs::read(path)
+            small_file::read(path)
                 .map_err(|error| unusable(key, path, format!("{error}; check the path and its permissions")))
         };
         let optional = |key: &str, path: &Path| (!path.as_os_str().is_empty()).then(|| read(key, path)).transpose();

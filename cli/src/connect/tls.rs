@@ -2,6 +2,7 @@
 //! broker's certificate.
 
 use crate::connect::credentials::Credentials;
+use flowstone_security::small_file;
 use flowstone_security::tls::{self, Identity, Roots};
 use std::io;
 use tokio::net::TcpStream;
@@ -19,11 +20,11 @@ pub(crate) async fn start(
     credentials: &Credentials,
 ) -> io::Result<TlsStream<TcpStream>> {
     let roots = match &credentials.ca {
-        Some(ca) => Roots::from_pem(&std::fs::read(ca)?),
+        Some(ca) => Roots::from_pem(&small_file::read(ca)?),
         None => Roots::system(),
     };
     let identity = match (&credentials.cert, &credentials.key) {
-        (Some(cert), Some(key)) => Some(Identity::from_pem(&std::fs::read(cert)?, &std::fs::read(key)?)),
+        (Some(cert), Some(key)) => Some(Identity::from_pem(&small_file::read(cert)?, &small_file::read(key)?)),
         _ => None,
     };
     let (roots, identity) = (roots.map_err(io::Error::other)?, identity.transpose().map_err(io::Error::other)?);

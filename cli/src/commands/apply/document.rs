@@ -13,6 +13,9 @@ pub(super) struct Mistake {
     pub(super) what: String,
 }
 
+/// The parser takes up to some hundred bytes for each line, key, table and element of a list, however short that is.
+const PARTS_MAX: usize = 2_000_000;
+
 /// A parsed file.
 pub(super) struct Parsed {
     document: Document<String>,
@@ -25,6 +28,11 @@ impl Parsed {
     pub(super) fn of(bytes: &[u8]) -> Result<Parsed, Mistake> {
         let mut plain = Vec::new();
         let read = Text::begin(bytes, Some(bytes)).and_then(|(mut text, _)| text.read_to_end(&mut plain));
+        // Each part has one of these characters. Those inside strings count too, which costs a real file little.
+        if plain.iter().filter(|byte| b"\n,=.[{".contains(byte)).nth(PARTS_MAX).is_some() {
+            let what = format!("the file has more than {PARTS_MAX} lines, keys and values; split it");
+            return Err(Mistake { line: None, what });
+        }
         let line_starts: Vec<usize> =
             std::iter::once(0).chain(memchr::memchr_iter(b'\n', &plain).map(|at| at + 1)).collect();
         let line = |at: usize| line_starts.partition_point(|start| *start <= at);
@@ -162,5 +170,17 @@ impl<'a> Node<'a> {
     /// Returns a hint for a table that may be the rest of a name with a dot.
     fn dot_hint(&self) -> &'static str {
         if self.entries().is_ok() { "; put a name with a dot in quotes, as in [topics.\"orders.eu\"]" } else { "" }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_of_too_many_values_is_refused_before_it_is_parsed() {
+        let unclosed = format!("a = [{}", "1,".repeat(PARTS_MAX));
+        let mistake = Parsed::of(unclosed.as_bytes()).err().expect("refused");
+        assert!(mistake.what.contains("split it"), "{}", mistake.what);
     }
 }

@@ -10,6 +10,7 @@ use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
 use crate::output::stdio::say;
 use flowstone_client::{Ack, Client, Producer, Record};
+use flowstone_security::small_file;
 use futures::FutureExt;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,6 +23,8 @@ const SAMPLE: u64 = 64;
 /// Number of records that the benchmark produces if `--records` is not given.
 const RECORDS: u64 = 1_000_000;
 
+/// No broker stores a larger record, however well it compresses.
+const VALUE_MIB_MAX: u64 = 128;
 /// Time that a commit may take. The transaction of an interrupted benchmark delays readers for about this long.
 const COMMIT_MAX: Duration = Duration::from_secs(15);
 
@@ -31,7 +34,7 @@ pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common
     let values = Arc::new(match &args.value_file {
         None => Values::new(args.size as usize),
         Some(path) => Values::same(
-            std::fs::read(path)
+            small_file::read_at_most(path, VALUE_MIB_MAX)
                 .map_err(|error| Failure::usage(format!("cannot read --value-file {}: {error}", path.display())))?,
         ),
     });

@@ -10,6 +10,7 @@ use crate::values::principal;
 use clap::{Args, Subcommand};
 use flowstone_security::authority::{Authority, CA_DAYS, CERTIFICATE_DAYS, Issued, Validity};
 use flowstone_security::certificate::format_time;
+use flowstone_security::small_file;
 use serde::Serialize;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -179,7 +180,7 @@ pub(crate) fn new_authority(validity: Validity) -> Outcome<Issued> {
 /// Reads a CA from the files of its certificate and its key.
 pub(crate) fn read_authority([certificate, key]: &[PathBuf; 2]) -> Outcome<Authority> {
     let read = |path: &Path| {
-        std::fs::read(path).map_err(|error| {
+        small_file::read(path).map_err(|error| {
             let is_missing = error.kind() == io::ErrorKind::NotFound;
             let remedy =
                 if is_missing { "; run `flowstone cert create-ca`, or name the CA's folder with --dir" } else { "" };

@@ -5,6 +5,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{self, OneOrMore, Shown};
 use crate::values::moment;
 use flowstone_security::certificate::{Certificate, format_time};
+use flowstone_security::small_file;
 use serde::Serialize;
 use std::path::Path;
 
@@ -79,7 +80,7 @@ impl Shown for Described {
 }
 
 pub(super) fn run(file: &Path, common: &Common) -> Outcome {
-    let bytes = std::fs::read(file).map_err(|error| error.to_string());
+    let bytes = small_file::read(file).map_err(|error| error.to_string());
     let certificates = bytes
         .and_then(|bytes| Certificate::from_pem(&bytes))
         .map_err(|why| Failure::usage(format!("cannot read {}: {why}", file.display())))?;

@@ -4,6 +4,7 @@ use crate::connect::credentials::Credentials;
 use crate::connect::tls;
 use crate::values::moment;
 use flowstone_security::certificate::Certificate;
+use flowstone_security::small_file;
 use std::path::Path;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -23,7 +24,7 @@ pub(crate) struct Expiry {
 /// the attempt to connect to a broker already reports them.
 pub(super) fn of_files(credentials: &Credentials) -> Vec<Expiry> {
     let of = |kind: &str, path: Option<&Path>, pick: fn(Vec<i64>) -> Option<i64>| {
-        let certificates = Certificate::from_pem(&std::fs::read(path?).ok()?).ok()?;
+        let certificates = Certificate::from_pem(&small_file::read(path?).ok()?).ok()?;
         let end = pick(certificates.iter().map(|certificate| certificate.not_after_ms).collect())?;
         Some(Expiry {
             what: format!("the {kind} in {}", path?.display()),

@@ -8,6 +8,7 @@ use crate::connect::registry::OtherRegistry;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::output::stdio::say;
 use crate::values::moment;
+use flowstone_security::small_file;
 use std::ffi::OsString;
 use std::fs::DirBuilder;
 use std::io::{self, Write};
@@ -78,7 +79,7 @@ impl Profiles {
         let path = path(std::env::var_os("XDG_CONFIG_HOME"), std::env::home_dir()).ok_or_else(|| {
             Failure::usage("there is no folder for profiles: neither XDG_CONFIG_HOME nor HOME names one")
         })?;
-        match std::fs::read(&path) {
+        match small_file::read(&path) {
             Ok(bytes) => Self::parse(path, bytes),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self { path, document: DocumentMut::new() }),
             Err(error) => Err(Failure::failed(format!("cannot read {}: {error}", path.display()))),
@@ -89,7 +90,7 @@ impl Profiles {
     /// directory. Used when no profile was explicitly selected.
     pub(super) fn open_if_readable() -> Outcome<Option<Self>> {
         let Some(path) = path(std::env::var_os("XDG_CONFIG_HOME"), std::env::home_dir()) else { return Ok(None) };
-        match std::fs::read(&path) {
+        match small_file::read(&path) {
             Ok(bytes) => Self::parse(path, bytes).inspect(Self::warn_of_unknown_keys).map(Some),
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
             Err(error) => {
