@@ -45,7 +45,11 @@ fn parse(body: &[u8], media_type: &str) -> Result<Vec<Parsed>, Failure> {
         let list = record_json::parse_list(object_text(body)?);
         list.and_then(|records| records.take(RECORDS_MAX + 1).collect()).map(Some)
     };
-    match records.map_err(|error| Failure::invalid(format!("the body is not valid: {error}")))? {
+    let refusal = |error: String| match error.ends_with(record_json::HEADERS_TOO_LARGE) {
+        true => Failure::new(ErrorCode::MessageTooLarge, error),
+        false => Failure::invalid(format!("the body is not valid: {error}")),
+    };
+    match records.map_err(refusal)? {
         Some(records) if records.is_empty() => Err(Failure::invalid("the body has no records; send at least one")),
         Some(records) if records.len() <= RECORDS_MAX => Ok(records),
         _ => {

@@ -21,6 +21,8 @@ use crate::visitor::Sharing;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of different schemas that one request names.
 const CHOICES_MAX: usize = 32;
+/// What the records of one request may grow by when they are encoded. A short record can leave long defaults out.
+const GROWTH_BYTES_MAX: usize = 64 << 20;
 
 /// Returns the registry as the request's user sees it. It sends nothing.
 pub(super) fn registry(call: &Call) -> Result<Registry, Failure> {
@@ -69,6 +71,7 @@ pub(super) async fn encode(call: &Call, mut records: Vec<Parsed>) -> Result<Vec<
 }
 
 fn encode_with(encoders: &HashMap<SchemaChoice, Encoder>, mut records: Vec<Parsed>) -> Result<Vec<Parsed>, Failure> {
+    let mut growth = 0;
     for (index, Parsed { key, value, headers, schemas, record_names, .. }) in records.iter_mut().enumerate() {
         for (part, bytes) in Part::ALL.into_iter().zip([key, value]) {
             let (Some(choice), Some(json)) = (schemas[part as usize].take(), bytes) else { continue };
@@ -77,6 +80,11 @@ fn encode_with(encoders: &HashMap<SchemaChoice, Encoder>, mut records: Vec<Parse
                 let message = format!("records[{index}]: `{}`: {error}; nothing was written", part.as_str());
                 Failure::new(ErrorCode::InvalidRecord, message)
             })?;
+            growth += encoded.len().saturating_sub(json.len());
+            if growth > GROWTH_BYTES_MAX {
+                let message = "the schema's defaults add more than 64 MiB to the records; send fewer at once";
+                return Err(Failure::new(ErrorCode::MessageTooLarge, message));
+            }
             *json = encoded.into();
             // The header of a copy would win over the new prefix.
             headers.retain(|(name, _)| name != part.header());

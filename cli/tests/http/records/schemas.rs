@@ -157,3 +157,19 @@ async fn schema_is_shown_only_to_its_readers() {
     assert_eq!(read(&reader, &open, "filter=total").await["progress"]["not_decoded"], 1);
     reader.post(&format!("{open}/records"), body).await.fails(403, "PERMISSION_DENIED");
 }
+
+#[tokio::test]
+async fn short_body_that_stands_for_huge_records_is_refused() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let topic = topic_with(&api, 1, json!({})).await;
+    let field = json!({"name": "note", "type": "string", "default": "x".repeat(100_000)});
+    let schema = json!({"type": "record", "name": name(&topic).replace('-', "_"), "fields": [field]});
+    register(&cluster, &format!("{}-value", name(&topic)), &schema.to_string()).await;
+
+    let post = async |records: Vec<Value>| api.post(&format!("{topic}/records"), json!({"records": records})).await;
+    post(vec![json!({"value": {"json": {}, "schema": 1}}); 1_000]).await.fails(413, "defaults add more than 64 MiB");
+    let headers = serde_json::Map::from_iter([("a".repeat(20_000), json!(vec![""; 50_000]))]);
+    post(vec![json!({"value": "a", "headers": headers})]).await.fails(413, "more than 32 MiB");
+    assert_eq!(read(&api, &topic, "").await["records"], json!([]));
+}

@@ -16,7 +16,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 pub use choice::SchemaChoice;
 pub use decoded::{add_decoded, write_decoded};
-pub use parse::{Parsed, parse, parse_for_schemas};
+pub use parse::{HEADERS_TOO_LARGE, Parsed, parse, parse_for_schemas};
 pub use request::{parse_lines, parse_list};
 pub use shown::{Shown, write_shown};
 use std::io::Write as _;

@@ -15,6 +15,28 @@ use std::fmt;
 
 type Header = (Bytes, Option<Bytes>);
 
+const NO_VALUE: &str = "missing field `value`; for a tombstone write \"value\":null";
+/// What the headers of one line or body may take beyond the size of its text.
+const HEADER_BYTES_MAX: usize = 32 << 20;
+/// The end of the error for a line or body whose headers take more than that.
+pub const HEADERS_TOO_LARGE: &str = "they take more than 32 MiB; send fewer headers, or fewer records at once";
+
+/// The bytes that further headers may take. A short text can stand for many: `{"name": [1, 2]}` has the name once, and
+/// the record has it once for each value.
+pub(super) struct HeaderBudget(usize);
+
+impl HeaderBudget {
+    pub(super) fn of(text: &[u8]) -> Self {
+        Self(HEADER_BYTES_MAX + text.len())
+    }
+
+    fn spend(&mut self, header: Header) -> Result<Header, &'static str> {
+        let bytes = size_of::<Header>() + header.0.len() + header.1.as_ref().map_or(0, Bytes::len);
+        self.0 = self.0.checked_sub(bytes).ok_or(HEADERS_TOO_LARGE)?;
+        Ok(header)
+    }
+}
+
 /// A record parsed from one line. The line's `topic` and `offset` are left out, because they do not affect where the
 /// record is written.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -42,6 +64,14 @@ pub struct Parsed {
 }
 
 impl Parsed {
+    /// Returns the record if it has the field `value`. In a compacted topic, a forgotten value would delete the key.
+    ///
+    /// # Errors
+    /// A text that describes the mistake.
+    pub fn with_required_value(self) -> Result<Self, String> {
+        if self.has_value { Ok(self) } else { Err(NO_VALUE.to_owned()) }
+    }
+
     /// Returns the record as an event for an append to `key`. A copy loses the id of the append that it came from.
     ///
     /// # Errors
@@ -51,7 +81,7 @@ impl Parsed {
             return Err("the record has another key than the append; leave its `key` out".to_owned());
         }
         if !self.has_value {
-            return Err("missing field `value`; for a tombstone write \"value\":null".to_owned());
+            return Err(NO_VALUE.to_owned());
         }
         let event = self.timestamp.into_iter().fold(Event::new(self.value), Event::timestamp_millis);
         let headers = self.headers.into_iter().filter(|(name, _)| name != APPEND_ID_HEADER);
@@ -103,7 +133,7 @@ pub fn parse(line: &[u8]) -> Result<Parsed, String> {
 /// # Errors
 /// A text that describes the mistake.
 pub fn parse_for_schemas(line: &[u8], are_encoded: [bool; 2]) -> Result<Parsed, String> {
-    parse_object(checked_object(line)?, Origin::Command(are_encoded))
+    parse_object(checked_object(line)?, Origin::Command(are_encoded), &mut HeaderBudget::of(line))
 }
 
 /// Checks that `line` is one JSON object, and returns it without the white space around it.
@@ -129,7 +159,7 @@ pub(super) fn checked_object(line: &[u8]) -> Result<&[u8], String> {
 }
 
 /// Parses a record from an object whose syntax is valid.
-pub(super) fn parse_object(object: &[u8], origin: Origin) -> Result<Parsed, String> {
+pub(super) fn parse_object(object: &[u8], origin: Origin, budget: &mut HeaderBudget) -> Result<Parsed, String> {
     let fields = Fields::of(object, origin)?;
     // kcat copies the bytes of a binary key or value into the string.
     if !fields.is_from_kcat && std::str::from_utf8(object).is_err() {
@@ -198,7 +228,7 @@ pub(super) fn parse_object(object: &[u8], origin: Origin) -> Result<Parsed, Stri
         is_decoded,
         schemas,
         record_names,
-        headers: fields.headers.map_or(Ok(Vec::new()), headers).map_err(|error| in_field("headers", &error))?,
+        headers: headers(fields.headers.unwrap_or(b"null"), budget).map_err(|error| in_field("headers", &error))?,
     })
 }
 
@@ -328,30 +358,33 @@ fn string(json: &[u8]) -> Result<Cow<'_, [u8]>, String> {
 /// ```text
 /// [{"key": "a", "value": "1"}]    [["a", "1"]]    ["a", "1"]    {"a": "1"}    {"a": ["1", "2"]}
 /// ```
-fn headers(json: &[u8]) -> Result<Vec<Header>, String> {
+fn headers(json: &[u8], budget: &mut HeaderBudget) -> Result<Vec<Header>, String> {
     let mut headers = Vec::new();
     match json {
         b"null" => {}
         [b'{', ..] => {
             for (name, values) in members(json) {
-                let values = if values.starts_with(b"[") { parts(values).collect() } else { vec![values] };
-                for value in values {
-                    headers.push(header(name, Some(value))?);
-                }
+                let name = header_name(name)?;
+                let mut add = |value: &[u8]| -> Result<(), String> {
+                    headers.push(budget.spend((name.clone(), content(value)?))?);
+                    Ok(())
+                };
+                if values.starts_with(b"[") { parts(values).try_for_each(&mut add)? } else { add(values)? }
             }
         }
         [b'[', ..] => {
             let mut items = parts(json);
             while let Some(item) = items.next() {
-                headers.push(match item {
+                let header = match item {
                     [b'{', ..] => header_object(item)?,
-                    [b'[', ..] => match parts(item).collect::<Vec<_>>()[..] {
+                    [b'[', ..] => match parts(item).take(3).collect::<Vec<_>>()[..] {
                         [key] => header(key, None)?,
                         [key, value] => header(key, Some(value))?,
                         _ => return Err("expected a pair, as in [\"name\", \"value\"]".to_owned()),
                     },
                     _ => header(item, Some(items.next().ok_or("the last name in the list has no value")?))?,
-                });
+                };
+                headers.push(budget.spend(header)?);
             }
         }
         _ => return Err("expected a list or an object, as in {\"name\": \"value\"}".to_owned()),
@@ -377,7 +410,11 @@ fn header_object(object: &[u8]) -> Result<Header, String> {
 }
 
 fn header(key: &[u8], value: Option<&[u8]>) -> Result<Header, String> {
-    Ok((content(key)?.ok_or("a header's name is null")?, value.map_or(Ok(None), content)?))
+    Ok((header_name(key)?, value.map_or(Ok(None), content)?))
+}
+
+fn header_name(json: &[u8]) -> Result<Bytes, String> {
+    Ok(content(json)?.ok_or("a header's name is null")?)
 }
 
 /// A record timestamp in milliseconds since 1970. In JSON input it is either a number or an RFC 3339 string.

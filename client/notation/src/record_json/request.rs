@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::parse::{Origin, Parsed, checked_object, parse_object};
+use super::parse::{HeaderBudget, Origin, Parsed, checked_object, parse_object};
 use super::parts::parts;
 
 /// The form of a body. Parsing it checks the syntax, and takes no memory.
@@ -23,25 +23,28 @@ pub fn parse_list(object: &[u8]) -> Result<impl Iterator<Item = Result<Parsed, S
         .map_err(|error| format!("{error}; write {{\"records\":[{{\"value\":...}}]}}"))?;
     // The object has one member, whose name has no bracket.
     let array = &object[memchr::memchr(b'[', object).unwrap_or_default()..];
-    Ok(parts(array).enumerate().map(|(index, json)| record(json).map_err(|error| format!("records[{index}]: {error}"))))
+    let mut budget = HeaderBudget::of(object);
+    let records = parts(array).enumerate();
+    Ok(records
+        .map(move |(index, json)| record(json, &mut budget).map_err(|error| format!("records[{index}]: {error}"))))
 }
 
 /// Parses one record from each line that is not blank. An error is a text that names the line and the mistake.
 pub fn parse_lines(body: &[u8]) -> impl Iterator<Item = Result<Parsed, String>> {
     let lines = body.split(|byte| *byte == b'\n').zip(1_usize..).filter(|(line, _)| !line.trim_ascii().is_empty());
-    lines.map(|(line, number)| checked_object(line).and_then(record).map_err(|error| format!("line {number}: {error}")))
+    let mut budget = HeaderBudget::of(body);
+    lines.map(move |(line, number)| {
+        checked_object(line)
+            .and_then(|json| record(json, &mut budget))
+            .map_err(|error| format!("line {number}: {error}"))
+    })
 }
 
-fn record(json: &[u8]) -> Result<Parsed, String> {
+fn record(json: &[u8], budget: &mut HeaderBudget) -> Result<Parsed, String> {
     if !json.starts_with(b"{") {
         return Err("expected an object, as in {\"value\":\"text\"}".to_owned());
     }
-    let parsed = parse_object(json, Origin::Request)?;
-    // In a compacted topic, a forgotten value would delete the key.
-    if !parsed.has_value {
-        return Err("missing field `value`; for a tombstone write \"value\":null".to_owned());
-    }
-    Ok(parsed)
+    parse_object(json, Origin::Request, budget)?.with_required_value()
 }
 
 #[cfg(test)]
@@ -96,6 +99,19 @@ mod tests {
         }
         let error = parse_lines(b"{\"value\":1}\n\n{").find_map(Result::err).expect("a mistake");
         assert!(error.starts_with("line 3: "), "{error}");
+    }
+
+    #[test]
+    fn headers_of_a_line_and_of_a_whole_body_have_a_limit() {
+        // Each header takes 1 MiB.
+        let record = |values| format!(r#"{{"value":1,"headers":{{"{}":{:?}}}}}"#, "a".repeat(1 << 20), vec![1; values]);
+        let is_too_large = |error: String| error.ends_with(crate::record_json::HEADERS_TOO_LARGE);
+        assert!(crate::record_json::parse(record(40).as_bytes()).is_err_and(is_too_large));
+
+        let half = record(20);
+        let lines = format!("{half}\n{half}");
+        assert_eq!(Vec::from_iter(parse_lines(lines.as_bytes()).map(|it| it.is_err_and(is_too_large))), [false, true]);
+        assert!(list(format!(r#"{{"records":[{half},{half}]}}"#).as_bytes()).is_err_and(is_too_large));
     }
 
     proptest! {
