@@ -44,6 +44,10 @@ fn compare(new: &Schema, number: i32, old: &Sources, settings: SchemaSettings) -
     };
     let cannot_read =
         if settings.policy() == SchemaPolicy::Lenient { Schema::cannot_read_leniently } else { Schema::cannot_read };
+    let cannot_read = |reader: &Schema, writer: &Schema, newer| match cannot_read(reader, writer, newer) {
+        reasons if reasons.is_empty() => reader.misreads(writer, newer),
+        reasons => reasons,
+    };
     let (level, mut reasons) = (settings.compatibility(), Vec::new());
     if !matches!(level, Level::None | Level::Forward | Level::ForwardTransitive) {
         let found = cannot_read(new, &old, Newer::Reader).into_iter();

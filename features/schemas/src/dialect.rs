@@ -81,6 +81,9 @@ pub(crate) trait Dialect: Any + Debug + Send + Sync {
     fn cannot_read_leniently(&self, writer: &dyn Any, newer: Newer) -> Vec<String> {
         self.cannot_read(writer, newer)
     }
+    fn misreads(&self, _writer: &dyn Any, _newer: Newer) -> Vec<String> {
+        Vec::new()
+    }
     fn unchecked_parts(&self) -> Vec<String> {
         Vec::new()
     }

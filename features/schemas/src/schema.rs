@@ -86,6 +86,12 @@ impl Schema {
         self.compare(writer, newer, || self.dialect.cannot_read_leniently(&*writer.dialect, newer))
     }
 
+    /// Returns where a library would read other values with this schema than `writer` has written, as after a change of
+    /// a decimal's scale. Call it like [`Self::cannot_read`], if that has found nothing.
+    pub fn misreads(&self, writer: &Self, newer: Newer) -> Vec<String> {
+        self.compare(writer, newer, || self.dialect.misreads(&*writer.dialect, newer))
+    }
+
     fn compare(&self, writer: &Self, newer: Newer, find_reasons: impl FnOnce() -> Vec<String>) -> Vec<String> {
         if self.format != writer.format {
             let (old, new) = if newer == Newer::Reader { (writer, self) } else { (self, writer) };

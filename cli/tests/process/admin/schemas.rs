@@ -18,6 +18,18 @@ fn schema(broker: &Daemon, line: &str, input: &str) -> Ended {
 }
 
 #[test]
+fn another_unit_of_a_timestamp_is_incompatible() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = Daemon::start(&folder.path().join("data"));
+    let create = |unit: &str| {
+        let text = json!({"type": "long", "logicalType": format!("timestamp-{unit}")}).to_string();
+        schema(&broker, "create at-value - --format avro", &text)
+    };
+    create("millis").ok();
+    create("micros").fails(1, &["BACKWARD", "from `timestamp-millis` to `timestamp-micros`"]);
+}
+
+#[test]
 fn schemas_are_registered_compared_deleted_and_imported_into_another_cluster() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let http = free_address();

@@ -1,4 +1,4 @@
-//! Tells why one schema cannot read the records of another. The verdicts are those of Java's `SchemaCompatibility`.
+//! Tells why one schema cannot read the records of another, or would misread them.
 
 use std::collections::HashMap;
 
@@ -13,11 +13,21 @@ const PATH_MAX: usize = 2_000;
 /// Number of steps at the end of a path that a reason shows.
 const PATH_SHOWN_MAX: usize = 16;
 
-pub(super) fn cannot_read(reader: &Avro, writer: &Avro, newer: Newer) -> Vec<String> {
+/// What a comparison looks at.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Compared {
+    /// The verdicts are those of Java's `SchemaCompatibility`, which ignores logical types.
+    Types,
+    /// Also the scales of decimals, and the kinds and units of times. Avro's libraries do not convert those.
+    Meanings,
+}
+
+pub(super) fn cannot_read(reader: &Avro, writer: &Avro, newer: Newer, compared: Compared) -> Vec<String> {
     let mut comparison = Comparison {
         readers: &reader.types,
         writers: &writer.types,
         newer,
+        compared,
         verdicts: HashMap::new(),
         path: Vec::new(),
         reasons: Vec::new(),
@@ -41,6 +51,7 @@ struct Comparison<'a> {
     readers: &'a Types,
     writers: &'a Types,
     newer: Newer,
+    compared: Compared,
     /// Verdicts on named types, by reader and writer. A pair counts as compatible while it is being compared.
     verdicts: HashMap<(TypeId, TypeId), bool>,
     /// Names of fields; `None` for the items of an array or map.
@@ -65,6 +76,9 @@ impl<'a> Comparison<'a> {
             }
             (Type::Union(union), _) => self.any_reads(&union.branches, writer_id),
             _ if !reader.matches(writer) => Ok(self.refuse_type(reader, writer)),
+            _ if self.compared == Compared::Meanings && !reader.means_the_same(writer) => {
+                Ok(self.refuse_meaning(reader, writer))
+            }
             (Type::Array(reader), Type::Array(writer)) | (Type::Map(reader), Type::Map(writer)) => {
                 self.reads_at(None, *reader, *writer)
             }
@@ -86,6 +100,14 @@ impl<'a> Comparison<'a> {
     /// Returns whether one of `choices` reads the writer. None of them is a union.
     fn any_reads(&mut self, choices: &[TypeId], writer_id: TypeId) -> Verdict {
         let (writer, reasons_before) = (&self.writers[writer_id], self.reasons.len());
+        if self.compared == Compared::Meanings && writer.name().is_none() {
+            // A library takes the branch of the same type, or else the first that matches. It tries no other one.
+            let readers = self.readers;
+            let same = choices.iter().find(|choice| readers[**choice].label() == writer.label());
+            if let Some(choice) = same.or_else(|| choices.iter().find(|choice| readers[**choice].matches(writer))) {
+                return self.reads(*choice, writer_id);
+            }
+        }
         let mut has_matched = false;
         for choice in choices {
             self.spend(1)?;
@@ -184,6 +206,15 @@ impl<'a> Comparison<'a> {
                 (false, _) => "keep the type, or add a new field instead".to_owned(),
             };
             format!("changes from {} to {}; {remedy}", old.describe(), new.describe())
+        })
+    }
+
+    fn refuse_meaning(&mut self, reader: &Type, writer: &Type) -> bool {
+        self.refuse(None, &|newer| {
+            let (old, new) = old_and_new(newer, reader.describe_meaning(), writer.describe_meaning());
+            format!(
+                "changes from {old} to {new}, so its values would be misread; keep that, or add a new field instead"
+            )
         })
     }
 

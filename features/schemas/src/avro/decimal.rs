@@ -14,7 +14,7 @@ const GROUP: u64 = 1_000_000_000;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Decimal {
     precision: usize,
-    scale: usize,
+    pub(super) scale: usize,
 }
 
 impl Decimal {

@@ -26,6 +26,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use self::binary::Cursor;
+use self::compatibility::Compared;
 pub(crate) use self::parse::parse;
 use self::types::{Type, TypeId, Types};
 use crate::dialect::{Dialect, Form, Newer};
@@ -73,7 +74,11 @@ impl Dialect for Avro {
     }
 
     fn cannot_read(&self, writer: &dyn Any, newer: Newer) -> Vec<String> {
-        compatibility::cannot_read(self, Self::of(writer), newer)
+        compatibility::cannot_read(self, Self::of(writer), newer, Compared::Types)
+    }
+
+    fn misreads(&self, writer: &dyn Any, newer: Newer) -> Vec<String> {
+        compatibility::cannot_read(self, Self::of(writer), newer, Compared::Meanings)
     }
 
     /// For a union, returns the name of the branch that the record has.

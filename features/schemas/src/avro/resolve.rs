@@ -142,7 +142,7 @@ impl Resolver<'_> {
                     writer.size, reader.size
                 )));
             }
-            // Comparisons ignore logical types, but a value must keep its meaning.
+            // Versions with the level NONE may differ in their logical types, but a value must keep its meaning.
             (Type::Int(Some(time)) | Type::Long(Some(time)), Type::Int(Some(written)) | Type::Long(Some(written))) => {
                 put_long(out, time.converted(cursor.long()?, *written)?);
             }

@@ -8,7 +8,7 @@ use super::fault::Fault;
 const DAY_NANOS: i128 = 86_400 * 1_000_000_000;
 
 /// A logical type of an int or long. The number is that of the digits after the second: 3, 6 or 9.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Time {
     Date,
     OfDay(u32),
@@ -31,6 +31,17 @@ impl Time {
             ("long", "local-timestamp-nanos") => Self::LocalTimestamp(9),
             _ => return None,
         })
+    }
+
+    /// Returns the name of the logical type.
+    pub(super) fn name(self) -> String {
+        let (kind, digits) = match self {
+            Self::Date => return "date".to_owned(),
+            Self::OfDay(digits) => ("time", digits),
+            Self::Timestamp(digits) => ("timestamp", digits),
+            Self::LocalTimestamp(digits) => ("local-timestamp", digits),
+        };
+        format!("{kind}-{}", ["millis", "micros", "nanos"][digits as usize / 3 - 1])
     }
 
     /// Returns `None` if the value is outside the day, or outside the years 0 to 9999.

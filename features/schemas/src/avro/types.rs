@@ -204,6 +204,39 @@ impl Type {
             }),
         }
     }
+
+    /// Returns whether this type, which [matches](Self::matches) `writer`, gives its bytes the same meaning. A time and a
+    /// plain number count as the same, since a reader gets the number that was written.
+    pub(super) fn means_the_same(&self, writer: &Self) -> bool {
+        self.scale() == writer.scale() && self.time().zip(writer.time()).is_none_or(|(time, written)| time == written)
+    }
+
+    /// Returns the logical type as messages name it, or else the type.
+    pub(super) fn describe_meaning(&self) -> String {
+        match (self.scale(), self.time()) {
+            (Some(scale), _) => format!("a decimal with the scale {scale}"),
+            (_, Some(time)) => format!("`{}`", time.name()),
+            _ => self.describe(),
+        }
+    }
+
+    fn scale(&self) -> Option<usize> {
+        match self {
+            Self::Bytes(decimal) => decimal.map(|it| it.scale),
+            Self::Fixed(fixed) => match fixed.meaning {
+                Meaning::Decimal(decimal) => Some(decimal.scale),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    fn time(&self) -> Option<Time> {
+        match self {
+            Self::Int(time) | Self::Long(time) => *time,
+            _ => None,
+        }
+    }
 }
 
 impl Union {

@@ -75,6 +75,37 @@ fn reasons_name_the_field_and_a_remedy() {
 }
 
 #[test]
+fn change_of_a_scale_or_a_unit_is_misread() {
+    let decimal = |of: &str, precision: u8, scale: u8| {
+        format!("{{'type':{of},'logicalType':'decimal','precision':{precision},'scale':{scale}}}")
+    };
+    let (bytes, fixed) = ("'bytes'", "'fixed','name':'F','size':8");
+    let time = |of: &str, name: &str| format!("{{'type':'{of}','logicalType':'{name}'}}");
+    let (date, millis, micros) =
+        (time("int", "date"), time("long", "timestamp-millis"), time("long", "timestamp-micros"));
+    let scales = "from a decimal with the scale 2 to a decimal with the scale 4";
+    let units = "from `timestamp-millis` to `timestamp-micros`";
+    for (old, new, change) in [
+        (decimal(bytes, 9, 2), decimal(bytes, 9, 4), scales),
+        (decimal(fixed, 9, 2), decimal(fixed, 9, 4), scales),
+        (decimal(bytes, 9, 2), decimal(bytes, 12, 2), ""),
+        (decimal(bytes, 9, 2), "'string'".to_owned(), "from a decimal with the scale 2 to `string`"),
+        (bytes.to_owned(), decimal(bytes, 9, 0), "from `bytes` to a decimal with the scale 0"),
+        (millis.clone(), micros.clone(), units),
+        (format!("['null',{millis}]"), format!("['null','double',{micros}]"), units),
+        (date.clone(), millis.clone(), "from `date` to `timestamp-millis`"),
+        (date.clone(), format!("[{millis},{date}]"), ""),
+        ("'long'".to_owned(), millis.clone(), ""),
+    ] {
+        let (writer, reader) = (schema(&field(&old)), schema(&field(&new)));
+        assert_eq!(reader.cannot_read(&writer, Newer::Reader), [""; 0], "{old} to {new}");
+        let found = reader.misreads(&writer, Newer::Reader).concat();
+        let is_named = found.starts_with(&format!("`a` changes {change}, so"));
+        assert!(if change.is_empty() { found.is_empty() } else { is_named }, "{old} to {new}: {found}");
+    }
+}
+
+#[test]
 fn fault_that_a_union_has_dropped_still_has_a_reason() {
     let fixed = |name, size| format!("{{'type':'fixed','name':'{name}','size':{size}}}");
     let both = |a: &str, b: &str| record(&format!("{{'name':'a','type':{a}}},{{'name':'b','type':'{b}'}}"));
