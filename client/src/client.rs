@@ -221,7 +221,6 @@ impl ClientBuilder {
     /// [cross racks](Admin::sum_rack_traffic). It is also the default [rack](ConsumerBuilder::rack) of this client's
     /// consumers and groups, which then read from replicas in that rack. Producers still write to the leaders.
     ///
-    /// A follower does not tell a consumer that the log has lost records; [`ConsumerBuilder::leader_checks`] does.
     /// Connecting fails with `INVALID_REQUEST` if the name has a control character, such as a line break.
     pub fn rack(mut self, rack: impl AsRef<str>) -> Self {
         rack.as_ref().clone_into(&mut self.rack);

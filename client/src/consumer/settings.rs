@@ -139,7 +139,7 @@ impl ConsumerBuilder {
             on_out_of_range: OnOutOfRange::default(),
             prefetch_bytes: 8 << 20,
             decompressed_bytes_max: 256 << 20,
-            leader_checks: false,
+            leader_checks: true,
             isolation: Isolation::default(),
         }
     }
@@ -209,7 +209,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets whether a consumer with a [`rack`](Self::rack) has the leader check its positions; off by default. A follower
+    /// Sets whether a consumer with a [`rack`](Self::rack) has the leader check its positions; on by default. A follower
     /// alone does not report `LOG_DIVERGED`, or a position beyond the log's end, and it may be far behind.
     ///
     /// With the checks, a partition's first answer comes from the leader, also after a seek, an election or a failure.

@@ -302,14 +302,15 @@ async fn partition_unknown_to_stale_broker_does_not_stop_other_readers() {
 }
 
 #[tokio::test]
-async fn consumer_reads_replica_in_its_rack() {
+async fn unchecked_consumer_reads_replica_in_its_rack() {
     let cluster = FakeCluster::start(&["a", "b", "c"], &[("t", 1)]).await;
     let client = cluster.client(3).await;
     let producer = producer(&client).await;
     send(&producer, 0..5).await;
     for (rack, id) in [("b", 2), ("a", 1), ("nowhere", 1), ("", 1)] {
         let before = cluster.broker(id).fetch_sessions();
-        let mut consumer = client.consumer().topic("t").rack(rack).stop_at(StopAt::End).build().await.unwrap();
+        let mut consumer =
+            client.consumer().topic("t").rack(rack).leader_checks(false).stop_at(StopAt::End).build().await.unwrap();
         read(&mut consumer, 0..5).await;
         assert!(soon("the end", consumer.next_record()).await.is_none());
         assert_eq!(cluster.broker(id).fetch_sessions(), before + 1, "{rack}");
@@ -324,7 +325,7 @@ async fn high_watermark_never_decreases_when_replica_changes() {
     let producer = producer(&client).await;
     send(&producer, 0..10).await;
     cluster.broker(3).set_committed(Some(4), false);
-    let mut consumer = client.consumer().topic("t").rack("b").build().await.unwrap();
+    let mut consumer = client.consumer().topic("t").rack("b").leader_checks(false).build().await.unwrap();
     read(&mut consumer, 0..10).await;
     assert_eq!((consumer.high_watermark("t", 0).unwrap(), cluster.broker(2).fetch_sessions()), (Some(10), 1));
     // The remaining replica in the rack has a lower high watermark than the consumer, so the consumer has to wait.
@@ -355,12 +356,12 @@ async fn reader_of_lagging_replica_switches_to_leader() {
     cluster.shared.announce();
     // Broker 2 returns a retriable error to consumers with a higher high watermark than its own.
     cluster.broker(2).set_committed(Some(4), true);
-    let mut consumer = client.consumer().topic("t").rack("b").build().await.unwrap();
+    let mut consumer = client.consumer().topic("t").rack("b").leader_checks(false).build().await.unwrap();
     read(&mut consumer, 0..10).await;
     assert!(cluster.broker(2).fetch_sessions() == 1 && cluster.broker(1).fetch_sessions() == 1);
     // If the consumer has no high watermark, an offset that the replica lacks is out of range. Then the leader decides.
     for (offset, found) in [(7, true), (50, false)] {
-        let builder = client.consumer().partition_at("t", 0, StartAt::Offset(offset)).rack("b");
+        let builder = client.consumer().partition_at("t", 0, StartAt::Offset(offset)).rack("b").leader_checks(false);
         let mut consumer = builder.build().await.unwrap();
         let record = soon("a record", consumer.next_record()).await.unwrap();
         match record {
@@ -371,12 +372,12 @@ async fn reader_of_lagging_replica_switches_to_leader() {
 }
 
 #[tokio::test]
-async fn checked_consumer_begins_at_the_leader_and_leaves_a_silent_follower() {
+async fn consumer_with_a_rack_begins_at_the_leader_and_leaves_a_silent_follower() {
     let cluster = FakeCluster::start(&["a", "b", "c"], &[("t", 1)]).await;
     let client = cluster.client(3).await;
     let producer = producer(&client).await;
     send(&producer, 0..1).await;
-    let mut consumer = client.consumer().topic("t").rack("b").leader_checks(true).build().await.unwrap();
+    let mut consumer = client.consumer().topic("t").rack("b").build().await.unwrap();
     read(&mut consumer, 0..1).await;
     assert_eq!(cluster.broker(2).fetched_bytes(), 0);
     send(&producer, 1..10).await;

@@ -27,10 +27,11 @@ fn traffic_shows_causes_and_reasons_and_names_a_silent_broker() {
     cluster.healthy();
     cluster.feed(&["produce", "orders"], "x".repeat(10_000).as_bytes()).ok();
 
-    // A reader goes to the leader if its follower fails, so it may need another attempt.
+    // A reader's first answer comes from the leader, which is in one of the brokers' racks.
     let orders = until("both followers, and a reader in each kind of rack", || {
-        run("consume orders -n 1 --rack a").ok();
-        run("consume orders -n 1 --rack elsewhere").ok();
+        for rack in ["a", "b", "c", "elsewhere"] {
+            run(&format!("consume orders -n 1 --rack {rack}")).ok();
+        }
         let orders = of_topic(run("cluster traffic -o json"), "orders");
         let has = |cause: &str, side: &str, bytes| orders[cause][side].as_u64() > Some(bytes);
         let is_read = has("readers", "same_rack_bytes", 10_000) && has("readers", "other_rack_bytes", 10_000);
