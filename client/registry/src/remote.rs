@@ -10,6 +10,7 @@ use bytes::Bytes;
 use flowstone_client::Secret;
 use flowstone_outgoing::proxy::Proxy;
 use flowstone_outgoing::requests;
+use flowstone_security::small_file;
 use flowstone_security::tls::Roots;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, StatusCode, Uri, header};
@@ -57,13 +58,13 @@ impl Remote {
         Ok(Self { url, roots: None, login: None, timeout: TIMEOUT })
     }
 
-    /// Logs in with HTTP's scheme `Basic`.
+    /// Logs in with HTTP's scheme `Basic`. With `http`, requests fail unless the registry is on loopback.
     #[must_use]
     pub fn password(self, user: impl Into<String>, password: Secret) -> Self {
         Self { login: Some((Some(user.into()), password)), ..self }
     }
 
-    /// Logs in with HTTP's scheme `Bearer`.
+    /// Logs in with HTTP's scheme `Bearer`. With `http`, requests fail unless the registry is on loopback.
     #[must_use]
     pub fn token(self, token: Secret) -> Self {
         Self { login: Some((None, token)), ..self }
@@ -80,7 +81,7 @@ impl Remote {
         if !self.is_https() {
             return Err(unusable(&"the registry's URL does not begin with https://"));
         }
-        let pem = std::fs::read(path).map_err(|error| unusable(&error))?;
+        let pem = small_file::read(path).map_err(|error| unusable(&error))?;
         Ok(Self { roots: Some(Roots::from_pem(&pem).map_err(|error| unusable(&error))?), ..self })
     }
 
@@ -182,6 +183,7 @@ impl Remote {
         let unusable = |why: &dyn fmt::Display| {
             Error::new(ErrorKind::InvalidSettings, format!("cannot log in at the registry {self}: {why}"))
         };
+        requests::check_private(&self.url).map_err(|why| unusable(&why))?;
         let secret = secret.reveal().await.map_err(|error| unusable(&error))?;
         let value = match user {
             Some(user) => format!("Basic {}", BASE64.encode(format!("{user}:{secret}"))),

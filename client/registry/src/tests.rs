@@ -143,6 +143,19 @@ async fn each_failure_has_its_kind_and_no_password() {
     assert_eq!(with_token.timeout(Duration::from_millis(20)).get::<Value>("/x").await.unwrap_err().kind(), Unreachable);
 }
 
+#[tokio::test]
+async fn login_is_sent_without_tls_only_to_loopback() {
+    let (mock, remote) = Mock::start().await;
+    // This address leads to the mock too, but is not a loopback address.
+    let remote = Remote::new(&remote.to_string().replace("127.0.0.1", "0.0.0.0")).unwrap();
+    for login in [remote.clone().token(Secret::new("t0")), remote.clone().password("ann", Secret::new("p"))] {
+        let error = login.get::<Value>("/x").await.unwrap_err();
+        assert!(error.kind() == ErrorKind::InvalidSettings && error.to_string().contains("unencrypted"), "{error}");
+    }
+    assert!(mock.lock().asked.is_empty());
+    assert_eq!(remote.get::<Value>("/x").await.unwrap_err().kind(), ErrorKind::Unknown);
+}
+
 #[test]
 fn unusable_url_is_refused_without_being_repeated() {
     for url in ["http://a:hunter2@b", "http://a:hunter2", "hunter2:80", "ftp://hunter2", "http://b?hunter2", ""] {

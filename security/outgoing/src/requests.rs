@@ -1,5 +1,6 @@
 //! Opens connections to HTTP servers, such as an identity provider or an object store: directly or through a proxy.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +31,22 @@ pub const TOO_LARGE: &str = "the document is larger than 1 MiB";
 pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
+
+/// Checks that a login may be sent to `url`: with TLS, or to this machine.
+///
+/// # Errors
+/// A text with the remedy.
+pub fn check_private(url: &Uri) -> Result<(), String> {
+    let host = url.host().unwrap_or_default();
+    let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
+    if is_https(url)
+        || host.eq_ignore_ascii_case("localhost")
+        || host.trim_matches(['[', ']']).parse().is_ok_and(is_loopback)
+    {
+        return Ok(());
+    }
+    Err(format!("http:// would send the login to {host} unencrypted; use https://, or a tunnel from localhost"))
+}
 
 /// Connects to the host of `url`. Without `roots`, the connection is direct and has no TLS.
 #[inline(never)]

@@ -107,3 +107,15 @@ fn catalog_whose_table_could_not_be_written_keeps_neither_table_nor_namespace() 
     served.catalog().config["endpoints"] = json!(["GET /v1/{prefix}/namespaces/{namespace}/tables/{table}"]);
     refuses("", 2, "can only be read");
 }
+
+#[test]
+fn login_is_sent_without_tls_only_to_loopback() {
+    let mut served = Served::new();
+    // This address leads to the catalog too, but is not a loopback address.
+    served.site.lake = served.site.lake.replace("127.0.0.1", "0.0.0.0");
+    let by_client = "table run t --once --namespace a.b --catalog-client-id writer --catalog-secret-file token";
+    for ended in [served.copy(""), served.site.run(by_client)] {
+        ended.fails(2, &["unencrypted", "https://"]);
+    }
+    assert!(served.catalog().answered.is_empty());
+}

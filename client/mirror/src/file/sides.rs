@@ -169,7 +169,8 @@ fn provider(table: &Table<'_>, folder: &Path) -> Option<Provider> {
     let client_id = text("client_id");
     let client_secret = table.text("client_secret_file", |path| secret(folder, path));
     let ca = table.text("ca", |path| {
-        let content = std::fs::read(existing(folder, path)?).map_err(|error| error.to_string())?;
+        let content =
+            flowstone_security::small_file::read(&existing(folder, path)?).map_err(|error| error.to_string())?;
         Roots::from_pem(&content).map_err(|error| error.to_string())
     });
     let url = table.text("url", token_url)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_outgoing::proxy::Proxy;
 use flowstone_outgoing::requests;
+use flowstone_security::small_file;
 use flowstone_security::tls::Roots;
 use flowstone_tables::{Buckets, Error, ErrorKind, Result, Unsigned};
 use http::request::Builder;
@@ -70,7 +71,8 @@ impl Connection {
         let token_url = access.token_url.clone().unwrap_or_else(|| format!("{url}/v1/oauth/tokens"));
         let urls = [parse(url)?, parse(&token_url)?];
         let roots = access.ca.as_ref().map(|path| {
-            let pem = std::fs::read(path).map_err(|why| untrusted(format!("cannot read {}: {why}", path.display())))?;
+            let pem =
+                small_file::read(path).map_err(|why| untrusted(format!("cannot read {}: {why}", path.display())))?;
             Roots::from_pem(&pem).map_err(untrusted)
         });
         let roots = roots.transpose()?;
@@ -108,11 +110,13 @@ impl Connection {
     }
 
     pub(super) async fn ask_with_token(&self, call: &Call, token: &str) -> Result<Answer> {
+        check_private(&call.url)?;
         let head = call.head().header(header::AUTHORIZATION, format!("Bearer {token}"));
         self.send(&call.url, head, call.body.clone(), &[token.to_owned()]).await
     }
 
     async fn ask_signed(&self, call: &Call, Signing { service, region }: &Signing) -> Result<Answer> {
+        check_private(&call.url)?;
         let url = call.url.to_string();
         let request = Unsigned { service, region, method: call.method.as_str(), url: &url, body: &call.body };
         let mut head = call.head();
@@ -141,13 +145,15 @@ impl Connection {
     }
 
     async fn fetch_token(&self, id: &str, secret: &str) -> Result<(String, Instant)> {
+        let url = parse(&self.token_url)?;
+        check_private(&url)?;
         let form = form_urlencoded::Serializer::new(String::new())
             .extend_pairs([("grant_type", "client_credentials"), ("client_id", id), ("client_secret", secret)])
             .append_pair("scope", self.access.scope.as_deref().unwrap_or("catalog"))
             .finish();
         let encoded: String = form_urlencoded::byte_serialize(secret.as_bytes()).collect();
         let head = Request::post("/").header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
-        let answer = self.send(&parse(&self.token_url)?, head, form.into(), &[secret.to_owned(), encoded]).await?;
+        let answer = self.send(&url, head, form.into(), &[secret.to_owned(), encoded]).await?;
 
         let Some(token) = answer.json["access_token"].as_str() else { return Err(self.without_token(&answer)) };
         let seconds = answer.json["expires_in"].as_u64().unwrap_or(u64::MAX).min(TOKEN_SECONDS_MAX);
@@ -205,6 +211,11 @@ impl Connection {
         let retry_after = head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
         Ok(Answer::new(head.status, retry_after, &body, secrets))
     }
+}
+
+fn check_private(url: &Uri) -> Result<()> {
+    requests::check_private(url)
+        .map_err(|why| ErrorKind::Settings.because(format!("cannot log in at the catalog: {why}")))
 }
 
 fn untrusted(why: impl std::fmt::Display) -> Error {
