@@ -1,13 +1,18 @@
 //! The files of a table in a directory. Each is flushed under a temporary name, and then renamed or linked.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use flowstone_tables::{ErrorKind, Files, Request};
 
 const USUAL_FOLDERS: [&str; 2] = ["data", "metadata"];
+/// Mode of a new table's folder, and of a new lake above it. It keeps the machine's other users from the rows.
+const PRIVATE: u32 = 0o700;
+/// Mode of the folders inside, before the umask. So the table's folder alone decides who reads it.
+const INSIDE: u32 = 0o777;
 
 /// A table's folder, or one that the table's owner has chosen for its files.
 pub(crate) struct Directory(pub(crate) PathBuf);
@@ -15,7 +20,10 @@ pub(crate) struct Directory(pub(crate) PathBuf);
 impl Directory {
     /// Creates the usual folders. Writes do not, so that they cannot bring back a part of a table that was deleted.
     pub(crate) fn make(&self) -> Request<'static, ()> {
-        self.run("create", "", |root| USUAL_FOLDERS.iter().try_for_each(|name| make_folder(&root.join(name))))
+        self.run("create", "", |root| {
+            make_folder(root, PRIVATE)?;
+            USUAL_FOLDERS.iter().try_for_each(|name| make_folder(&root.join(name), INSIDE))
+        })
     }
 
     fn run<T: Send + 'static>(
@@ -42,10 +50,12 @@ impl Directory {
 impl Files for Directory {
     fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> Request<'a, ()> {
         let is_usual = key.rsplit_once('/').is_some_and(|(folder, _)| USUAL_FOLDERS.contains(&folder));
+        let root = self.0.clone();
         self.run("write", key, move |path| {
             // The table's owner can name another folder at any time, and other engines create it too.
             if !is_usual {
-                make_folder(path.parent().unwrap_or(path))?;
+                make_folder(&root, PRIVATE)?;
+                make_folder(path.parent().unwrap_or(path), INSIDE)?;
             }
             write(path, &bytes, |temporary| fs::rename(temporary, path))
         })
@@ -92,9 +102,10 @@ fn write(path: &Path, bytes: &[u8], publish: impl FnOnce(&Path) -> io::Result<()
     flush_folder_of(path)
 }
 
-fn make_folder(folder: &Path) -> io::Result<()> {
+/// A folder that exists keeps its mode.
+fn make_folder(folder: &Path, mode: u32) -> io::Result<()> {
     let new = folder.ancestors().take_while(|folder| !folder.exists()).count();
-    fs::create_dir_all(folder).map_err(|error| match error.kind() {
+    DirBuilder::new().recursive(true).mode(mode).create(folder).map_err(|error| match error.kind() {
         // A file has the folder's name, and waiting will not change that.
         io::ErrorKind::AlreadyExists => io::Error::new(io::ErrorKind::NotADirectory, "Not a directory"),
         _ => error,

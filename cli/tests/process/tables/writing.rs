@@ -60,3 +60,22 @@ fn upkeep_drops_old_files_merges_small_ones_and_deletes_both() {
     site.expect_rows("", count as u64);
     assert!(!old.exists() && site.describe()["snapshots"] == 10, "{}", writer.log());
 }
+
+#[test]
+fn new_lake_and_table_are_closed_to_others_and_existing_folders_keep_their_modes() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let site = Site::new("-p 1");
+    let mode = |folder: &str| site.path(folder).metadata().expect("a folder").permissions().mode() & 0o777;
+    site.produce(1);
+    site.copy();
+    assert_eq!(["lake", "lake/t"].map(mode), [0o700; 2]);
+
+    for folder in ["lake", "lake/t"] {
+        std::fs::set_permissions(site.path(folder), PermissionsExt::from_mode(0o750)).expect("changed");
+    }
+    site.produce(1);
+    site.copy();
+    site.run("table run t --table u --once").ok();
+    assert_eq!(["lake", "lake/t", "lake/u"].map(mode), [0o750, 0o750, 0o700]);
+}
