@@ -21,8 +21,7 @@ pub enum ResumeAt {
     Start,
     /// At the topic's end.
     End,
-    /// Where the topic parts from what the table has read. If that is unknown, at the table's offsets, or at the end of a
-    /// partition that is shorter.
+    /// Where the topic parts from what the table has read. If that is unknown, only an empty partition goes on.
     Same,
     /// At the table's offsets, or where the backup ended from which the topic was restored.
     Backup,
@@ -39,6 +38,8 @@ pub struct Step {
     /// The offset up to which the table has read the records that the topic has; `None` if that could not be checked.
     /// The topic's records from here up to the new position never become rows.
     pub shared_to: Option<i64>,
+    /// Whether the table has read a topic with another id.
+    changes_topic: bool,
 }
 
 /// Returns the moves of positions for a choice. A partition that stays as it is has none.
@@ -52,10 +53,15 @@ pub async fn plan(client: &Client, progress: &Progress, topic: &Topic, at: &Resu
     // If the topic gains these partitions again, they begin at 0.
     for (&partition, &from) in progress.positions.range(topic.offsets.len() as i32..) {
         if from.offset > 0 {
-            steps.push(Step { advance: Advance { partition, from, to: Position::at(0) }, shared_to: Some(0) });
+            let advance = Advance { partition, from, to: Position::at(0) };
+            steps.push(Step { advance, shared_to: Some(0), changes_topic: changes_topic(progress, topic) });
         }
     }
     Ok(steps)
+}
+
+fn changes_topic(progress: &Progress, topic: &Topic) -> bool {
+    topic.description.topic_id != progress.topic_id
 }
 
 fn check_choice(progress: &Progress, topic: &Topic, at: &ResumeAt) -> Result<()> {
@@ -88,7 +94,7 @@ async fn step(
     let stays = match at {
         ResumeAt::Skip => from.offset >= start,
         // Another topic has other epochs, so even a position that keeps its offset is stored anew.
-        ResumeAt::Offsets(given) => !given.contains_key(&partition) && topic.description.topic_id == progress.topic_id,
+        ResumeAt::Offsets(given) => !given.contains_key(&partition) && !changes_topic(progress, topic),
         _ => false,
     };
     if stays {
@@ -99,7 +105,16 @@ async fn step(
     let offset = match at {
         ResumeAt::Skip | ResumeAt::Start => start,
         ResumeAt::End => end,
-        ResumeAt::Same => shared_to.unwrap_or(from.offset).min(end),
+        ResumeAt::Same if shared_to.is_none() && end > 0 => {
+            return Err(ErrorKind::Stopped.because(format!(
+                "it is unknown whether partition {partition} of {} has the records that the table has read, so `--at \
+                 same` could skip some; use `--at start` for a topic that was created again, or give the offsets, as in \
+                 `--at {partition}={}`",
+                topic.description.name,
+                from.offset.clamp(start, end)
+            )));
+        }
+        ResumeAt::Same => shared_to.unwrap_or(0).min(end),
         ResumeAt::Backup => shared_to.unwrap_or(from.offset),
         ResumeAt::Offsets(given) => given.get(&partition).copied().unwrap_or(from.offset),
     };
@@ -110,7 +125,8 @@ async fn step(
     }
     // Nothing can be missing below offset 0.
     let shared_to = shared_to.or((offset == 0).then_some(0));
-    Ok(Some(Step { advance: Advance { partition, from, to: Position::at(offset) }, shared_to }))
+    let advance = Advance { partition, from, to: Position::at(offset) };
+    Ok(Some(Step { advance, shared_to, changes_topic: changes_topic(progress, topic) }))
 }
 
 /// Commits the steps of [`plan`], and binds the table to `topic`.
@@ -118,7 +134,9 @@ pub async fn commit(table: &Table, topic: &Topic, steps: &[Step], patience: &Pat
     // A step that leaves out records below the old position goes back to them first. So the table notes the gap.
     let mut first = Vec::new();
     let mut second = Vec::new();
-    for &Step { advance, shared_to } in steps {
+    for &Step { advance, shared_to, changes_topic } in steps {
+        // Rows of an unrelated topic must not pass for the records that have their offsets now.
+        let shared_to = shared_to.or(changes_topic.then_some(0));
         match shared_to.filter(|offset| *offset < advance.from.offset.min(advance.to.offset)) {
             Some(offset) => {
                 first.push(Advance { to: Position::at(offset), ..advance });

@@ -105,8 +105,7 @@ pub(super) async fn run(args: &ResumeArgs, common: &Common) -> Outcome {
     if steps.iter().any(|step| step.shared_to.is_none()) {
         say(format_args!(
             "warning: it is unknown where {} parts from what the table has read; if new records have taken offsets that \
-             the table has passed, it skips them, unless `--at PARTITION=OFFSET` names the first of those; \
-             where an offset stays, `flowstone table verify --values` finds such records",
+             the table has passed, it skips them, unless `--at PARTITION=OFFSET` names the first of those",
             topic.description.name
         ));
     }

@@ -57,7 +57,7 @@ fn table_notes_the_gap_if_it_is_told_to_keep_its_offset_after_a_failover() {
 }
 
 #[test]
-fn resume_in_an_unrelated_topic_is_not_checked() {
+fn unrelated_topic_is_not_the_same_and_earlier_rows_do_not_pass_for_its_records() {
     let site = Site::new("-p 1");
     site.produce(2);
     site.copy();
@@ -66,10 +66,29 @@ fn resume_in_an_unrelated_topic_is_not_checked() {
     site.run("topic delete t --yes").ok();
     site.run("topic create t -p 1").ok();
     site.produce(3);
-    let shown = site.run("table resume t --at same --dry-run");
+    site.run("table resume t --at same --yes").fails(1, &["could skip some", "--at start", "--at 0=2"]);
+    let shown = site.run("table resume t --at 0=2 --dry-run");
     assert!(shown.stderr.contains("it is unknown where t parts"), "{}", shown.stderr);
     assert!(shown.text().contains("not checked"));
 
-    site.run("table resume t --at same --yes").fails(0, &["verify --values"]);
+    site.run("table resume t --at 0=2 --yes").ok();
+    assert_eq!(site.copy(), 1);
+    assert!(site.run("table describe t").text().contains("offsets 0 to 1 are missing"));
+    let verified = site.run("table verify t -o json").json();
+    assert_eq!([&verified[0]["matched"], &verified[0]["unchecked"]], [1, 2], "{verified}");
+}
+
+#[test]
+fn rows_with_the_offsets_of_other_records_differ_in_their_values() {
+    let site = Site::new("-p 1");
+    site.feed("produce t", "old\n").ok();
+    site.run("table run t --table earlier --once").ok();
+    site.run("topic delete t --yes").ok();
+    site.run("topic create t -p 1").ok();
+    site.feed("produce t", "new\n").ok();
+    site.copy();
+
+    let earlier = site.path("lake/earlier/data").read_dir().expect("a folder").next().expect("a file").expect("a file");
+    std::fs::copy(earlier.path(), &site.data_files()[0]).expect("copied");
     site.run("table verify t --values").fails(1, &["differ from the topic"]);
 }
