@@ -15,6 +15,11 @@ use encoding_rs::{Encoding, UTF_8};
 
 pub use self::account::{Account, SkipReason, Skipped};
 
+/// Maximum number of keys in a file, which is that of one erasure.
+pub const KEYS_MAX: usize = 100_000;
+/// A spreadsheet may save all its 1 048 576 rows, although most are empty.
+const LINES_MAX: usize = 2_000_000;
+
 /// The keys of a file, and what has become of its other lines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -28,7 +33,7 @@ pub struct KeyFile {
 /// Reads the keys of a file: one on each line, or those below the heading `column` of a table.
 ///
 /// The file is UTF-8, or UTF-16 with a byte order mark. The white space around a key is dropped. A key may be in double
-/// quotes, as in CSV or JSON.
+/// quotes, as in CSV or JSON. Reading stops at the first key beyond [`KEYS_MAX`].
 ///
 /// # Errors
 /// A message for the user, which names the line.
@@ -57,10 +62,14 @@ pub fn parse(file: &[u8], column: Option<&str>) -> Result<Vec<String>, String> {
 
 impl KeyFile {
     /// Accounts for the next line, which has `key`.
-    fn add_key(&mut self, key: String) {
+    fn add_key(&mut self, key: String) -> Result<(), String> {
+        if self.keys.len() == KEYS_MAX {
+            return Err(format!("the file has more than {KEYS_MAX} keys; split it"));
+        }
         self.keys.push(key);
         self.account.lines += 1;
         self.account.keys += 1;
+        Ok(())
     }
 }
 
@@ -70,6 +79,9 @@ fn decoded(file: &[u8]) -> Result<String, String> {
     let (text, _) = encoding.decode_without_bom_handling(&file[mark_bytes..]);
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
 
+    if text.lines().nth(LINES_MAX).is_some() {
+        return Err(format!("it has more than {LINES_MAX} lines, and may have {KEYS_MAX} keys; split it"));
+    }
     for (number, line) in (1..).zip(text.lines()) {
         if line.contains(['\0', char::REPLACEMENT_CHARACTER]) {
             return Err(at_line(number, "it is not text in UTF-8; save the file as text or CSV in UTF-8"));

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use flowstone_registry::Registry;
 
 use crate::key::Key;
-use crate::key_file::Account;
+use crate::key_file::{self, Account};
 
 /// The topics and keys of an [`Eraser`](crate::Eraser).
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub struct Request {
 
 impl Request {
     /// Maximum number of keys in one request.
-    pub const KEYS_MAX: usize = 100_000;
+    pub const KEYS_MAX: usize = key_file::KEYS_MAX;
 
     /// Each of `topics` is a name, or a regular expression for whole names. A repeated key counts once.
     pub fn new(topics: impl IntoIterator<Item = impl Into<String>>, keys: impl IntoIterator<Item = Key>) -> Self {

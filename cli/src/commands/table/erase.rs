@@ -5,10 +5,11 @@ use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::connect::registry::OtherRegistry;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::input;
 use crate::output::stdio::{confirm, say, would_ask};
 use crate::output::{self, Shown, counted, status};
 use clap::Args;
-use flowstone_erasure::{Key, key_file};
+use flowstone_erasure::Key;
 use flowstone_table_client::erase::{Erased, Eraser};
 use std::path::PathBuf;
 
@@ -67,9 +68,7 @@ impl EraseArgs {
     fn keys(&self) -> Outcome<Vec<Key>> {
         let mut texts = self.record_keys.clone();
         if let Some(path) = &self.keys_from {
-            let file = std::fs::read(path).map_err(|why| why.to_string());
-            let file = file.and_then(|file| key_file::read(&file, self.column.as_deref()));
-            let file = file.map_err(|why| Failure::usage(format!("cannot use {}: {why}", path.display())))?;
+            let file = input::keys::read(path, self.column.as_deref())?;
             say(format_args!("{}", file.account.summary()));
             for warning in file.account.warnings() {
                 say(format_args!("warning: {warning}"));

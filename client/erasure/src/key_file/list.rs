@@ -15,7 +15,7 @@ pub(super) fn read(text: &str) -> Result<KeyFile, String> {
         if key.is_empty() {
             file.account.skip_line(SkipReason::Empty);
         } else {
-            file.add_key(key);
+            file.add_key(key).map_err(|why| at_line(number, &why))?;
         }
     }
     Ok(file)

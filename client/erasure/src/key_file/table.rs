@@ -1,10 +1,15 @@
 //! Reads the keys from one column of a CSV table.
 
+use std::collections::HashSet;
+use std::io::Read;
+
 use csv::{ReaderBuilder, StringRecord};
 
 use super::{KeyFile, SkipReason, at_line, check_intact, is_blank, is_delimiter_hint};
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
+/// Each byte of a row can be a cell, which takes 32 bytes of memory.
+const ROW_BYTES_MAX: u64 = 1 << 20;
 
 /// One row of a table. A cell in double quotes may have line breaks, so a row can have several lines.
 struct Row<'a> {
@@ -14,15 +19,17 @@ struct Row<'a> {
     text: &'a str,
     /// Its cells, without the white space around them.
     cells: Vec<String>,
+    /// Number of those that are not empty.
+    filled_cells: usize,
 }
 
-/// A text as one delimiter splits it.
+/// The delimiter and the headings of a text. Its rows are read one at a time.
 struct Table<'a> {
     delimiter: u8,
-    /// The rows. Lines without any character are not among them.
-    rows: Vec<Row<'a>>,
-    /// Index of the row that has the headings.
-    headings_at: usize,
+    /// The row that has the headings.
+    headings: Row<'a>,
+    /// Its cells that are not empty, in lower case.
+    names: HashSet<String>,
     /// Index of the column that has the keys.
     column: usize,
 }
@@ -30,9 +37,10 @@ struct Table<'a> {
 pub(super) fn read(text: &str, heading: &str) -> Result<KeyFile, String> {
     let table = Table::with_heading(text, heading)?;
     let mut file = KeyFile::default();
-    for (index, row) in table.rows.iter().enumerate() {
+    for row in split(text, table.delimiter) {
+        let row = row?;
         skip_empty_lines(&mut file, row.line - 1);
-        table.read_row(index, &mut file).map_err(|why| at_line(row.line, &why))?;
+        table.read_row(&row, &mut file).map_err(|why| at_line(row.line, &why))?;
     }
     skip_empty_lines(&mut file, text.lines().count() as u64);
     Ok(file)
@@ -50,45 +58,39 @@ impl<'a> Table<'a> {
         let wanted = heading.trim();
         let mut best: Option<Self> = None;
         for delimiter in DELIMITERS {
-            let rows = split(text, delimiter)?;
-            let found = rows.iter().enumerate().find_map(|(index, row)| Some((index, row.position_of(wanted)?)));
-            let Some((headings_at, column)) = found else { continue };
-
-            let table = Self { delimiter, rows, headings_at, column };
-            if best.as_ref().is_none_or(|best| table.headings().line < best.headings().line) {
-                best = Some(table);
+            let line_end = best.as_ref().map_or(u64::MAX, |best| best.headings.line);
+            // With a wrong delimiter, a quote may begin a cell that never ends.
+            let mut rows = split(text, delimiter).map_while(Result::ok).take_while(|row| row.line < line_end);
+            if let Some((column, headings)) = rows.find_map(|row| Some((row.position_of(wanted)?, row))) {
+                let names = headings.cells.iter().filter(|cell| !cell.is_empty()).map(|cell| lower(cell).collect());
+                best = Some(Self { delimiter, names: names.collect(), headings, column });
             }
         }
 
         let table = best.ok_or_else(|| format!("no column has the heading `{heading}`"))?;
-        if table.headings().cells.iter().filter(|cell| is_same_heading(cell, wanted)).count() > 1 {
+        if table.headings.cells.iter().filter(|cell| is_same_heading(cell, wanted)).count() > 1 {
             return Err(format!("two columns have the heading `{heading}`; rename one"));
         }
         Ok(table)
     }
 
-    fn headings(&self) -> &Row<'a> {
-        &self.rows[self.headings_at]
-    }
-
     /// Returns the heading of the keys.
     fn heading(&self) -> &str {
-        self.headings().cell(self.column)
+        self.headings.cell(self.column)
     }
 
     /// Accounts for all lines of one row.
-    fn read_row(&self, index: usize, file: &mut KeyFile) -> Result<(), String> {
-        let row = &self.rows[index];
+    fn read_row(&self, row: &Row<'_>, file: &mut KeyFile) -> Result<(), String> {
         self.check_quotes(row)?;
 
-        if row.filled_cells() == 0 {
+        if row.filled_cells == 0 {
             file.account.skip_line(SkipReason::Empty);
-        } else if index < self.headings_at {
+        } else if row.line < self.headings.line {
             file.account.skip_line(self.reason_above_headings(row)?);
         } else if self.has_same_headings(row) {
             file.account.skip_line(SkipReason::Headings);
         } else {
-            file.add_key(self.key_of(row)?);
+            file.add_key(self.key_of(row)?)?;
         }
 
         for _ in row.text.lines().skip(1) {
@@ -104,7 +106,7 @@ impl<'a> Table<'a> {
             return Err("a double quote is not closed, so it hides the lines below; remove or close it".to_owned());
         }
 
-        let is_whole_row = |line: &str| line.split(char::from(self.delimiter)).count() >= self.headings().cells.len();
+        let is_whole_row = |line: &str| line.split(char::from(self.delimiter)).count() >= self.headings.cells.len();
         if is_whole_row(first_line) && later_lines.lines().any(is_whole_row) {
             let last_line = row.line + later_lines.lines().count() as u64;
             return Err(format!(
@@ -122,13 +124,13 @@ impl<'a> Table<'a> {
             return Ok(SkipReason::DelimiterHint);
         }
 
-        let is_as_wide = row.filled_cells() >= self.headings().filled_cells().max(2);
+        let is_as_wide = row.filled_cells >= self.headings.filled_cells.max(2);
         if is_as_wide && !row.cell(self.column).is_empty() {
             return Err(format!(
                 "it looks like a row of the table, but the heading `{}` is only on line {}; check the name of the \
                  column, and put the headings first",
                 self.heading(),
-                self.headings().line
+                self.headings.line
             ));
         }
         Ok(SkipReason::AboveHeadings)
@@ -136,14 +138,14 @@ impl<'a> Table<'a> {
 
     /// Joined files repeat their headings.
     fn has_same_headings(&self, row: &Row<'_>) -> bool {
-        let width = row.cells.len().max(self.headings().cells.len());
-        (0..width).all(|column| is_same_heading(row.cell(column), self.headings().cell(column)))
+        row.filled_cells == self.headings.filled_cells
+            && row.cells.iter().enumerate().all(|(column, cell)| is_same_heading(cell, self.headings.cell(column)))
     }
 
     /// Returns whether `row` begins a joined file that has its keys in another column.
     fn has_moved_headings(&self, row: &Row<'_>) -> bool {
         let is_moved = row.position_of(self.heading()).is_some_and(|column| column != self.column);
-        let is_heading = |cell: &&String| !cell.is_empty() && self.headings().position_of(cell).is_some();
+        let is_heading = |cell: &&String| self.names.contains(&lower(cell).collect::<String>());
         is_moved && row.cells.iter().filter(is_heading).count() > 1
     }
 
@@ -153,7 +155,7 @@ impl<'a> Table<'a> {
         }
 
         let key = row.cell(self.column);
-        let has_extra_cells = row.cells.iter().skip(self.headings().cells.len()).any(|cell| !cell.is_empty());
+        let has_extra_cells = row.cells.iter().skip(self.headings.cells.len()).any(|cell| !cell.is_empty());
         if has_extra_cells || key.contains('\n') {
             return Err("its cells do not fit the headings; check its quotes and delimiters".to_owned());
         }
@@ -171,40 +173,50 @@ impl Row<'_> {
         self.cells.get(column).map_or("", String::as_str)
     }
 
-    fn filled_cells(&self) -> usize {
-        self.cells.iter().filter(|cell| !cell.is_empty()).count()
-    }
-
     fn position_of(&self, heading: &str) -> Option<usize> {
         self.cells.iter().position(|cell| is_same_heading(cell, heading))
     }
 }
 
 fn is_same_heading(one: &str, other: &str) -> bool {
-    one.chars().flat_map(char::to_lowercase).eq(other.chars().flat_map(char::to_lowercase))
+    lower(one).eq(lower(other))
 }
 
-/// Splits `text` into rows.
-fn split(text: &str, delimiter: u8) -> Result<Vec<Row<'_>>, String> {
+fn lower(text: &str) -> impl Iterator<Item = char> {
+    text.chars().flat_map(char::to_lowercase)
+}
+
+/// Splits `text` into rows. Lines without any character are not among them.
+fn split(text: &str, delimiter: u8) -> impl Iterator<Item = Result<Row<'_>, String>> {
     let mut builder = ReaderBuilder::new();
     builder.delimiter(delimiter).has_headers(false).flexible(true);
-    let mut reader = builder.from_reader(text.as_bytes());
+    let mut reader = builder.from_reader(text.as_bytes().take(0));
 
-    let mut rows = Vec::new();
     let mut record = StringRecord::new();
     let mut start = 0;
     let mut line = 1;
-    while reader.read_record(&mut record).map_err(|error| error.to_string())? {
+    std::iter::from_fn(move || {
         // The reader passes over empty lines in silence, so they are counted here.
-        let end = reader.position().byte() as usize;
-        let consumed = &text[start..end];
-        let own = consumed.trim_start_matches('\n');
-        let empty_lines = (consumed.len() - own.len()) as u64;
+        let empty_lines = text[start..].bytes().take_while(|byte| *byte == b'\n').count();
+        line += empty_lines as u64;
+        reader.get_mut().set_limit(empty_lines as u64 + ROW_BYTES_MAX);
+        let read = reader.read_record(&mut record);
+        if reader.get_ref().limit() == 0 {
+            return Some(Err(at_line(line, "its row is longer than 1 MiB; check its double quotes")));
+        }
+        match read {
+            Ok(true) => {}
+            Ok(false) => return None,
+            Err(error) => return Some(Err(error.to_string())),
+        }
 
-        let cells = record.iter().map(|cell| cell.trim_matches(is_blank).to_owned()).collect();
-        rows.push(Row { line: line + empty_lines, text: own.trim_end_matches('\n'), cells });
-        line += consumed.matches('\n').count() as u64;
+        let end = reader.position().byte() as usize;
+        let own = &text[start + empty_lines..end];
+        let cells: Vec<_> = record.iter().map(|cell| cell.trim_matches(is_blank).to_owned()).collect();
+        let filled_cells = cells.iter().filter(|cell| !cell.is_empty()).count();
+        let row = Row { line, text: own.trim_end_matches('\n'), cells, filled_cells };
+        line += own.matches('\n').count() as u64;
         start = end;
-    }
-    Ok(rows)
+        Some(Ok(row))
+    })
 }

@@ -52,6 +52,21 @@ fn ambiguous_files_are_refused_with_their_line() {
 }
 
 #[test]
+fn reading_stops_at_the_first_limit_that_a_file_passes() {
+    // The last line of the first two files would be refused for another reason.
+    let many = "7\n".repeat(KEYS_MAX + 1);
+    for (file, column, wanted) in [
+        (format!("{many}a,b"), None, "line 100001: the file has more than 100000 keys"),
+        (format!("id\n{many}a,b"), Some("id"), "line 100002: the file has more than 100000 keys"),
+        (format!("id\n7\n8{}", ",".repeat(2 << 20)), Some("id"), "line 3: its row is longer than 1 MiB"),
+        ("\n".repeat(LINES_MAX + 1), None, "it has more than 2000000 lines"),
+    ] {
+        let refusal = read(file.as_bytes(), column).map(drop).expect_err(wanted);
+        assert!(refusal.starts_with(wanted), "{refusal}");
+    }
+}
+
+#[test]
 fn account_names_each_skipped_line_and_warns_of_those_with_text() {
     let file = "sep=;\nRequests\n\nnote;id\n\"two\nlines\";7\n;\n\nNOTE;ID\n;8\n;7\n\n";
     let account = read(file.as_bytes(), Some("id")).expect("a file of keys").account;

@@ -2,16 +2,14 @@
 
 use crate::connect::registry::OtherRegistry;
 use crate::failure::{Failure, Outcome};
+use crate::input;
 use crate::output::stdio::say;
 use clap::Args;
-use flowstone_erasure::key_file::{self, Account};
-use flowstone_erasure::{Key, Request};
+use flowstone_erasure::Key;
+use flowstone_erasure::key_file::Account;
 use std::ffi::OsString;
-use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-
-const FILE_BYTES_MAX: u64 = 64 << 20;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -108,15 +106,7 @@ impl EraseArgs {
     pub(super) fn keys(&self) -> Outcome<(Vec<Key>, Option<Account>)> {
         let Some(path) = &self.keys_from else { return Ok((vec![self.single_key()?], None)) };
 
-        let file = read(path).and_then(|file| key_file::read(&file, self.column.as_deref())).map_err(|why| {
-            let why = why.replace("name the column of the keys", "name the column of the keys with --column");
-            Failure::usage(format!("cannot use {}: {why}", path.display()))
-        })?;
-        if file.keys.len() > Request::KEYS_MAX {
-            let message = format!("{} has more than {} keys; split it", path.display(), Request::KEYS_MAX);
-            return Err(Failure::usage(message));
-        }
-
+        let file = input::keys::read(path, self.column.as_deref())?;
         let keys = file.keys.iter().map(|text| self.key_of(text)).collect::<Outcome<_>>()?;
         Ok((keys, Some(file.account)))
     }
@@ -139,14 +129,4 @@ impl EraseArgs {
         }
         Key::base64(text).map_err(|why| Failure::usage(format!("{why}; leave --base64 out for text")))
     }
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let input: Box<dyn Read> = match path.as_os_str() == "-" {
-        true => Box::new(std::io::stdin()),
-        false => Box::new(std::fs::File::open(path).map_err(|error| error.to_string())?),
-    };
-    let mut file = Vec::new();
-    input.take(FILE_BYTES_MAX + 1).read_to_end(&mut file).map_err(|error| error.to_string())?;
-    if file.len() as u64 > FILE_BYTES_MAX { Err("it is larger than 64 MiB; split it".to_owned()) } else { Ok(file) }
 }
