@@ -34,19 +34,9 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
-    /// Returns the name of the compression format whose signature the chunk begins with.
-    pub(crate) fn compression(&self) -> Option<&'static str> {
-        match self.bytes[..] {
-            [0x1f, 0x8b, 0x08, ..] => Some("gzip"),
-            [0x28, 0xb5, 0x2f, 0xfd, ..] => Some("zstd"),
-            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some("xz"),
-            [b'B', b'Z', b'h', b'1'..=b'9', b'1', b'A', b'Y', b'&', b'S', b'Y', ..] => Some("bzip2"),
-            [0x04, 0x22, 0x4d, 0x18, ..] => Some("lz4"),
-            [0xff, 0x06, 0, 0, b's', b'N', b'a', b'P', b'p', b'Y', ..] => Some("snappy"),
-            [b'P', b'K', 3, 4, ..] => Some("zip"),
-            [b'7', b'z', 0xbc, 0xaf, 0x27, 0x1c, ..] => Some("7z"),
-            _ => None,
-        }
+    /// Returns the lines with their line ends.
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
     }
 
     /// Returns the lines without their line ends.

@@ -1,7 +1,9 @@
 //! Reads the lines of a file or of stdin, for `flowstone produce` and `flowstone key append`.
 
 use crate::failure::{Failure, Outcome};
+use crate::input::csv_records::{CsvArgs, CsvRecords};
 use crate::input::lines::{Chunk, LineEnds, Lines};
+use crate::input::packed;
 use crate::input::text::Text;
 use crate::output::stdio::say;
 use clap::ValueEnum;
@@ -15,10 +17,10 @@ use tokio::sync::mpsc;
 /// Maximum number of chunks of lines that the input thread queues ahead of the producer.
 const CHUNKS_AHEAD: usize = 4;
 
-/// What a line holds. The flag `--input` selects it.
+/// What a line holds. The flag `--input` of `key append` selects it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum InputForm {
-    /// Each line is a value, or with -k of `produce` a key and a value.
+    /// Each line is a value.
     #[default]
     Lines,
     /// A record: {"key": ..., "value": ..., "headers": [...], "timestamp": ...}.
@@ -40,6 +42,13 @@ impl Input {
     /// Returns whether the input is a regular file.
     pub(crate) fn is_file(&self) -> bool {
         self.again.is_some()
+    }
+
+    /// Returns another input with the same content, if this one is a regular file that has not been read yet.
+    pub(crate) fn once_more(&self) -> Option<Self> {
+        let file = &self.again.as_ref()?.file;
+        let reader = Box::new(SecondReader::of(file)?);
+        Some(Input { name: self.name.clone(), reader, again: SecondReader::of(file), is_terminal: false })
     }
 
     /// Opens the file, or stdin if `file` is `None` or `-`. Opening a named pipe waits until another program opens it
@@ -73,49 +82,57 @@ impl Input {
     }
 
     /// Starts a thread that reads the input's lines. With `raw`, the bytes are not converted and only `\n` ends a line.
-    ///
-    /// A separate thread is needed because a read from a terminal or a pipe may block forever and cannot be cancelled.
     pub(crate) fn read_ahead(self, raw: bool, line_bytes_max: usize) -> ReadAhead {
+        self.spawn(raw, line_bytes_max, move |Input { name, reader, again, .. }| {
+            if raw {
+                return Ok((reader, LineEnds::Newline));
+            }
+            let (text, ends) = Text::begin(reader, again)?;
+            if text.carriage_returns_end_lines() {
+                say(format_args!(
+                    "warning: found no \\n in {name}, so each \\r is read as a line end; --raw keeps it as part of the value"
+                ));
+            }
+            Ok((Box::new(text) as Box<dyn Read + Send>, ends))
+        })
+    }
+
+    /// Starts a thread that reads the input as CSV. Its lines are those of [`CsvRecords`].
+    pub(crate) fn read_csv_ahead(self, args: CsvArgs, line_bytes_max: usize) -> ReadAhead {
+        self.spawn(false, line_bytes_max, move |input| {
+            // The reader of CSV knows all line ends, and keeps those inside a cell.
+            let (text, _) = Text::begin(input.reader, None::<&[u8]>)?;
+            Ok((Box::new(CsvRecords::begin(text, &args)?) as Box<dyn Read + Send>, LineEnds::Newline))
+        })
+    }
+
+    /// A separate thread is needed because a read from a terminal or a pipe may block forever and cannot be cancelled.
+    fn spawn(
+        self,
+        raw: bool,
+        line_bytes_max: usize,
+        begin: impl FnOnce(Self) -> io::Result<(Box<dyn Read + Send>, LineEnds)> + Send + 'static,
+    ) -> ReadAhead {
         let (chunks, receiver) = mpsc::channel(CHUNKS_AHEAD);
-        let ahead = ReadAhead { from: self.name.clone(), is_typed: self.is_terminal, chunks: receiver };
+        let name = self.name.clone();
+        let ahead = ReadAhead { from: name.clone(), is_typed: self.is_terminal, chunks: receiver };
         std::thread::spawn(move || {
-            let Input { name, reader, again, .. } = self;
-            let hand_on = |chunk: io::Result<Chunk>| {
-                let chunk = chunk.map_err(|error| format!("cannot read {name}: {error}"));
-                let failed = chunk.is_err();
-                chunks.blocking_send(chunk).is_ok() && !failed
-            };
-            let begun = if raw {
-                Ok((reader, LineEnds::Newline))
-            } else {
-                Text::begin(reader, again).map(|(text, ends)| {
-                    if text.carriage_returns_end_lines() {
-                        say(format_args!(
-                            "warning: found no \\n in {name}, so each \\r is read as a line end; --raw keeps it as part of the value"
-                        ));
+            let read = begin(self).and_then(|(reader, ends)| {
+                let mut lines = Lines::new(reader, ends, line_bytes_max);
+                let mut may_be_packed = !raw;
+                while let Some(chunk) = lines.next_chunk()? {
+                    if std::mem::take(&mut may_be_packed) {
+                        packed::refuse(chunk.bytes())?;
                     }
-                    (Box::new(text) as Box<dyn Read + Send>, ends)
-                })
-            };
-            match begun {
-                Err(error) => drop(hand_on(Err(error))),
-                Ok((reader, ends)) => {
-                    let mut lines = Lines::new(reader, ends, line_bytes_max);
-                    let mut may_be_compressed = !raw;
-                    while let Some(chunk) = lines.next_chunk().transpose() {
-                        if std::mem::take(&mut may_be_compressed)
-                            && let Some(format) = chunk.as_ref().ok().and_then(Chunk::compression)
-                        {
-                            say(format_args!(
-                                "warning: {name} is compressed with {format}, and is read without being decompressed; \
-                                 decompress it first, or store its bytes with --raw"
-                            ));
-                        }
-                        if !hand_on(chunk) {
-                            return;
-                        }
+                    if chunks.blocking_send(Ok(chunk)).is_err() {
+                        break;
                     }
                 }
+                Ok(())
+            });
+            if let Err(error) = read {
+                // The command may have ended already.
+                let _ = chunks.blocking_send(Err(format!("cannot read {name}: {error}")));
             }
         });
         ahead

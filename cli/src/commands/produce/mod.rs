@@ -1,22 +1,25 @@
 //! `flowstone produce`: writes one record for each line of the input, and reports the records that were not
 //! acknowledged.
 
+mod csv_lines;
 mod schemas;
 mod sent;
 
 use crate::command_line::args::{Common, key_value};
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
+use crate::input::csv_records::CsvArgs;
 use crate::input::lines::{Chunk, LINE_BYTES_MAX};
-use crate::input::reader::{Input, InputForm, ReadAhead};
-use crate::output::Format;
+use crate::input::reader::{Input, ReadAhead};
 use crate::output::status::Progress;
 use crate::output::stdio::{remark, say, waiting_for};
+use crate::output::{Format, shell};
 use crate::signals::StopSignals;
 use crate::values::escape::unescape;
 use crate::values::moment;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
+use csv_lines::CsvLines;
 use flowstone_client::queue::{DELAY_MAX, DELIVER_AT_HEADER, check_deliver_at};
 use flowstone_client::{
     Ack, Acks, Client, Compression, ErrorCode, Producer, ProducerBuilder, Record, Transaction, TransactionState,
@@ -54,7 +57,9 @@ const RECORD_BYTES_MAX: usize = 1 << 30;
 const EXAMPLES: &str = "\
 Examples:
   echo 'hello' | flowstone produce greetings       One record
-  flowstone produce orders orders.csv -k ,         One record per line; the key ends at the first comma
+  flowstone produce orders orders.txt -k :         One record per line; the key ends at the first colon
+  flowstone produce orders orders.csv --input csv --key-column id
+                                                   One JSON object per row of a spreadsheet
   echo 'order-17:' | flowstone produce orders -k : -Z
                                                    A tombstone: compaction deletes the key order-17
   echo 'hello' | flowstone produce jobs --delay 10m
@@ -72,7 +77,7 @@ pub(crate) struct ProduceArgs {
     topic: String,
 
     /// Split each line at the first DELIM: the key is before it, the value after it. \t, \n and \xNN are understood. A
-    /// line without DELIM is a value with a null key
+    /// line without DELIM is a value with a null key. For a spreadsheet's file, use --input csv
     #[arg(short, long = "key-delimiter", value_name = "DELIM", value_parser = delimiter)]
     key_delimiter: Option<Delimiter>,
 
@@ -115,8 +120,8 @@ pub(crate) struct ProduceArgs {
     #[arg(long, value_name = "SPAN", default_value = "5m", value_parser = moment::parse_span, requires = "transactional_id")]
     transaction_timeout: Duration,
 
-    /// What a line holds: a value, or a whole record in JSON, as `consume -o json` or `kcat -J` prints it. Of such a
-    /// record the key, value, headers and timestamp are used; topic and offset are not
+    /// What the input holds: values, rows of CSV, or whole records in JSON, as `consume -o json` or `kcat -J` prints
+    /// them. Of such a record the key, value, headers and timestamp are used; topic and offset are not
     #[arg(long, value_enum, default_value_t, value_name = "FORM")]
     input: InputForm,
 
@@ -128,7 +133,7 @@ pub(crate) struct ProduceArgs {
     /// order mark. Without this flag, the input is read as text: a leading byte order mark is removed, UTF-16 with such
     /// a mark becomes UTF-8, and lines may end in \r\n. If the input is a pipe, or a file with a NUL near its
     /// beginning, \r\n counts as a line end only if the first line ends in it. A file without \n may be read as lines
-    /// that end in \r, with a warning
+    /// that end in \r, with a warning. A compressed file is refused, and so is CSV whose lines are not its rows
     #[arg(long)]
     raw: bool,
 
@@ -136,7 +141,37 @@ pub(crate) struct ProduceArgs {
     file: Option<PathBuf>,
 
     #[command(flatten)]
+    csv: Box<CsvArgs>,
+
+    #[command(flatten)]
     schemas: Box<SchemaArgs>,
+}
+
+/// What the input holds. The flag `--input` selects it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum InputForm {
+    /// Each line is a value, or with -k a key and a value.
+    #[default]
+    Lines,
+    /// Each line is a record: {"key": ..., "value": ..., "headers": [...], "timestamp": ...}.
+    Json,
+    /// Each row is a value: a JSON object whose names are the headings in the first row.
+    Csv,
+}
+
+impl ProduceArgs {
+    fn read_ahead(&self, input: Input, line_bytes_max: usize) -> ReadAhead {
+        match self.input {
+            InputForm::Csv => input.read_csv_ahead(CsvArgs::clone(&self.csv), line_bytes_max),
+            InputForm::Lines | InputForm::Json => input.read_ahead(self.raw, line_bytes_max),
+        }
+    }
+
+    /// Returns the check for CSV that is read as lines. The key of a schema is JSON, so it may have quotes.
+    fn csv_lines(&self) -> Option<CsvLines<'_>> {
+        let is_text = self.input == InputForm::Lines && !self.raw && self.schemas.key_schema.is_none();
+        CsvLines::of(self.file.as_deref(), self.key_delimiter.as_ref().map(|it| &it.0[..])).filter(|_| is_text)
+    }
 }
 
 /// Acknowledgement level that `--acks` selects: when a record counts as written.
@@ -199,7 +234,7 @@ pub(crate) async fn run(args: ProduceArgs, common: &Common) -> Outcome {
     };
     let began = Instant::now();
     let is_file = input.is_file();
-    let lines = input.read_ahead(args.raw, line_bytes_max);
+    let lines = args.read_ahead(input, line_bytes_max);
     let mut producer = match producer {
         AnyProducer::Plain(producer) => {
             let (sent, end) = produce(&Sink::Plain(&producer), &args, &target, common, lines, &mut signals).await;
@@ -232,7 +267,9 @@ pub(crate) async fn run(args: ProduceArgs, common: &Common) -> Outcome {
             Err(told) if told.code() == ErrorCode::InvalidTransactionState => {}
             Err(_) if error.code() == ErrorCode::TimedOut => {
                 return Err(Failure::from(error).context(format_args!(
-                    "it is not known whether the transaction is committed; check with `flowstone txn describe {id}` before you send it again"
+                    "it is not known whether the transaction is committed; check with `flowstone txn describe {}` \
+                     before you send it again",
+                    shell::quoted(id)
                 )));
             }
             _ => return Err(Failure::from(error).context("the transaction was not committed")),
@@ -271,6 +308,10 @@ async fn set_up(args: &ProduceArgs, common: &Common, idempotent: bool) -> Outcom
     let partitions = check_destination(&client, args).await?;
     let target = Target { partitions, encoders: args.schemas.load(&args.topic, &client, common).await? };
     let message_bytes_max = message_bytes_max(&client, &args.topic, LIMITS_WITHIN.max(common.timeout / 10)).await;
+    let line_bytes_max = line_bytes_max(args, message_bytes_max);
+    check_csv_file(args, &input, line_bytes_max)
+        .await
+        .map_err(|why| Failure::failed(why).context("nothing was written"))?;
     let producer = client
         .producer()
         .acks(args.acks.to_client())
@@ -285,7 +326,24 @@ async fn set_up(args: &ProduceArgs, common: &Common, idempotent: bool) -> Outcom
             AnyProducer::Transactional(Box::new(producer.build().await?))
         }
     };
-    Ok(Setup { input, client, producer, target, line_bytes_max: line_bytes_max(args, message_bytes_max) })
+    Ok(Setup { input, client, producer, target, line_bytes_max })
+}
+
+/// Reads a file of CSV to its end, so that a mistake in a late row stores no earlier one. A pipe can be read only once.
+async fn check_csv_file(args: &ProduceArgs, input: &Input, line_bytes_max: usize) -> Result<(), String> {
+    let csv_lines = args.csv_lines();
+    let is_csv = args.input == InputForm::Csv || csv_lines.is_some();
+    let Some(input) = input.once_more().filter(|_| is_csv) else { return Ok(()) };
+    let (mut lines, mut number) = (args.read_ahead(input, line_bytes_max), 0_u64);
+    while let Some(chunk) = lines.chunks.recv().await.transpose()? {
+        let Some(csv_lines) = csv_lines else { continue };
+        number += u64::from(chunk.skipped_bytes.is_some());
+        for line in chunk.lines() {
+            number += 1;
+            csv_lines.check(line).map_err(|why| format!("line {number}: {why}"))?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the length above which a line cannot be stored, and so is not kept in memory. `message_bytes_max` is the
@@ -293,7 +351,7 @@ async fn set_up(args: &ProduceArgs, common: &Common, idempotent: bool) -> Outcom
 fn line_bytes_max(args: &ProduceArgs, message_bytes_max: Option<usize>) -> usize {
     let Some(limit) = message_bytes_max else { return LINE_BYTES_MAX };
     let record = if args.compression == Compression::None { limit } else { limit.max(DECOMPRESSED_BYTES_MAX) };
-    let line = if args.input == InputForm::Json { record.saturating_mul(ESCAPE_BYTES_MAX) } else { record };
+    let line = if args.input == InputForm::Lines { record } else { record.saturating_mul(ESCAPE_BYTES_MAX) };
     line.clamp(SENT_LINE_BYTES, LINE_BYTES_MAX.max(limit))
 }
 
@@ -421,6 +479,15 @@ async fn produce(
 
 /// Checks combinations of flags that clap cannot check. Returns whether the producer is idempotent.
 fn check(args: &ProduceArgs, common: &Common) -> Outcome<bool> {
+    if args.input != InputForm::Csv && *args.csv != CsvArgs::default() {
+        return Err(Failure::usage("--key-column, --number-columns, --columns and --delimiter need --input csv"));
+    }
+    if args.input == InputForm::Csv && (args.key_delimiter.is_some() || args.tombstone || args.raw) {
+        return Err(Failure::usage("-k, -Z and --raw are for lines; with --input csv, --key-column names the keys"));
+    }
+    if args.input == InputForm::Csv && args.schemas.key_schema.is_some() && args.csv.key_column.is_none() {
+        return Err(Failure::usage("--key-schema needs keys; give --key-column"));
+    }
     if args.key_delimiter.is_some() && args.input == InputForm::Json {
         return Err(Failure::usage("-k splits lines; records of --input json already have keys"));
     }
@@ -507,6 +574,7 @@ async fn feed(
     if args.input == InputForm::Lines {
         sent.carriage_returns_removed += chunk.removed_like_first();
     }
+    let csv_lines = args.csv_lines();
     for line in chunk.lines() {
         sent.line += 1;
         let mut record = Record::to(&args.topic);
@@ -519,22 +587,23 @@ async fn feed(
         let is_blank = || line.iter().all(u8::is_ascii_whitespace);
         let (key, value) = match (args.input, &args.key_delimiter) {
             (InputForm::Lines, _) if encoders.are_used()[1] && !args.tombstone && is_blank() => continue,
+            (InputForm::Lines, _) if csv_lines.is_some_and(|csv| csv.is_empty_row(line)) => continue,
             (InputForm::Lines, delimiter) => {
+                csv_lines.map_or(Ok(()), |csv| csv.check(line)).map_err(in_line)?;
                 sent.carriage_returns += u64::from(!args.raw && line.ends_with(b"\r"));
                 let (key, value) = delimiter.as_ref().map_or((None, line), |delimiter| delimiter.split(line));
                 let is_null = args.tombstone && value.is_empty();
                 (key, (!is_null).then_some(value))
             }
-            (InputForm::Json, _) if is_blank() => continue,
-            (InputForm::Json, _) => {
-                parsed = record_json::parse_for_schemas(line, encoders.are_used()).map_err(in_line)?;
+            (InputForm::Json | InputForm::Csv, _) if is_blank() => continue,
+            (InputForm::Json | InputForm::Csv, _) => {
+                parsed = record_json::parse_for_schemas(line, encoders.are_used())
+                    .and_then(Parsed::with_required_value)
+                    .map_err(in_line)?;
                 if args.keep_partitions {
                     record = record.partition(kept_partition(&parsed, &args.topic, *partitions).map_err(in_line)?);
                 } else if args.partition.is_none() {
                     ignored_partition = parsed.partition;
-                }
-                if !parsed.has_value {
-                    sent.warn_once(number, "has no `value` and becomes a tombstone, with which compaction deletes its key; write \"value\": null if that is meant");
                 }
                 if parsed.is_decoded {
                     sent.warn_once(

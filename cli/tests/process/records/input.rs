@@ -181,37 +181,81 @@ fn copy_keeps_partitions_or_says_that_it_does_not() {
 }
 
 #[test]
-fn json_of_people_and_of_kcat_is_stored() {
+fn json_of_people_and_of_kcat_is_stored_up_to_a_line_without_a_value() {
     let (_folder, broker) = start();
     broker.run(&["topic", "create", "t"]).ok();
     let input = br#"{"key":"a","value":{"z":1.10,"a":[]},"headers":{"h":"1"}}
 {"topic":"x","partition":0,"offset":5,"tstype":"create","ts":1700000000000,"broker":1,"headers":["h","2"],"key":"b","payload":"v"}
 {"key":"c","value":null}
 {"key":"d"}
-{"key":"e"}
+{"key":"e","value":null}
 "#;
-    let said =
-        broker.feed(&["produce", "t", "--input", "json"], input).fails(0, &["line 4 has no `value`", "tombstone"]);
-    assert_eq!(said.matches("warning").count(), 1, "{said}");
+    broker.feed(&["produce", "t", "--input", "json"], input).fails(1, &["line 4: missing field `value`", "tombstone"]);
     let stored = broker.run(&["consume", "t", "-e", "-o", "json"]).text();
     let stored: Vec<serde_json::Value> = stored.lines().map(|line| serde_json::from_str(line).expect("json")).collect();
     let values: Vec<_> = stored.iter().map(|record| record["value"].as_str()).collect();
-    assert_eq!(values, [Some(r#"{"z":1.10,"a":[]}"#), Some("v"), None, None, None]);
+    assert_eq!(values, [Some(r#"{"z":1.10,"a":[]}"#), Some("v"), None]);
     assert_eq!(stored[0]["headers"], serde_json::json!([{"key": "h", "value": "1"}]));
     assert_eq!(stored[1]["headers"], serde_json::json!([{"key": "h", "value": "2"}]));
     assert_eq!(stored[1]["timestamp"], 1_700_000_000_000_i64);
 }
 
 #[test]
-fn compressed_input_prints_warning_unless_raw() {
+fn compressed_input_is_refused_unless_raw() {
     let (_folder, broker) = start();
     broker.run(&["topic", "create", "t"]).ok();
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
     gzip.write_all(b"one\ntwo\n").expect("in memory");
     let gzip = gzip.finish().expect("in memory");
-    broker.feed(&["produce", "t"], &gzip).fails(0, &["warning", "compressed with gzip"]);
+    broker.feed(&["produce", "t"], &gzip).fails(1, &["compressed with gzip", "--raw"]);
     broker.feed(&["produce", "t", "--input", "json"], &gzip).fails(1, &["compressed with gzip"]);
+    assert_eq!(broker.run(&["consume", "t", "-e"]).text(), "");
     assert!(!broker.feed(&["produce", "t", "--raw"], &gzip).fails(0, &[]).contains("warning"));
+}
+
+#[test]
+fn csv_in_any_encoding_gives_a_json_object_for_each_row() {
+    let (folder, broker) = start();
+    let file = folder.path().join("orders.csv");
+    let flags = ["--input", "csv", "--key-column", "id", "--number-columns", "total"];
+    broker.run(&["topic", "create", "t", "-p", "1"]).ok();
+    let files = saved("item;id;total\n\"tea; één\";007;3.50\npot;8;\n");
+    for (_, bytes) in &files {
+        std::fs::write(&file, bytes).expect("written");
+        broker.run(&[&["produce", "t", file.to_str().expect("text")][..], &flags[..]].concat()).ok();
+    }
+    let records = r#"007 {"item":"tea; één","id":"007","total":3.50}|8 {"item":"pot","id":"8","total":null}|"#;
+    assert_eq!(broker.run(&["consume", "t", "-e", "-f", "%k %v|"]).text(), records.repeat(files.len()));
+}
+
+#[test]
+fn mistake_in_a_late_row_of_a_csv_file_stores_nothing() {
+    let (folder, broker) = start();
+    let file = folder.path().join("orders.csv");
+    let produce = |flags: &[&str]| broker.run(&[&["produce", "t", file.to_str().expect("text")][..], flags].concat());
+    broker.run(&["topic", "create", "t", "-p", "1"]).ok();
+    std::fs::write(&file, "id,note\no-1,tea\no-2,\"ring twice\n").expect("written");
+    produce(&["--input", "csv"]).fails(1, &["nothing was written", "line 3", "double quote"]);
+    produce(&["-k", ","]).fails(1, &["nothing was written", "line 3", "line break", "--input csv"]);
+    assert_eq!(broker.run(&["consume", "t", "-e"]).text(), "");
+
+    produce(&["-k", ",", "--raw"]).ok();
+    std::fs::write(&file, "o-3,\"pot, red\"\n,\n").expect("written");
+    produce(&["-k", ","]).ok();
+    let stored = broker.run(&["consume", "t", "-e", "-f", "%k=%v|"]).text();
+    assert_eq!(stored, "id=note|o-1=tea|o-2=\"ring twice|o-3=\"pot, red\"|");
+}
+
+#[test]
+fn endless_file_of_certificates_or_settings_is_refused() {
+    let (_folder, broker) = start();
+    let list = format!("topic list --server {} --ca /dev/zero", broker.server);
+    for line in [list.as_str(), "config check /dev/zero", "cert show /dev/zero"] {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("ulimit -c 0; ulimit -d 262144; exec \"$0\" {line}"), FLOWSTONE]);
+        let ended = Running::spawn(shell).end();
+        assert!(ended.stderr.contains("larger than 4 MiB"), "{line}: {}", ended.stderr);
+    }
 }
 
 #[test]
