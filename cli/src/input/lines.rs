@@ -240,7 +240,7 @@ pub(crate) mod tests {
             lines in vec(vec(any::<u8>().prop_filter("line end", |b| *b != b'\n'), 0..12), 0..20),
             sizes in vec(1usize..9, 1..4),
         ) {
-            let input: Vec<u8> = lines.iter().flat_map(|line| line.iter().copied().chain([b'\n'])).collect();
+            let input: Vec<u8> = lines.iter().flat_map(|line| line.iter().copied().chain(*b"\n")).collect();
             prop_assert_eq!(all(&input, &sizes), lines);
         }
     }
