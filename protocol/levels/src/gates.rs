@@ -240,3 +240,33 @@ pub const PEER_FRAMES: FeatureGate = FeatureGate::at(6);
 /// Allows the topic setting `flowstone.replication` and the cluster's settings `parcels.*`. Older brokers refuse keys
 /// that they do not know, and would take a reference to a parcel for an empty entry.
 pub const PARCELS: FeatureGate = FeatureGate::at(6);
+
+// Level 7 comes with the next release.
+
+/// From this level on, a broker keeps the file `progress` and its anchor. Without an anchor, its replicas vote only after
+/// they have compared their logs with the others'. Older brokers could neither vouch for it nor end its wait.
+pub const UNPROVEN_REPLICAS: FeatureGate = FeatureGate::at(7);
+
+/// From this level on, a replica notes the damage that it has found in a file, and so still knows it after a restart.
+/// Older brokers would never remove that file.
+pub const LOG_DIGESTS: FeatureGate = FeatureGate::at(7);
+
+/// From this level on, checkpoints have the times at which records with old timestamps arrived. Older brokers cannot
+/// read such a checkpoint.
+pub const ARRIVAL_TIMES: FeatureGate = FeatureGate::at(7);
+
+/// The rise to this level gives an upgraded cluster a default for `undelete.window`, and puts its dormant guards into
+/// effect. An older controller would ignore the default, and delete for good.
+pub const KEPT_OFFSETS: FeatureGate = FeatureGate::at(7);
+
+/// From this level on, new records skip the offsets of lost ones after a recovery or a restore, and a partition's entry
+/// names the replicas that its recoveries have given up. An older broker would store records in the lost range, and
+/// delete those replicas.
+pub const SKIPPED_OFFSETS: FeatureGate = FeatureGate::at(7);
+
+/// From this level on, the metadata keeps the name of a deleted user revoked. Older brokers would list it as a disabled
+/// user.
+pub const REVOKED_NAMES: FeatureGate = FeatureGate::at(7);
+
+/// From this level on, the metadata stores logouts from the console. Older brokers cannot read these records.
+pub const ENDED_SESSIONS: FeatureGate = FeatureGate::at(7);

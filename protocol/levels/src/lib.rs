@@ -21,7 +21,7 @@ pub use gate::FeatureGate;
 pub use releases::{RELEASES, Release};
 
 /// Highest feature level that this release supports.
-pub const NEWEST: u32 = 6;
+pub const NEWEST: u32 = 7;
 
 /// Lowest feature level for which an upgraded cluster waits, so that its brokers can go back to the older release.
 pub const FIRST_WITH_WAIT: u32 = 4;
