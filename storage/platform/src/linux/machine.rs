@@ -1,6 +1,6 @@
 //! The machine, and how much of it this process may use.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::process::{Resource, getrlimit};
 
@@ -13,6 +13,11 @@ const MEMORY_LIMITS: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_
 /// Returns a text that changes with every start of the machine; `None` if the system does not tell it.
 pub fn boot_id() -> Option<String> {
     Some(std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
+}
+
+/// Returns a folder in memory in which all users may create files.
+pub fn shared_folder() -> PathBuf {
+    PathBuf::from("/dev/shm")
 }
 
 /// Returns the machine's memory, or a lower limit of this process's control group or of a group above it. Returns `None`

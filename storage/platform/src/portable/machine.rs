@@ -1,5 +1,7 @@
 //! The machine, and how much of it this process may use.
 
+use std::path::PathBuf;
+
 use rustix::process::{Resource, getrlimit};
 
 use super::c_library::{memory_pages, sysctl};
@@ -10,6 +12,11 @@ const OPEN_MAX: u32 = 10_240;
 /// Returns a text that changes with every start of the machine; `None` if the system does not tell it.
 pub fn boot_id() -> Option<String> {
     Some(String::from_utf8(sysctl(c"kern.bootsessionuuid")?).ok()?.trim_end_matches('\0').to_owned())
+}
+
+/// Returns the folder for temporary files, since there is none in memory.
+pub fn shared_folder() -> PathBuf {
+    std::env::temp_dir()
 }
 
 /// Returns the machine's memory; `None` if the system does not tell it.
