@@ -20,6 +20,7 @@ mod retention;
 mod survey;
 mod transactions;
 mod upgrade;
+mod waiting;
 
 use std::sync::Arc;
 

@@ -135,7 +135,7 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         ClusterHealthRequest, DrainBrokerRequest,
         DecommissionBrokerRequest, ReplaceBrokerRequest, MovePartitionRequest, CancelMoveRequest, ListMovesRequest,
         TransferLeaderRequest, RebalanceRequest, RecoverPartitionRequest, ListPartitionsRequest, ReadHistoryRequest,
-        DescribeUpgradeRequest, HoldUpgradeRequest, FinishUpgradeRequest, AcknowledgeLossRequest,
+        DescribeUpgradeRequest, HoldUpgradeRequest, FinishUpgradeRequest, AcknowledgeLossRequest, StopWaitingRequest,
         // Archive
         EnableArchiveRequest, DescribeArchiveRequest, CreateBackupRequest, ListBackupsRequest, VerifyBackupRequest,
         ReleaseHoldRequest, AdoptClusterRequest, RestoreTopicRequest, RestoreClusterRequest,

@@ -25,6 +25,7 @@
 #![forbid(unsafe_code)]
 
 mod archive;
+mod doubt;
 pub mod effects;
 mod handle;
 mod hard_state_writer;
@@ -52,6 +53,7 @@ mod workers;
 mod writers;
 
 pub use archive::{ArchiveRequest, ArchiveState, ArchiveStatus, Cut, KeptLocal, Offloading};
+pub use doubt::Doubt;
 pub use effects::{Answer, Effects, Ended, Event};
 pub use flowstone_storage::{Cleanness, LogConfig, ReadBytes, RetentionConfig};
 pub use handle::ReplicaHandle;

@@ -305,7 +305,7 @@ impl OpenJob {
         }
         if self.hard_state.is_some_and(|state| state.is_lost()) {
             return Err(Unusable::Lost(format!(
-                "the hard-state file of replica {} could not be read: its votes are lost; if no other replica can take its place, recover the partition explicitly: flowstone partition recover",
+                "the hard-state file of replica {} could not be read, or is an older copy: its votes are lost; if no other replica can take its place, recover the partition explicitly: flowstone partition recover",
                 spec.replica
             )));
         }

@@ -35,6 +35,7 @@ mod retention;
 mod rollbacks;
 mod state;
 mod status;
+mod suspicion;
 mod truncating;
 mod writers;
 
@@ -439,6 +440,7 @@ impl<M: Machine> Replica<M> {
             self.checkpoints.want();
             self.take_checkpoint();
         }
+        self.ask_for_terms(fx);
         self.order_disk_jobs(fx);
         fx.fetches.extend(fetches);
         Ok(())

@@ -398,6 +398,8 @@ pub struct SoftStates {
     pub replicas: Vec<(ReplicaId, SoftState)>,
     /// Whether all replicas have been found to hold every committed entry that they have ever acknowledged.
     pub are_confirmed: bool,
+    /// Brokers without which a partition cannot elect a leader, although a majority runs. May have duplicates.
+    pub awaited: Vec<BrokerId>,
 }
 
 /// State of a Raft group as one of its replicas knows it.

@@ -408,8 +408,13 @@ impl<M: Machine> Shard<M> {
         }
         let times = self.times();
         let mut touched = std::mem::take(&mut self.touched);
+        let mut has_promised = false;
         for index in touched.drain(..) {
-            self.step(index, times);
+            has_promised |= self.step(index, times);
+        }
+        // The steps have only queued their messages and answers.
+        if has_promised {
+            self.shared.data_dir.note_promises();
         }
         if self.touched.is_empty() {
             self.touched = touched;
@@ -420,33 +425,38 @@ impl<M: Machine> Shard<M> {
         self.shared.config.agreed_clock.read(self.now, (self.shared.clock)())
     }
 
-    fn step(&mut self, index: u32, times: Times) {
+    /// Returns whether the replica may now acknowledge further entries, or send a vote.
+    fn step(&mut self, index: u32, times: Times) -> bool {
         let slot = &mut self.slots[index as usize];
         slot.touched = false;
         if !matches!(slot.state, State::Running(_)) {
             self.close_if_idle(index);
-            return;
+            return false;
         }
         let closing = slot.closing.is_some();
         self.pass_ticks(index);
         let offloading = self.offloading(index);
         let slot = &mut self.slots[index as usize];
-        let State::Running(replica) = &mut slot.state else { return };
+        let State::Running(replica) = &mut slot.state else { return false };
         let mut events = std::mem::take(&mut slot.events);
         let share = self.shared.config.replay_entries_max / self.by_partition.len().max(1) as u64;
         replica.checkpoint_after(share.max(REPLAY_ENTRIES_MIN).min(self.shared.config.checkpoint_entries));
         replica.set_feature_level(self.shared.feature_level.load(Ordering::Relaxed));
-        replica.set_directory_outdated(self.shared.config.is_directory_outdated.load(Ordering::SeqCst));
+        rollbacks::pass_doubt(&self.shared.config.doubt, &slot.places, replica);
         replica.set_expiry(times.expiry);
         replica.set_offloading(offloading);
         replica.set_watched(slot.status.new_records.are_awaited());
+        let persisted = replica.persisted();
+        let has_new_hard_state = events.iter().any(|event| matches!(event, Event::HardStateFlushed(_)));
         let fx = replica.step(events.drain(..), times.stamp);
+        let has_promised = has_new_hard_state || replica.persisted() != persisted;
         self.port.counters.steps.fetch_add(1, Ordering::Relaxed);
         slot.events = events;
         self.perform(index, fx);
         if closing {
             self.close_if_idle(index);
         }
+        has_promised
     }
 
     fn send_answers(&mut self) {

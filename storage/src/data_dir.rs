@@ -10,6 +10,7 @@
 //!                                          and the id of this broker's replica of the metadata log
 //! history                                  figures of the last day for charts, encoded by the broker
 //! last-run                                 the time at which the broker last ran, encoded by the broker
+//! progress                                 count of acknowledgements and votes, which the anchor has too
 //! soft-state                               generations of all data directories and commit indexes, encoded by the
 //!                                          broker
 //! set-aside/                               folders of replicas that are no longer used, but were not deleted
@@ -20,6 +21,7 @@
 //! topics/<topic id>/<partition>.incoming/  a replica that is being copied from other brokers
 //! ```
 
+mod anchor;
 pub(crate) mod layout;
 pub(crate) mod manifest;
 mod restoring;
@@ -31,6 +33,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flowstone_protocol::{ClusterId, DirectoryId, PartitionId, ReplicaId, TopicId, TopicPartition};
 
+use self::anchor::Anchoring;
+pub use self::anchor::{Anchors, Standing};
 pub use self::layout::{JOURNAL_LOST_NOTE, LOCK_NAME, RELAXED_NAME};
 use self::layout::{MANIFEST_NAME, TOPICS_NAME};
 pub use self::manifest::DATA_DIR_FORMAT_VERSION;
@@ -85,6 +89,9 @@ pub struct DataDir {
     manifest: Manifest,
     journal: Arc<Journal>,
     remembered: Remembered,
+    /// Whether this process has created the directory.
+    is_new: bool,
+    anchoring: Anchoring,
     _lock: DirLock,
 }
 
@@ -124,6 +131,7 @@ impl DataDir {
         let lock = disk.lock(&lock_path).map_err(DataDirError::io(path))?;
         let Some(lock) = lock else { return Err(DataDirError::Locked { path: path.to_owned() }) };
         let manifest_path = path.join(MANIFEST_NAME);
+        let mut is_new = false;
         let mut manifest = match small_file::read_file(&disk, &manifest_path) {
             Ok(file) => {
                 // An earlier process may have been killed after it renamed the manifest and before it flushed the
@@ -145,6 +153,7 @@ impl DataDir {
                     entries: Entries::Nowhere,
                 };
                 Self::create(&disk, path, &manifest)?;
+                is_new = true;
                 manifest
             }
             Err(error) => return Err(DataDirError::io(&manifest_path)(error)),
@@ -165,8 +174,16 @@ impl DataDir {
             }
             opened => opened?,
         };
-        let remembered = Remembered::default();
-        Ok(Self { disk, path: path.to_owned(), manifest, journal: Arc::new(journal), remembered, _lock: lock })
+        Ok(Self {
+            disk,
+            path: path.to_owned(),
+            manifest,
+            journal: Arc::new(journal),
+            remembered: Remembered::default(),
+            is_new,
+            anchoring: Anchoring::default(),
+            _lock: lock,
+        })
     }
 
     /// Creates the files of a data directory. The manifest is written last, so an interrupted creation starts over the
@@ -548,6 +565,19 @@ pub enum DataDirError {
     Locked {
         /// Path of the directory.
         path: PathBuf,
+    },
+    /// The directory was moved or unmounted under the broker that last used it, and is not back.
+    #[error(
+        "the data directory {} was moved or unmounted while its broker ran: put it back; if it is gone for good, \
+         delete {} to start with an empty one",
+        path.display(),
+        note.display()
+    )]
+    Away {
+        /// Path of the directory.
+        path: PathBuf,
+        /// Path of the file that says so.
+        note: PathBuf,
     },
     /// The user that runs this program may not write to the data directory.
     #[error(

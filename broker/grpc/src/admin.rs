@@ -7,6 +7,7 @@ use flowstone_broker_node::admin::{
     brokers, config, deleted, describe, health, lost_ranges, move_list, mutations, partitions, topics, undelete,
     upgrade,
 };
+use flowstone_broker_node::cluster::doubt;
 use flowstone_broker_node::metrics::Api;
 use flowstone_protocol::{Error, pb};
 
@@ -41,6 +42,7 @@ pub(crate) const CALLS: &[Call] = unary_calls! {
     TransferLeaderRequest => partitions::transfer_leader,
     RebalanceRequest => partitions::rebalance,
     RecoverPartitionRequest => partitions::recover_partition,
+    StopWaitingRequest => doubt::stop_waiting_at,
 };
 
 pub(crate) const HISTORY_CALLS: &[Call] = unary_calls! {

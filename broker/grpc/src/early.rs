@@ -1,12 +1,13 @@
 //! The service `flowstone.v1.Admin` of a broker that has not joined its cluster yet. It answers only
-//! `RecoverPartition`. If the metadata log has lost a majority of its replicas, the broker cannot join until that call
-//! has recovered the log.
+//! `RecoverPartition` and `StopWaiting`. If the metadata log has lost a majority of its replicas, or waits for one that
+//! is gone, the broker cannot join without them.
 
 use std::sync::Arc;
 
 use flowstone_broker_node::access::{Access, Caller};
+use flowstone_broker_node::cluster::controller_client::ControllerClient;
 use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;
-use flowstone_broker_node::cluster::recovery;
+use flowstone_broker_node::cluster::{doubt, recovery};
 use flowstone_broker_node::readiness::Readiness;
 use flowstone_coordination::metadata::table::METADATA_TOPIC;
 use flowstone_protocol::unary::{Unary, decode, encode};
@@ -17,11 +18,11 @@ use tonic::body::Body;
 use crate::bodies::{Answer, Sizes, only, serve_one};
 use crate::calls::caller;
 
-/// HTTP path of `RecoverPartition`, the only admin call that a broker answers before it has joined its cluster.
-pub(crate) const RECOVER_PATH: &str = pb::RecoverPartitionRequest::PATH;
+/// HTTP paths of the admin calls that a broker answers before it has joined its cluster.
+pub(crate) const EARLY_PATHS: [&str; 2] = [pb::RecoverPartitionRequest::PATH, pb::StopWaitingRequest::PATH];
 const SIZES: Sizes = Sizes { request_bytes_max: 4 << 20, response_bytes_max: usize::MAX };
 
-/// Answers `RecoverPartition` until the broker has joined its cluster.
+/// Answers [`EARLY_PATHS`] until the broker has joined its cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct EarlyAdmin {
     joined: Arc<JoinedCluster>,
@@ -34,11 +35,18 @@ impl EarlyAdmin {
         Self { joined, readiness, access }
     }
 
-    /// Answers a call with the path [`RECOVER_PATH`], which the server has authenticated.
+    /// Answers a call with one of the [`EARLY_PATHS`], which the server has authenticated.
     pub(crate) async fn answer(&self, call: Request<Body>) -> Response<Body> {
         let early = self.clone();
-        let answer: Answer = Box::new(|extensions, request| {
-            Box::pin(async move { Ok(only(encode(&early.recover(&caller(&extensions), decode(request)?).await?))) })
+        let is_recovery = call.uri().path() == pb::RecoverPartitionRequest::PATH;
+        let answer: Answer = Box::new(move |extensions, request| {
+            Box::pin(async move {
+                let caller = caller(&extensions);
+                Ok(only(match is_recovery {
+                    true => encode(&early.recover(&caller, decode(request)?).await?),
+                    false => encode(&doubt::stop_waiting(&early.control()?, &caller, decode(request)?).await?),
+                }))
+            })
         });
         serve_one(call, SIZES, answer).await
     }
@@ -51,10 +59,14 @@ impl EarlyAdmin {
         if request.topic != METADATA_TOPIC {
             return Err(starting(&self.readiness));
         }
+        recovery::handle_request(&self.control()?, caller, request).await
+    }
+
+    fn control(&self) -> Result<Arc<ControllerClient>, Error> {
         let control = self.joined.control()?;
         // Without a majority, the rules in this broker's own replica are the newest that it can get.
         self.access.refresh(&control.table);
-        recovery::handle_request(&control, caller, request).await
+        Ok(control)
     }
 }
 

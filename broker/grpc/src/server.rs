@@ -27,7 +27,7 @@ use tonic::transport::Server;
 
 use crate::callers::{authenticate, check_headers, check_transport};
 use crate::calls::Parts;
-use crate::early::{EarlyAdmin, RECOVER_PATH, starting};
+use crate::early::{EARLY_PATHS, EarlyAdmin, starting};
 use crate::services::Services;
 use crate::throttle::timed;
 
@@ -40,8 +40,8 @@ const FRAME_BYTES: u32 = (1 << 20) + (1 << 10);
 #[derive(Debug)]
 pub struct Gate {
     services: OnceLock<Services>,
-    /// Admin service that runs until the broker has joined its cluster. It serves only `RecoverPartition`. A cluster
-    /// needs that call to start if its metadata log has lost a majority of its replicas.
+    /// Admin service that runs until the broker has joined its cluster. It serves only the calls that let the
+    /// metadata elect a leader again.
     early: OnceLock<EarlyAdmin>,
     session: Arc<ClusterSession>,
     readiness: Readiness,
@@ -86,7 +86,7 @@ impl Gate {
                     None => answer.await,
                 })
             }
-            (None, Some(early)) if call.uri.path() == RECOVER_PATH => {
+            (None, Some(early)) if EARLY_PATHS.contains(&call.uri.path()) => {
                 authenticate(&self.access, &connection, &mut call).await?;
                 Ok(early.answer(http::Request::from_parts(call, body)).await)
             }

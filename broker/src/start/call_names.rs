@@ -16,7 +16,7 @@ const PINNED: &str = "
     FinishUpgrade FreezeTopics HandOnHeartbeat HasSchemas KeyIndex KeyStrays ListBackups ListDenials ListMirrors
     ListOffsets ListOffsetsOnceNew LocalRecords MaintainBroker MetadataEnd MovePartition PauseAutopilot ProbeArchive
     Rebalance RecoverMetadata RecoverPartition ReleaseHold ReplaceBroker ReportMirror ResolveSchemas RestoreCluster
-    RestoreOffsets RestoreSchemas RestoreTopic SettleWriters SurveyReplica TrimPartition UnpinPartitions
+    RestoreOffsets RestoreSchemas RestoreTopic SettleWriters StopWaiting SurveyReplica TrimPartition UnpinPartitions
     GiveWay KeptReplicas OweMarkers PurgeTopic StoreCopiedEnds UndeleteTopic
     AlterOwnAcls AlterSpace CopySpaces CountSpaces CreateSpace DeleteSpace
     VerifyBackup queues.abort queues.change queues.copy queues.job queues.letters queues.name queues.offsets

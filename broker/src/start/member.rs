@@ -16,7 +16,7 @@ use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;
 use flowstone_broker_node::cluster::peer_service::PeerService;
 use flowstone_broker_node::cluster::soft_state_file::SoftStateFile;
 use flowstone_broker_node::cluster::token_keys::PeerKeys;
-use flowstone_broker_node::cluster::{addresses, clocks, copy_limit, timings};
+use flowstone_broker_node::cluster::{addresses, clocks, copy_limit, doubt, timings};
 use flowstone_broker_node::disk_space::DiskSpace;
 use flowstone_broker_node::groups::led::GroupCoordinators;
 use flowstone_broker_node::metrics::collector::BrokerCollector;
@@ -42,6 +42,7 @@ use flowstone_coordination::partition_machine::{MachineRules, PartitionMachine};
 use flowstone_coordination::transactions::state::TransactionRules;
 use flowstone_protocol::peer::Listener;
 use flowstone_replication::{PeerTransport, Shards};
+use flowstone_storage::data_dir::Standing;
 use flowstone_storage::{DataDir, Disk};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -81,6 +82,7 @@ impl Starting {
     pub(super) async fn join(
         &mut self,
         data_dir: DataDir,
+        standing: Standing,
         listener: TcpListener,
         addresses: Advertised,
         feature_level: i32,
@@ -120,18 +122,32 @@ impl Starting {
 
         let config = &joining.config;
         let transport: Arc<dyn PeerTransport> = Arc::<PeerNetwork>::clone(&network);
-        let is_outdated = Arc::clone(&network.book().generations().is_outdated);
+        let doubt = Arc::clone(&network.book().generations().doubt);
+        let (me, known, dir, shared) = (config.node.id, identity.clone(), Arc::clone(&data_dir), Arc::clone(&doubt));
+        tokio::task::spawn_blocking(move || doubt::begin(&shared, &dir, standing, &known, me))
+            .await
+            .map_err(|error| StartError::System(error.to_string()))?
+            .map_err(|reason| StartError::DataDir { path: config.node.data_dir.clone(), reason })?;
+        doubt.inherit(identity.metadata_replica);
         let busy_poll = config.storage.busy_poll && cpu_quota::allows_polling(shard_count(config));
         let clock = ClusterClock::undecided();
         let shards =
-            start_shards(config, busy_poll, Arc::clone(&data_dir), transport, &soft_state, is_outdated, &clock).await?;
+            start_shards(config, busy_poll, Arc::clone(&data_dir), transport, &soft_state, Arc::clone(&doubt), &clock)
+                .await?;
         self.life.shards = Some(Arc::clone(&shards));
         network.set_shards(shards.shard_of());
         network.attach(Arc::downgrade(&shards));
         let (recover, mut recoveries) = mpsc::channel(1);
         self.gate.serve_recovery(&joining.joined);
-        let (metadata, control, controller) =
-            joining.enter(&shards, &data_dir, &mut identity, recover, &mut recoveries).await?;
+        let (metadata, control, controller) = tokio::select! {
+            entered = joining.enter(&shards, &data_dir, &mut identity, recover, &mut recoveries) => entered?,
+            never = doubt::show_wait(&doubt, &shards, me, &joining.readiness) => match never {},
+        };
+        metadata.table.with(|table| {
+            let places =
+                table.entries().filter(|(_, tp, _)| *tp != METADATA_PARTITION).flat_map(|(.., it)| it.places());
+            doubt.inherit(places.filter(|place| place.directory == data_dir.id()).map(|place| place.replica));
+        });
         self.life.background.push(controller);
         let stops = self.life.drain.subscribe();
         let comparing =
@@ -199,7 +215,7 @@ impl Starting {
         } = member;
         let (config, cluster, table) = (&joining.config, identity.bootstrap_record.cluster, metadata.table);
         self.readiness.hold("replicas", "local replicas are being recovered");
-        for concern in ["metadata", "cluster", "registration"] {
+        for concern in ["metadata", "cluster", "registration", doubt::CONCERN] {
             self.readiness.release(concern);
         }
         let disk_space = DiskSpace::new(config.storage.free_bytes_min);

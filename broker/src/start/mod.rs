@@ -155,14 +155,14 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     }
     let disk: Arc<dyn Disk> = Arc::new(disk);
     let has_others = config.has_other_seeds(&addresses.peer);
-    let data_dir = open_data_dir(Arc::clone(&disk), &config, !has_others).await?;
+    let (data_dir, standing) = open_data_dir(Arc::clone(&disk), &config, !has_others).await?;
     if let Some(contradiction) = config.contradicting_windows() {
         tracing::warn!("{contradiction}");
     }
     connection_limits::show(&config, &starting.metrics, &starting.connection_gauges);
     let local_socket = starting.serve_clients(client)?;
 
-    let member = starting.join(data_dir, peer, addresses, feature_level).await?;
+    let member = starting.join(data_dir, standing, peer, addresses, feature_level).await?;
     let (peer_service, data_dir) = (Arc::clone(&member.peer_service), Arc::clone(&member.data_dir));
     let admin_address = advertised(&config.advertise.admin, &config.listen.admin, admin_addr);
     let runtime = Runtime::with_clock(member.clock.clone());

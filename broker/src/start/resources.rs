@@ -1,18 +1,17 @@
 //! Opens the data directory, starts the shards' threads, and raises the limit on open files.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use flowstone_broker_config::{Config, ConfigError};
-use flowstone_broker_node::clock::ClusterClock;
+use flowstone_broker_node::clock::{self, ClusterClock};
 use flowstone_broker_node::cluster::soft_state_file::SoftStateFile;
 use flowstone_broker_node::partitions::calls;
 use flowstone_broker_node::records::write::REQUEST_BYTES_MIN;
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_protocol::{ClusterId, DirectoryId};
-use flowstone_replication::{PeerTransport, Shards, ShardsConfig, StartError as ShardsError};
-use flowstone_storage::data_dir::{JournalLocation, JournalPlaceError};
+use flowstone_replication::{Doubt, PeerTransport, Shards, ShardsConfig, StartError as ShardsError};
+use flowstone_storage::data_dir::{Anchors, JournalLocation, JournalPlaceError, Standing};
 use flowstone_storage::{DataDir, Disk, JournalConfig};
 use rustix::fs::{Access, access};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -28,17 +27,30 @@ const OTHER_REQUESTS_MAX: usize = 1 << 16;
 /// reached.
 const PARKED_READS_MAX: usize = 1 << 16;
 
-/// Opens or creates the data directory.
+/// Opens or creates the data directory, and compares it with its anchor.
 ///
 /// `alone` means that this broker forms a cluster by itself. In that case, also generates a cluster id if the directory
 /// has none. The id is saved at once, so the broker reuses it if this start is interrupted.
-pub(super) async fn open_data_dir(disk: Arc<dyn Disk>, config: &Config, alone: bool) -> Result<DataDir, StartError> {
+pub(super) async fn open_data_dir(
+    disk: Arc<dyn Disk>,
+    config: &Config,
+    alone: bool,
+) -> Result<(DataDir, Standing), StartError> {
     let (path, location) = (config.node.data_dir.clone(), journal_location(config)?);
     // With a file for each shard, a round writes its flushed indexes once, and no shard waits for another. An existing
     // directory keeps its number of files, which the shards then share.
     let hard_state_files = u32::try_from(shard_count(config)).unwrap_or(u32::MAX);
     let opening = tokio::task::spawn_blocking(move || {
         let refused = |reason: String| StartError::DataDir { path: path.clone(), reason };
+        let anchors = Anchors::of_this_machine()
+            .inspect_err(
+                |error| tracing::info!(%error, "the data directory gets no anchor: each start counts as a reboot"),
+            )
+            .ok();
+        if let Some(anchors) = &anchors {
+            anchors.check_not_away(&*disk, &path).map_err(|error| refused(error.to_string()))?;
+            anchors.sweep(&*disk, clock::now());
+        }
         let new_id = DirectoryId::new(uuid::Uuid::new_v4().as_u128());
         let mut data_dir = DataDir::open_with_journal(disk, &path, new_id, hard_state_files, &location)
             .map_err(|error| refused(error.to_string()))?;
@@ -46,7 +58,8 @@ pub(super) async fn open_data_dir(disk: Arc<dyn Disk>, config: &Config, alone: b
             let cluster = ClusterId::new(uuid::Uuid::new_v4().as_u128());
             data_dir.set_cluster(cluster).map_err(|error| refused(error.to_string()))?;
         }
-        Ok(data_dir)
+        let standing = data_dir.check_anchor(anchors, rand::random());
+        Ok((data_dir, standing))
     });
     opening.await.map_err(|error| StartError::System(error.to_string()))?
 }
@@ -102,7 +115,7 @@ pub(super) async fn start_shards(
     data_dir: Arc<DataDir>,
     transport: Arc<dyn PeerTransport>,
     soft_state: &SoftStateFile,
-    is_directory_outdated: Arc<AtomicBool>,
+    doubt: Arc<Doubt>,
     clock: &ClusterClock,
 ) -> Result<Arc<Shards<PartitionMachine>>, StartError> {
     let shards = shard_count(config);
@@ -124,7 +137,7 @@ pub(super) async fn start_shards(
         compaction_bytes_per_second: config.limits.compaction_bytes_per_second.div_ceil(shards as u64),
         compaction_memory_bytes: config.limits.compaction_memory / shards as u64,
         soft_states: Arc::new(soft_state.soft_states()),
-        is_directory_outdated,
+        doubt,
         agreed_clock: Arc::clone(&clock.0),
         ..ShardsConfig::default()
     };

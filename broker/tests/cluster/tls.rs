@@ -152,7 +152,7 @@ async fn peer_listener_answers_only_the_certificate_of_the_broker_that_the_calle
             directory_id,
             incarnation: 7,
             to_broker_id: -1,
-            known_generation: None,
+            ..Caller::default()
         })
     };
     let hello = |broker_id, address: &str| {

@@ -292,6 +292,7 @@ fn measure_large_cluster() {
         incarnation: 1,
         to_broker_id: 3,
         known_generation: None,
+        dead_broker_ids: Vec::new(),
     };
     let idle = BrokerHeartbeatRequest {
         caller: Some(caller),

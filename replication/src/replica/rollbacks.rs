@@ -5,15 +5,14 @@
 //! | sign | meaning | result |
 //! |---|---|---|
 //! | the leader counts entries that this replica lacks | this replica was restored | [`Ended::Outdated`] |
-//! | another broker knows a later state of the directory | it may have been | it helps only the longest of all logs to win an election |
 //! | the leader has committed other entries than this replica | another one was, and helped to elect that leader | [`Ended::Diverged`] |
 //!
-//! Crashes, lost messages and late messages produce none of these signs.
+//! Crashes, lost messages and late messages produce none of these signs. Until they can show, the replicas of a
+//! directory that is in doubt are restrained by [`super::suspicion`].
 
 use flowstone_protocol::{RaftIndex, Term};
 
 use super::Replica;
-use super::state::LogEnd;
 use crate::effects::{Effects, Ended};
 use crate::peer::{PeerBody, PeerMessage};
 use crate::request::SoftState;
@@ -34,11 +33,6 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Sets whether the data directory is known to be an older copy.
-    pub fn set_directory_outdated(&mut self, is_outdated: bool) {
-        self.guard.set_directory_outdated(is_outdated);
-    }
-
     /// Returns whether the replica has been found to hold every committed entry that it has ever acknowledged.
     pub fn is_confirmed(&self) -> bool {
         self.guard.is_confirmed()
@@ -55,6 +49,9 @@ impl<M: Machine> Replica<M> {
 
     /// Checks a message before Raft gets it. Returns false if Raft must not get it.
     pub(super) fn admits(&mut self, message: &PeerMessage, fx: &mut Effects<M>) -> Result<bool, Ended> {
+        if !self.suspicion_admits(message) {
+            return Ok(false);
+        }
         match &message.body {
             &PeerBody::Heartbeat { commit } => {
                 self.check_leader(message)?;
@@ -80,18 +77,6 @@ impl<M: Machine> Replica<M> {
                 self.check_leader(message)?;
                 self.check_committed(index, index_term).map(|()| true)
             }
-            &PeerBody::Vote { last_index, last_term, .. } if self.guard.is_suspect() => {
-                if self.members.current().votes(message.from) {
-                    self.guard.note_log_end(message.from, (last_term, last_index));
-                }
-                Ok(self.is_longest((last_term, last_index)))
-            }
-            // A suspect replica still asks for votes, because that tells other suspect replicas where its log ends.
-            PeerBody::VoteResponse { reject: false, .. } if self.guard.is_suspect() => {
-                let own = (self.log().last_term(), self.raft.last_index());
-                Ok(self.is_longest(own))
-            }
-            PeerBody::TimeoutNow => Ok(!self.guard.is_suspect()),
             _ => Ok(true),
         }
     }
@@ -166,11 +151,6 @@ impl<M: Machine> Replica<M> {
             // The entry was deleted. Terms never decrease along a log.
             None => index < log.first_index() && term > log.checkpoint().term,
         }
-    }
-
-    fn is_longest(&self, end: LogEnd) -> bool {
-        let others = self.members.current().all_voters().filter(|&voter| voter != self.config.replica);
-        self.guard.is_longest(end, others)
     }
 
     /// Returns the error for a log whose entries from `first` to `last` are not in the leader's log.

@@ -26,6 +26,6 @@ pub(crate) use self::log_flushes::SLOW_FLUSH_TICKS;
 pub(super) use self::members::Members;
 pub(super) use self::readable_records::ReadableRecords;
 pub(super) use self::recent_keys::RecentKeys;
-pub(super) use self::rollback_guard::{LogEnd, RollbackGuard};
+pub(super) use self::rollback_guard::{Inquiry, LogEnd, RollbackGuard};
 pub(super) use self::truncation::{Truncation, TruncationStep};
 pub(super) use self::unflushed_readies::{UnflushedReadies, UnflushedReady};

@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime};
 
 use flowstone_protocol::{ReplicaId, Timestamp};
 use flowstone_storage::{DataDirError, JournalConfig, OpenError};
 
 use super::wall_clock::AgreedClock;
+use crate::doubt::Doubt;
 use crate::request::SoftState;
 
 /// Function that returns the time on the broker's own wall clock. [`ShardsConfig::agreed_clock`] corrects it.
@@ -97,9 +97,9 @@ pub struct ShardsConfig {
     pub boot_id: String,
     /// Soft states that were stored in the broker's previous run.
     pub soft_states: Arc<HashMap<ReplicaId, SoftState>>,
-    /// Whether the data directory is known to be an older copy. The broker sets and clears the flag. A shard sets it
+    /// Whether the data directory may be an older copy. The broker begins and ends the doubt. A shard begins it too,
     /// when it finds an outdated replica.
-    pub is_directory_outdated: Arc<AtomicBool>,
+    pub doubt: Arc<Doubt>,
     /// Source of the times for new timestamps and for deletion by age.
     pub agreed_clock: Arc<AgreedClock>,
 }
@@ -138,7 +138,7 @@ impl Default for ShardsConfig {
             feature_level: 1,
             boot_id: flowstone_platform::machine::boot_id().unwrap_or_default(),
             soft_states: Arc::default(),
-            is_directory_outdated: Arc::default(),
+            doubt: Arc::default(),
             agreed_clock: Arc::default(),
         }
     }

@@ -117,6 +117,9 @@ impl<M: Machine> Shard<M> {
             self.on_opened_outcome(key, Opened::Failed { machine, message });
             return;
         }
+        if let Some(message) = self.quarantine_if_gone_back(index) {
+            return self.on_opened_outcome(key, Opened::Quarantined { message });
+        }
         let slot = &mut self.slots[index as usize];
         let writer = &self.hard_states[&self.shared.data_dir.hard_state_file_of(slot.spec.tp)];
         let before = slot.spec.start.survivor().and_then(|from| writer.state(from));
@@ -216,7 +219,7 @@ impl<M: Machine> Shard<M> {
             Opened::Replica(replica)
                 if replica.is_only_voter()
                     && slot.spec.has_peers()
-                    && self.shared.config.is_directory_outdated.load(Ordering::SeqCst) =>
+                    && self.shared.config.doubt.has_gone_back(slot.spec.replica) =>
             {
                 let message = "the replica's files are a copy from before the partition had other replicas".to_owned();
                 self.on_outdated(key.index, &replica, message);

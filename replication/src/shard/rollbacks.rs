@@ -2,10 +2,13 @@
 //! by which a diverged log is recognized after a restart.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+
+use flowstone_storage::HardState;
 
 use super::Shard;
+use super::state::places::Places;
 use super::state::slot::State;
+use crate::doubt::Doubt;
 use crate::opening::{Lost, Opened};
 use crate::port::Message;
 use crate::replica::Replica;
@@ -13,10 +16,37 @@ use crate::request::SoftStates;
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
+/// Tells `replica`, whose group is at `places`, about the doubt in its data directory.
+pub(super) fn pass_doubt<M: Machine>(doubt: &Doubt, places: &Places, replica: &mut Replica<M>) {
+    let exists = doubt.exists();
+    replica.set_directory_in_doubt(exists);
+    if exists && !replica.is_confirmed() {
+        let excused = replica.membership().all_voters().filter(|&voter| doubt.excuses(places.broker_of(voter)));
+        let excused = excused.collect();
+        replica.excuse(excused);
+    }
+}
+
 impl<M: Machine> Shard<M> {
+    /// Returns why a partition's only replica must not open, if it has gone back with its directory. New records would
+    /// take the offsets of those that it has forgotten. Its hard state keeps that verdict until a recovery.
+    pub(super) fn quarantine_if_gone_back(&mut self, index: u32) -> Option<String> {
+        let spec = &self.slots[index as usize].spec;
+        let (tp, replica, now) = (spec.tp, spec.replica, self.now);
+        if spec.has_peers() || !self.shared.config.doubt.has_gone_back(replica) {
+            return None;
+        }
+        self.hard_states_of(tp).mark(replica, HardState::LOST, now);
+        Some(
+            "the partition's only replica is in an older copy of its data directory, and may lack acknowledged \
+             records; put the newer directory back, or go on without them: flowstone partition recover --all"
+                .to_owned(),
+        )
+    }
+
     /// Marks a replica as lost that has forgotten entries. The other replicas in its directory are as old.
     pub(super) fn on_outdated(&mut self, index: u32, replica: &Replica<M>, message: String) {
-        self.shared.config.is_directory_outdated.store(true, Ordering::SeqCst);
+        self.shared.config.doubt.set_outdated();
         let slot = &mut self.slots[index as usize];
         tracing::error!(tp = %slot.spec.tp, reason = message, "a replica is lost and must be replaced");
         let (last_term, last_index) = (replica.log().last_term(), replica.log().last_index());
@@ -51,11 +81,14 @@ impl<M: Machine> Shard<M> {
     }
 
     pub(super) fn soft_states(&self) -> SoftStates {
-        let mut all = SoftStates { replicas: Vec::new(), are_confirmed: true };
+        let mut all = SoftStates { replicas: Vec::new(), are_confirmed: true, awaited: Vec::new() };
         for slot in self.slots.iter().filter(|slot| slot.spec.has_peers()) {
             let (state, is_confirmed) = match &slot.state {
                 State::Free | State::Quarantined { .. } => continue,
-                State::Running(replica) => (Some(replica.soft_state()), replica.is_confirmed()),
+                State::Running(replica) => {
+                    all.awaited.extend(replica.awaited().into_iter().filter_map(|voter| slot.places.broker_of(voter)));
+                    (Some(replica.soft_state()), replica.is_confirmed() || replica.are_all_excused())
+                }
                 _ => (self.shared.config.soft_states.get(&slot.spec.replica).copied(), false),
             };
             all.replicas.extend(state.map(|state| (slot.spec.replica, state)));

@@ -82,12 +82,16 @@ impl Group {
     }
 
     fn deliver(&mut self) {
+        self.deliver_if(|_| true);
+    }
+
+    fn deliver_if(&mut self, arrives: impl Fn(&PeerMessage) -> bool) {
         loop {
             let sent: Vec<PeerMessage> = self.running.iter_mut().flatten().flat_map(|it| it.sent.drain(..)).collect();
             if sent.is_empty() {
                 return;
             }
-            for message in sent {
+            for message in sent.into_iter().filter(&arrives) {
                 let to = VOTERS.iter().position(|&id| id == message.to.get()).unwrap();
                 let Some(shell) = &mut self.running[to] else { continue };
                 shell.step([Event::Peer(message)]);
@@ -198,7 +202,7 @@ fn suspect_replica_elects_no_leader_until_longest_log_returns() {
     let mut group = Group::new();
     let (_, end) = group.commit_and_restore(0);
     group.start(&[B, C]);
-    group.shell(C).replica.set_directory_outdated(true);
+    group.shell(C).replica.set_directory_in_doubt(true);
     group.run(ELECTIONS);
     assert_eq!(group.leader(), None);
 
@@ -218,11 +222,69 @@ fn group_of_suspect_replicas_elects_longest_log() {
     let (_, end) = group.commit_and_restore(0);
     group.start(&[A, B, C]);
     for at in [A, B, C] {
-        group.shell(at).replica.set_directory_outdated(true);
+        group.shell(at).replica.set_directory_in_doubt(true);
     }
     group.run(ELECTIONS);
     assert_eq!(group.leader(), Some(A));
     assert!(group.high_watermark(B) > end);
+}
+
+#[test]
+fn suspect_replica_votes_without_an_excused_voter() {
+    let mut group = Group::new();
+    group.kill(&[A, B, C]);
+    group.start(&[B, C]);
+    group.shell(C).replica.set_directory_in_doubt(true);
+    group.run(ELECTIONS);
+    let absent = vec![ReplicaId::new(VOTERS[A])];
+    assert_eq!((group.leader(), group.shell(C).replica.awaited()), (None, absent.clone()));
+    group.shell(C).replica.excuse(absent);
+    group.run(ELECTIONS);
+    let leader = group.leader().unwrap();
+    group.write(leader, 1);
+}
+
+#[test]
+fn suspect_replica_does_not_answer_a_leader_that_it_has_deposed() {
+    let mut group = Group::new();
+    let (copy, sleeper) = (group.copy(C), group.running[A].take());
+    group.kill(&[B, C]);
+    group.start(&[B, C]);
+    group.elect(B);
+    group.write(B, 1);
+    group.kill(&[B, C]);
+    (group.files[C], group.running[A]) = (copy, sleeper);
+    group.start(&[C]);
+    group.shell(C).replica.set_directory_in_doubt(true);
+    let before = group.high_watermark(A);
+    drop(group.shell(A).produce(batch(-1, 0, 1, 10), Acks::Quorum));
+    group.run(ELECTIONS);
+    assert_eq!((group.high_watermark(A), group.leader()), (before, None));
+}
+
+#[test]
+fn suspect_replica_follows_a_working_leader_at_its_first_heartbeat() {
+    let mut group = Group::new();
+    group.kill(&[C]);
+    group.start(&[C]);
+    group.shell(C).replica.set_directory_in_doubt(true);
+    group.run(3);
+    assert!(group.shell(C).replica.is_confirmed());
+}
+
+/// As if the third voter had been replaced by one that the suspect replica does not know.
+#[test]
+fn suspect_replica_follows_a_leader_that_keeps_its_majority_without_it() {
+    let mut group = Group::new();
+    group.kill(&[C]);
+    group.start(&[C]);
+    group.shell(C).replica.set_directory_in_doubt(true);
+    let confirmed_at = (0..ELECTIONS).find(|_| {
+        group.running.iter_mut().flatten().for_each(|shell| shell.step([Event::Tick]));
+        group.deliver_if(|message| [message.from, message.to].iter().any(|it| it.get() == VOTERS[A]));
+        group.shell(C).replica.is_confirmed()
+    });
+    assert!(matches!(confirmed_at, Some(35..50)), "{confirmed_at:?}");
 }
 
 /// The returning replica's term is lower than the leader's, the same, or higher.

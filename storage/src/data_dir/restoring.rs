@@ -88,8 +88,13 @@ impl DataDir {
             // Another thread may have done the work meanwhile.
             vanished = self.first_missing();
             if vanished.is_some() {
-                self.write_again(occasion, &mut turn).map_err(|error| self.advice(&error))?;
+                let written = self.write_again(occasion, &mut turn);
+                self.note_away(written.is_err() && self.whereabouts() == Whereabouts::Moved);
+                written.map_err(|error| self.advice(&error))?;
+                self.renew_anchor();
             }
+        } else {
+            self.note_away(false);
         }
         let Some(path) = vanished.or(self.journal.renew_if_nameless()) else { return Ok(false) };
         self.note_vanished(&path, now);

@@ -24,6 +24,10 @@ pub enum Bug {
     IgnoreFailedFlush,
     /// Injected bug: makes a replica accept Raft messages that are addressed to a different replica id.
     TakeStrangersMessages,
+    /// Injected bug: a replica whose data directory is in doubt votes like any other.
+    VoteInDoubt,
+    /// Injected bug: a replica whose data directory is in doubt follows a leader without asking for the newest term.
+    FollowInDoubt,
     /// Injected bug: a replica forgets its Raft vote when it is opened.
     ForgetVote,
     /// Injected bug: skips rewriting unflushed entries when a log is reopened, although they may exist only in the page
@@ -366,6 +370,9 @@ impl Bug {
 
     /// The bugs that break a rule about vanished files. The simulator's runs with such files must find them.
     pub const OF_FOLDERS: [Self; 2] = [Self::WriteToNamelessFiles, Self::CloseNamelessFiles];
+
+    /// The bugs that trust an older copy of a disk. The simulator must find them when it puts disks back.
+    pub const OF_SNAPSHOTS: [Self; 2] = [Self::VoteInDoubt, Self::FollowInDoubt];
 
     /// The bugs that break a rule of erasure. The simulator's runs with erasures must find them.
     pub const OF_ERASURES: [Self; 4] =

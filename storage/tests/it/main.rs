@@ -4,6 +4,7 @@
 //! limits or measures its whole process is a program of its own, as `../descriptors.rs` is.
 
 // Files with any content.
+mod anchor;
 mod arbitrary_bytes;
 // Damaged files, failing disks and wrong directories.
 mod bad_input;

@@ -18,8 +18,9 @@ use flowstone_coordination::partition_machine::MachineView;
 use flowstone_levels::gates;
 use flowstone_protocol::{BrokerId, ControlFormat, DirectoryId, Offset, ReplicaId, Term, TopicPartition};
 use flowstone_random::{Random, mix};
+use flowstone_replication::{Doubt, Reconfigure, ShardsConfig, Start};
 use flowstone_replication::{FlushMode, JobKind, LogConfig, ManualShards, ReplicaHandle, ReplicaSpec};
-use flowstone_replication::{Reconfigure, ShardsConfig, Start};
+use flowstone_storage::data_dir::{Anchors, Standing};
 use flowstone_storage::flush::Job;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{
@@ -41,8 +42,10 @@ use super::transactions::Transacting;
 use super::wrong_clocks::state::Comparing;
 
 /// Path of the data directory on the simulated disk.
-const DATA_DIR: &str = "/data";
+pub(crate) const DATA_DIR: &str = "/data";
 const JOURNAL_DIR: &str = "/data/journal";
+/// Path of the anchors in a machine's memory.
+const ANCHORS_DIR: &str = "/anchors";
 /// Free disk space below which a broker considers its disk full.
 pub(crate) const HEADROOM_BYTES: u64 = 32 << 10;
 
@@ -59,6 +62,8 @@ pub(crate) fn broker_index(id: BrokerId) -> usize {
 /// A simulated broker with its disk and its clock. Its process may or may not be running.
 pub(crate) struct SimBroker {
     pub(crate) disk: SimDisk,
+    /// The machine's memory, which has the anchor. Without it, each start trusts the disk.
+    pub(crate) memory: Option<SimDisk>,
     /// Sequence number of the broker's current simulated disk. It increases each time the simulator replaces the disk
     /// with an empty one.
     pub(crate) directory: u32,
@@ -172,6 +177,7 @@ impl SimBroker {
         let seed = plan.seed;
         let mut broker = Self {
             disk: SimDisk::new(0),
+            memory: None,
             directory: 0,
             clock,
             comparing: Comparing::default(),
@@ -256,6 +262,7 @@ impl SimBroker {
             boot_id: format!("boot {}", self.boots),
             // A flush within a shard's round takes no simulated time, so it would escape a slow disk.
             inline_flush_bytes_max: if self.random.one_in(4) && plan.slowness.is_none() { 256 << 10 } else { 0 },
+            doubt: Arc::new(self.check_anchor(&data_dir)),
             agreed_clock: self.comparing.restart(plan.wrong_clocks.is_some()),
             ..ShardsConfig::default()
         };
@@ -294,6 +301,20 @@ impl SimBroker {
             is_stopping: false,
         }));
         Ok(())
+    }
+
+    /// Returns the doubt with which a process starts. It lasts as long as the process, so the next one is in doubt too.
+    fn check_anchor(&self, data_dir: &DataDir) -> Doubt {
+        let doubt = Doubt::default();
+        let Some(memory) = &self.memory else { return doubt };
+        memory.create_dir_all(Path::new(ANCHORS_DIR)).expect("the memory does not fail");
+        let anchors = Anchors::new(memory.shared(), ANCHORS_DIR.into(), format!("boot {}", self.boots));
+        match data_dir.check_anchor(Some(anchors), self.life) {
+            Standing::New | Standing::Proven => data_dir.cast_anchor(),
+            Standing::Unproven | Standing::NeverAnchored => doubt.set_unproven(),
+            Standing::Outdated { .. } => doubt.set_outdated(),
+        }
+        doubt
     }
 
     /// Returns the handle of this broker's replica of a partition. `None` if the replica is not open.

@@ -53,6 +53,7 @@ mod queues;
 mod scenario;
 mod scripted;
 mod slowness;
+mod snapshots;
 mod tasks;
 mod time;
 mod trace;

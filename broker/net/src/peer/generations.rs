@@ -2,23 +2,31 @@
 //!
 //! A directory's generation grows when its broker starts and while its replicas commit entries. It is durable before
 //! any other broker learns it. So only an older copy of the directory has a lower generation than another broker knows.
+//!
+//! The generation is a second or two late, so it cannot prove a directory. But a broker is also a *witness*: it
+//! remembers who was dead when it last heard from another. If that one returns with the generation of that time, the
+//! dead ones cannot share anything that it has forgotten.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use flowstone_protocol::peer::Generation;
 use flowstone_protocol::{BrokerId, DirectoryId};
+use flowstone_replication::Doubt;
 use parking_lot::Mutex;
 
 /// Generations of this broker's data directory and of those of the other brokers.
 #[derive(Debug, Default)]
 pub struct Generations {
     own: AtomicU64,
-    /// Whether this directory is an older copy whose replicas have not all caught up. The shards share this flag.
-    pub is_outdated: Arc<AtomicBool>,
+    /// Whether this directory may be an older copy whose replicas have not all caught up. The shards share it.
+    pub doubt: Arc<Doubt>,
     /// Highest known generation of each broker's directory. The lock is never held across an `await`.
     known: Mutex<BTreeMap<BrokerId, Generation>>,
+    /// For each broker, those that were dead when it was last heard, and have been since. Never stored: they may
+    /// return while this broker is down.
+    witnessed: Mutex<BTreeMap<BrokerId, Vec<BrokerId>>>,
 }
 
 impl Generations {
@@ -32,7 +40,7 @@ impl Generations {
     }
 
     pub fn is_outdated(&self) -> bool {
-        self.is_outdated.load(Ordering::SeqCst)
+        self.doubt.is_outdated()
     }
 
     pub fn of(&self, broker: BrokerId) -> Option<Generation> {
@@ -77,20 +85,38 @@ impl Generations {
         }
     }
 
-    /// Compares this broker's `directory` with the generation that broker `by` knows.
-    pub fn compare(&self, directory: DirectoryId, known: &Generation, by: BrokerId) {
+    /// Records which brokers are `dead` now. `proven` is one that was just heard, and whose directory is not in doubt.
+    pub fn witness(&self, proven: Option<BrokerId>, dead: Vec<BrokerId>) {
+        let mut witnessed = self.witnessed.lock();
+        witnessed.values_mut().for_each(|before| before.retain(|broker| dead.contains(broker)));
+        if let Some(proven) = proven {
+            witnessed.insert(proven, dead);
+        }
+    }
+
+    /// Returns the brokers that have been dead since before `broker` was last heard.
+    pub fn dead_since(&self, broker: BrokerId) -> Vec<BrokerId> {
+        self.witnessed.lock().get(&broker).cloned().unwrap_or_default()
+    }
+
+    /// Compares this broker's `directory` with the generation that broker `by` knows. `dead` is that broker's
+    /// [`Self::dead_since`].
+    pub fn compare(&self, directory: DirectoryId, known: &Generation, by: BrokerId, dead: &[i32]) {
         let own = self.own();
-        if DirectoryId::from_slice(&known.directory_id) != Some(directory) || known.number <= own {
+        if DirectoryId::from_slice(&known.directory_id) != Some(directory) {
             return;
         }
+        if known.number <= own {
+            return self.doubt.note_dead(dead.iter().copied().map(BrokerId::new));
+        }
         // The flag is set first, so that the higher generation is never stored without it.
-        self.is_outdated.store(true, Ordering::SeqCst);
+        self.doubt.set_outdated();
         if self.own.fetch_max(known.number, Ordering::SeqCst) < known.number {
             tracing::error!(
                 generation = own, known = known.number, %by,
                 "this data directory is older than another broker has seen it, as after a restore from a copy: its \
                  replicas catch up from the others, and until then vote only while all replicas of their partition \
-                 run; start all brokers; partitions without other replicas have lost their newer records"
+                 run; start all brokers; partitions without other replicas need `flowstone partition recover`"
             );
         }
     }
@@ -120,7 +146,7 @@ mod tests {
         {
             let generations = Generations::default();
             generations.stored(5);
-            generations.compare(DirectoryId::new(7), &known, BrokerId::new(1));
+            generations.compare(DirectoryId::new(7), &known, BrokerId::new(1), &[]);
             assert_eq!(generations.is_outdated(), is_outdated, "{known:?}");
             assert_eq!(generations.own(), if is_outdated { 6 } else { 5 });
         }
@@ -143,6 +169,17 @@ mod tests {
         broker.note([generation(8, 1)]);
         broker.note_numbers(asked, &numbers);
         assert_eq!(broker.all(), [generation(8, 1), other(5)], "a late answer says nothing about a new directory");
+    }
+
+    #[test]
+    fn witness_names_only_brokers_that_were_dead_first_and_have_not_returned() {
+        let (generations, [one, three, four]) = (Generations::default(), [1, 3, 4].map(BrokerId::new));
+        generations.witness(Some(three), vec![one]);
+        generations.witness(None, vec![one, three, four]);
+        assert_eq!(generations.dead_since(three), [one]);
+        generations.witness(None, vec![three]);
+        generations.witness(None, vec![one, three]);
+        assert_eq!(generations.dead_since(three), []);
     }
 
     #[test]

@@ -46,6 +46,7 @@ impl PeerIdentity {
             incarnation: self.incarnation,
             to_broker_id: to.map_or(-1, BrokerId::get),
             known_generation: None,
+            dead_broker_ids: Vec::new(),
         }
     }
 

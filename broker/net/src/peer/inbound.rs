@@ -112,7 +112,7 @@ impl Inbound {
         self.shared.check_incarnation(&identity)?;
         // Compared before the first message, so that an outdated replica never votes for this sender unwarned.
         if let Some(known) = &caller.known_generation {
-            self.shared.book.generations().compare(own.directory, known, identity.broker);
+            self.shared.book.generations().compare(own.directory, known, identity.broker, &caller.dead_broker_ids);
         }
         let registered = self.shared.book.incarnation_of(identity.broker);
         let superseded = self.shared.accept(identity.broker, identity.incarnation, self.inlet);

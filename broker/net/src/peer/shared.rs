@@ -164,7 +164,12 @@ impl NetworkState {
 
     /// Returns the identity with which this broker begins a link.
     pub(super) fn hello_to(&self, to: BrokerId) -> pb::Caller {
-        pb::Caller { known_generation: self.book.generations().of(to), ..self.identity().to_caller(Some(to)) }
+        let generations = self.book.generations();
+        pb::Caller {
+            known_generation: generations.of(to),
+            dead_broker_ids: generations.dead_since(to).into_iter().map(BrokerId::get).collect(),
+            ..self.identity().to_caller(Some(to))
+        }
     }
 
     /// Checks that it is broker `to` that has accepted a link at `address`.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use flowstone_protocol::peer::DiskProbe;
 use flowstone_protocol::{Advice, BrokerId, advice, pb};
 
+use crate::cluster::doubt;
 use crate::lag_trend::{SPAN_MIN, Trend};
 
 /// Maximum number of partitions that the text of a cause names.
@@ -29,6 +30,8 @@ pub(super) enum Cause {
     MajorityLost,
     /// Running replicas on the broker have damaged records that are not repaired.
     Unreadable(BrokerId),
+    /// The second broker does not vote without the first, because its own data directory is in doubt.
+    Awaited(BrokerId, BrokerId),
     /// The broker is down, and replicas are still assigned to it.
     Down(BrokerId),
     /// The broker is down, and moves that replace its replicas are under way.
@@ -92,6 +95,7 @@ impl Cause {
             | Self::Replaced(broker)
             | Self::CutBothWays(_, broker)
             | Self::Cut(_, broker)
+            | Self::Awaited(broker, _)
             | Self::Outdated(broker)
             | Self::DiskHangs(broker)
             | Self::UnusedDiskHangs(broker)
@@ -157,6 +161,7 @@ impl Cause {
                  replica nor a backup is left; stop brokers whose disks fail first"
                 ),
             ),
+            Self::Awaited(awaited, waiting) => doubt::explain(*waiting, *awaited),
             Self::Outdated(broker) => (
                 format!("the data directory of broker {broker} is an older copy"),
                 advice!(

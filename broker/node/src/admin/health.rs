@@ -166,6 +166,9 @@ fn add_reported_causes(causes: &mut Causes, node: &Node, reports: &Reports) {
         if report.is_outdated {
             causes.holds(Cause::Outdated(broker));
         }
+        for &awaited in &report.awaited_broker_ids {
+            causes.holds(Cause::Awaited(BrokerId::new(awaited), broker));
+        }
     }
 }
 

@@ -341,11 +341,13 @@ broker_calls! {
     HandOnHeartbeat(BrokerHeartbeatRequest) -> BrokerHeartbeatResponse, Harmless, "HandOnHeartbeat";
     /// Force-recovers the metadata log after its majority is lost: the called broker's replica becomes the only voter.
     RecoverMetadata(pb::RecoverPartitionRequest) -> pb::RecoverPartitionResponse, Harmful, "RecoverMetadata";
+    /// Lets the called broker's replicas go on without a broker that they wait for.
+    StopWaiting(pb::StopWaitingRequest) -> pb::StopWaitingResponse, Harmless, "StopWaiting";
 }
 
 /// Returns the names of all calls of this crate.
 pub fn node_call_names() -> impl Iterator<Item = &'static str> {
-    CALL_NAMES.iter().copied().chain([HandOnHeartbeat::NAME, RecoverMetadata::NAME])
+    CALL_NAMES.iter().copied().chain([HandOnHeartbeat::NAME, RecoverMetadata::NAME, StopWaiting::NAME])
 }
 
 fn malformed(_call: &str, reason: String) -> Error {

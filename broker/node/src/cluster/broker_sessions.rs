@@ -16,6 +16,7 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode, LeaderEpoch, ReplicaId, Top
 use super::bootstrap::{MetadataMember, member_to_message};
 use super::controller_client::ControllerClient;
 use super::controller_state::Lost;
+use super::doubt;
 use super::joined_cluster::JoinedCluster;
 use super::recovery;
 use super::slow_disks;
@@ -126,6 +127,7 @@ pub(crate) async fn heartbeat(
     });
     let directory_id = known.directory.to_bytes().to_vec().into();
     control.book.generations().note([Generation { broker_id: from.get(), directory_id, number: request.generation }]);
+    doubt::witness(&control, request.is_proven.then_some(from));
     // The controller's own list may be newer than that in its heartbeat.
     if from != control.me {
         control.lagging.set(from, request.lagging_replica_ids.clone());
@@ -192,6 +194,7 @@ pub(crate) async fn heartbeat(
         slow_brokers: disks.stragglers().into_iter().map(BrokerId::get).collect(),
         majority_flush_ms: disks.majority_flush().map_or(0, |took| took.as_millis() as u32),
         generations: if numbers.is_some() { Vec::new() } else { control.book.generations().all() },
+        proven_broker_id: (!control.book.generations().doubt.exists()).then_some(control.me.get()),
         generation_numbers: numbers.unwrap_or_default(),
         hung_brokers: control
             .lagging

@@ -320,7 +320,7 @@ impl ControllerClient {
                 let text = format!(
                     "the cluster has no controller at the moment: an election is in progress, or a majority of the \
                      metadata voters{voters} cannot be reached; try again in a moment, or start the brokers that are \
-                     down"
+                     down; a restarted broker that waits for one of them says so in its log"
                 );
                 // Without a controller there is no health, so nothing else would name this cause.
                 let text = match self.metadata().status().health {

@@ -27,6 +27,7 @@ use super::broker_calls::{Again, HandOnHeartbeat, send};
 use super::broker_sessions;
 use super::cluster_session::ClusterSession;
 use super::controller_client::ControllerClient;
+use super::doubt;
 use super::joined_cluster::JoinedCluster;
 use super::registration::ANSWER_MAX;
 use super::unfit;
@@ -178,6 +179,7 @@ impl Heartbeats {
             disk_slow: (reported.is_degraded && reported.is_controller_older)
                 || open.iter().any(|partition| partition.replica.is_disk_slow(now)),
             generation: self.control.book.generations().own(),
+            is_proven: !self.control.book.generations().doubt.exists(),
             directories_checksum: Some(self.control.book.generations().directories_checksum()),
             lagging_replica_ids: self.control.lagging.of(self.control.me),
             lag_checksums: self.control.lagging.checksums(),
@@ -212,6 +214,7 @@ impl Heartbeats {
                     .book
                     .generations()
                     .note_numbers(request.directories_checksum(), &answer.generation_numbers);
+                doubt::witness(&self.control, answer.proven_broker_id.map(BrokerId::new));
                 self.control.lagging.set_hung(&answer.hung_brokers);
                 for report in answer.lag_reports {
                     self.control.lagging.set(BrokerId::new(report.broker_id), report.replica_ids);

@@ -18,6 +18,7 @@
 //! | [`clocks`] | compares the brokers' clocks |
 //! | [`copy_limit`] | keeps the limit on copying up to date |
 //! | [`soft_state_file`] | stores the facts by which a restored data directory is noticed |
+//! | [`doubt`] | decides whether the data directory may be an older copy, and ends the wait that this causes |
 //! | [`recovery`] | recovers the metadata after its majority is lost |
 
 pub mod addresses;
@@ -30,6 +31,7 @@ pub mod controller_client;
 pub mod controller_loop;
 pub mod controller_state;
 pub mod copy_limit;
+pub mod doubt;
 pub mod feature_calls;
 pub mod feature_handlers;
 mod forwarded_clients;

@@ -18,12 +18,12 @@ use futures::future::BoxFuture;
 use tokio::io::DuplexStream;
 
 use super::broker_calls::{
-    self, BrokerCall, HandOnHeartbeat, MetadataEnd, MetadataPosition, Payload, RecoverMetadata, Runs, Table, pass_on,
-    unsupported,
+    self, BrokerCall, HandOnHeartbeat, MetadataEnd, MetadataPosition, Payload, RecoverMetadata, Runs, StopWaiting,
+    Table, pass_on, unsupported,
 };
 use super::controller_client::ControllerClient;
 use super::joined_cluster::JoinedCluster;
-use super::{broker_sessions, forwarded_clients, recovery};
+use super::{broker_sessions, doubt, forwarded_clients, recovery};
 use crate::access::Caller;
 use crate::node::Node;
 use crate::partitions::calls::transfer;
@@ -208,6 +208,10 @@ impl PeerCalls for PeerService {
             // Accepted even while this broker is starting, because the start cannot finish while the metadata has no
             // majority.
             RecoverMetadata::NAME => self.recover_metadata(request).await?.to_bytes(),
+            StopWaiting::NAME => {
+                let StopWaiting(request) = StopWaiting::from_message(request)?;
+                doubt::give_up(&self.joined.book, self.joined.me.broker, request).to_bytes()
+            }
             method => {
                 let node = self.node()?;
                 let own = self.calls.iter().find(|(name, _)| *name == method).map(|(_, answer)| *answer);

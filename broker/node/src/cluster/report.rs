@@ -112,6 +112,15 @@ pub(crate) fn of_this_broker<'a>(
             disk_free_bytes: node.disk_space.free_bytes(),
             disk_total_bytes: node.disk_space.total_bytes(),
             is_outdated: node.control.book.generations().is_outdated(),
+            awaited_broker_ids: node
+                .control
+                .book
+                .generations()
+                .doubt
+                .awaited()
+                .into_iter()
+                .map(BrokerId::get)
+                .collect(),
             diverged_replicas,
             disk: disk.into(),
             notes: if topics.is_empty() { notes(node) } else { Vec::new() },

@@ -2,9 +2,10 @@
 //! committed. With them, brokers notice that a directory was restored from an older copy.
 //!
 //! Nothing waits for this file, and it may be a few seconds old. A cluster of one broker has none.
+//!
+//! The same task ends the doubt in the data directory once all replicas are confirmed, and then casts its anchor.
 
-use std::collections::HashMap;
-use std::sync::atomic::Ordering;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_levels::gates;
 use flowstone_protocol::peer::{ReplicaSoftState, SoftStateFile as Content};
-use flowstone_protocol::{RaftIndex, ReplicaId, Term};
+use flowstone_protocol::{BrokerId, RaftIndex, ReplicaId, Term};
 use flowstone_replication::{Shards, SoftState};
 use flowstone_storage::DataDir;
 use futures::future::BoxFuture;
@@ -32,6 +33,10 @@ const WRITE_EVERY_PER_REPLICA: Duration = Duration::from_micros(400);
 pub struct SoftStateFile {
     book: PeerBook,
     stored: Content,
+    /// The directory's count of promises when its generation last grew.
+    promises: u64,
+    /// What the anchor was last told about other brokers.
+    has_peers: Option<bool>,
 }
 
 impl SoftStateFile {
@@ -46,16 +51,16 @@ impl SoftStateFile {
             Content::default()
         });
         let generations = book.generations();
-        generations.is_outdated.store(stored.is_outdated, Ordering::SeqCst);
         generations.stored(stored.generation);
         generations.note(stored.known.iter().cloned());
         if stored.is_outdated {
+            generations.doubt.set_outdated();
             tracing::warn!(
                 "this data directory is an older copy and has not caught up yet: its replicas vote only while all \
                  replicas of their partition run; start all brokers"
             );
         }
-        Self { book, stored }
+        Self { book, stored, promises: 0, has_peers: None }
     }
 
     /// Returns the stored soft states of the replicas.
@@ -92,31 +97,39 @@ impl SoftStateFile {
             {
                 // A heartbeat can reveal an older copy at any level.
                 let generations = self.book.generations();
-                if generations.is_outdated() && collect(&shards).await.is_some_and(|(_, are_confirmed)| are_confirmed) {
-                    generations.is_outdated.store(false, Ordering::SeqCst);
+                if generations.is_outdated() && collect(&shards).await.is_some_and(|found| found.are_confirmed) {
+                    generations.doubt.end(true);
                 }
                 if tokio::time::timeout_at(beat::after(WRITE_EVERY), stops.wait_for(|stops| *stops)).await.is_ok() {
                     return;
                 }
             }
             let (mut steps_seen, mut is_last) = (None, false);
-            let (mut replicas, mut are_confirmed) = (Vec::new(), false);
+            let (mut replicas, doubt) = (Vec::new(), Arc::clone(&self.book.generations().doubt));
             loop {
                 // Soft states change only in steps, so an idle broker does not ask its shards.
                 let steps =
                     shards.upgrade().map(|shards| shards.metrics().iter().map(|shard| shard.steps).sum::<u64>());
-                if steps != steps_seen || self.book.generations().is_outdated() {
-                    let Some(collected) = collect(&shards).await else { return };
-                    ((replicas, are_confirmed), steps_seen) = (collected, steps);
+                if steps != steps_seen || doubt.exists() {
+                    let Some(found) = collect(&shards).await else { return };
+                    (replicas, steps_seen) = (found.rows, steps);
+                    doubt.set_awaited(found.awaited);
+                    if found.are_confirmed && doubt.exists() {
+                        // A flag that is not stored yet may have been set after the collection, so it stays for another
+                        // round.
+                        doubt.end(self.stored.is_outdated);
+                        if self.stored.is_outdated {
+                            tracing::info!("all replicas of the older data directory have caught up or were replaced");
+                        }
+                    }
+                    let (level, brokers) = table.with(|table| (table.feature_level(), table.brokers().count()));
+                    if gates::UNPROVEN_REPLICAS.is_open_at(level) && !doubt.exists() {
+                        self.keep_anchor(&data_dir, brokers > 1).await;
+                    }
                 }
-                // A flag that is not stored yet may have been set after the collection, so it stays for another round.
-                if are_confirmed
-                    && self.stored.is_outdated
-                    && self.book.generations().is_outdated.swap(false, Ordering::SeqCst)
-                {
-                    tracing::info!("all replicas of the older data directory have caught up or were replaced");
-                }
-                let has_advanced = replicas != self.stored.replicas;
+                // Only the promises show the writes to partitions that have no other replica.
+                let has_advanced =
+                    replicas != self.stored.replicas || (!replicas.is_empty() && data_dir.promises() != self.promises);
                 let generations = self.book.generations();
                 if has_advanced
                     || generations.is_outdated() != self.stored.is_outdated
@@ -133,16 +146,34 @@ impl SoftStateFile {
         })
     }
 
+    /// Casts the anchor if there is none, and tells it whether the cluster has other brokers.
+    async fn keep_anchor(&mut self, data_dir: &Arc<DataDir>, has_peers: bool) {
+        let is_news = self.has_peers.replace(has_peers) != Some(has_peers);
+        if !is_news && data_dir.is_anchored() {
+            return;
+        }
+        let data_dir = Arc::clone(data_dir);
+        let keep = move || {
+            data_dir.note_peers(has_peers);
+            if !data_dir.is_anchored() {
+                data_dir.cast_anchor();
+            }
+        };
+        // An error means that the broker is stopping.
+        drop(tokio::task::spawn_blocking(keep).await);
+    }
+
     async fn store(&mut self, data_dir: &Arc<DataDir>, replicas: Vec<ReplicaSoftState>, has_advanced: bool) {
         let generations = self.book.generations();
         let generation = generations.own() + u64::from(has_advanced);
+        let promises = if has_advanced { data_dir.promises() } else { self.promises };
         let content =
             Content { generation, is_outdated: generations.is_outdated(), known: generations.all(), replicas };
         let (data_dir, body) = (Arc::clone(data_dir), content.encode_to_vec());
         match tokio::task::spawn_blocking(move || data_dir.set_soft_state(&body)).await {
             Ok(Ok(())) => {
                 generations.stored(generation);
-                self.stored = content;
+                (self.stored, self.promises) = (content, promises);
             }
             // A full or failing disk is reported by the replicas.
             Ok(Err(error)) => tracing::debug!(%error, "cannot write the file `soft-state`; trying again"),
@@ -151,19 +182,27 @@ impl SoftStateFile {
     }
 }
 
-/// Returns the soft states of all replicas that have peers, sorted by id, and whether all of them are confirmed.
-/// Returns `None` if the shards have stopped.
-async fn collect(shards: &Weak<Shards<PartitionMachine>>) -> Option<(Vec<ReplicaSoftState>, bool)> {
+/// What the shards say about their replicas that have peers.
+struct Collected {
+    /// Sorted by id.
+    rows: Vec<ReplicaSoftState>,
+    are_confirmed: bool,
+    awaited: Vec<BrokerId>,
+}
+
+/// Asks all shards. Returns `None` if they have stopped.
+async fn collect(shards: &Weak<Shards<PartitionMachine>>) -> Option<Collected> {
     let answers = shards.upgrade()?.soft_states();
-    let (mut rows, mut are_confirmed) = (Vec::new(), true);
+    let (mut rows, mut are_confirmed, mut awaited) = (Vec::new(), true, BTreeSet::new());
     for answer in answers {
         let answer = answer.await.ok()?;
         are_confirmed &= answer.are_confirmed;
+        awaited.extend(answer.awaited);
         rows.extend(answer.replicas.into_iter().map(|(replica, state)| {
             let (leader_term, leader_id) = state.leader.map_or((0, 0), |(term, leader)| (term.get(), leader.get()));
             ReplicaSoftState { replica_id: replica.get(), committed: state.committed.get(), leader_term, leader_id }
         }));
     }
     rows.sort_unstable_by_key(|row| row.replica_id);
-    Some((rows, are_confirmed))
+    Some(Collected { rows, are_confirmed, awaited: awaited.into_iter().collect() })
 }

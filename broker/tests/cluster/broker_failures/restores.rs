@@ -6,7 +6,7 @@ use flowstone_protocol::pb;
 use flowstone_protocol::peer::SoftStateFile;
 use prost::Message;
 
-use crate::cluster::world::{Topic, World, batch, soon, until};
+use crate::cluster::world::{Client, Topic, World, batch, error_of, free_address, soon, until};
 
 /// Bytes before and after the body of a small file in a data directory.
 const FRAME_BYTES: (usize, usize) = (16, 4);
@@ -30,8 +30,48 @@ fn copy(world: &World, id: i32) -> PathBuf {
     to
 }
 
+/// Lets a broker use `copy` at its own path, where it has no anchor, as on another machine.
 fn restore(world: &mut World, id: i32, copy: PathBuf) {
     world.places.get_mut(&id).expect("a place").dir = copy;
+}
+
+/// Puts `copy` in the place of a broker's directory, where the anchor finds it.
+fn put_back(world: &World, id: i32, copy: &Path) {
+    std::fs::remove_dir_all(&world.places[&id].dir).expect("removed");
+    std::fs::rename(copy, &world.places[&id].dir).expect("renamed");
+}
+
+/// Takes the anchor from a stopped broker, as a reboot does.
+fn reboot(world: &mut World, id: i32) {
+    let moved = world.places[&id].dir.with_added_extension("rebooted");
+    std::fs::rename(&world.places[&id].dir, &moved).expect("renamed");
+    restore(world, id, moved);
+}
+
+/// Starts brokers 2 and 3 until broker 3 says that it waits for broker 1. Then awaits `end_wait`, which gets a client of
+/// broker 2, and both starts.
+async fn start_waiting(world: &mut World, end_wait: impl AsyncFnOnce(&mut World, Client)) {
+    let [two, mut three] = [2, 3].map(|id| {
+        let address = free_address();
+        world.set(id, "listen.client", &address);
+        Client::of(address.parse().expect("an address"))
+    });
+    let starting = tokio::spawn(futures::future::join_all([world.starting(2), world.starting(3)]));
+    until("the reason for the wait", async || {
+        let said = format!("{:?}", three.health().await);
+        let parts = ["broker 3 waits for broker 1", "flowstone cluster stop-waiting 1"];
+        if parts.iter().all(|part| said.contains(part)) { Ok(()) } else { Err(said) }
+    })
+    .await;
+    end_wait(world, two).await;
+    for (id, broker) in [2, 3].into_iter().zip(soon("the starts", starting).await.expect("no panic")) {
+        world.running.insert(id, broker.expect("it starts"));
+    }
+}
+
+async fn stop_waiting(client: &mut Client, broker_id: i32) -> Result<Vec<i32>, String> {
+    let answer = soon("an answer", client.admin.stop_waiting(pb::StopWaitingRequest { broker_id })).await;
+    answer.map(|answer| answer.into_inner().broker_ids).map_err(|status| error_of(status).to_string())
 }
 
 fn soft_state(dir: &Path) -> SoftStateFile {
@@ -160,7 +200,131 @@ async fn restored_replica_that_was_the_only_one_does_not_elect_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_lost_through_unrecognized_restore_are_reported_and_kept() {
+async fn copy_that_no_running_broker_recognizes_waits_for_the_longer_log() {
+    for is_on_same_machine in [true, false] {
+        let (mut world, topic) = cluster().await;
+        world.stop(2).await;
+        world.kill(3).await;
+        let old = copy(&world, 3);
+        world.start(3).await;
+        world.produce(&topic, 0, "second").await;
+        world.kill(1).await;
+        world.kill(3).await;
+        if is_on_same_machine {
+            put_back(&world, 3, &old)
+        } else {
+            restore(&mut world, 3, old)
+        }
+        start_waiting(&mut world, async |world, _| world.start(1).await).await;
+        causes(&world, &[]).await;
+        assert_eq!(world.copy(3, &topic, 0).await, ["first", "second"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_with_a_dead_broker_survives_reboots_of_the_others() {
+    let (mut world, topic) = cluster().await;
+    world.kill(1).await;
+    causes(&world, &["broker 1 is down"]).await;
+    for (id, witness) in [(3, 2), (2, 3)] {
+        // The witness has then had heartbeats since the death, and since the end of the other's doubt.
+        for _ in 0..2 {
+            let now = world.home.path().join("now");
+            std::fs::create_dir(&now).expect("a folder");
+            std::fs::copy(world.places[&id].dir.join("soft-state"), now.join("soft-state")).expect("a copy");
+            world.produce(&topic, 0, "between").await;
+            knows_later_state(&world, witness, id, &now).await;
+            std::fs::remove_dir_all(now).expect("removed");
+        }
+        world.kill(id).await;
+        reboot(&mut world, id);
+        world.start(id).await;
+    }
+    world.produce(&topic, 0, "last").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partition_whose_two_brokers_were_down_together_waits_until_an_operator_ends_that() {
+    let mut world = World::of(3).await;
+    world.add_place(4).await;
+    world.start(4).await;
+    let topic = world.any().create("orders", 1, 3).await.expect("created");
+    move_to(&world, &[2, 3, 4]).await;
+    world.produce(&topic, 0, "first").await;
+    world.copy(2, &topic, 0).await;
+    world.kill(4).await;
+    world.kill(3).await;
+    reboot(&mut world, 4);
+    world.start(4).await;
+    until("the cause", async || {
+        let said = format!("{:?}", world.any().health().await);
+        if said.contains("broker 4 waits for broker 3") { Ok(()) } else { Err(said) }
+    })
+    .await;
+    assert!(stop_waiting(&mut world.client(1), 6).await.is_err_and(|error| error.contains("there is no broker 6")));
+    assert_eq!(stop_waiting(&mut world.client(1), 3).await, Ok(vec![4]));
+    world.produce(&topic, 0, "second").await;
+    assert_eq!(world.values(&topic, 0).await, ["first", "second"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_replica_that_went_back_takes_no_records_until_it_is_recovered() {
+    for is_on_same_machine in [true, false] {
+        let (mut world, topic) = cluster().await;
+        move_to(&world, &[3]).await;
+        world.stop(3).await;
+        let old = copy(&world, 3);
+        world.start(3).await;
+        world.produce(&topic, 0, "lost").await;
+        for by in [1, 2] {
+            knows_later_state(&world, by, 3, &old).await;
+        }
+        world.kill(3).await;
+        if is_on_same_machine {
+            put_back(&world, 3, &old)
+        } else {
+            restore(&mut world, 3, old)
+        }
+        // The verdict outlasts the doubt and the process.
+        for _ in 0..2 {
+            world.start(3).await;
+            until("the end of the doubt", async || {
+                let said = format!("{:?}", world.any().health().await.map_err(|error| error.to_string())?.causes);
+                if said.contains("of broker 3 is an older copy") { Err(said) } else { Ok(()) }
+            })
+            .await;
+            let refusal = world.client(3).produce(&topic, 0, batch(&["new"])).await.expect_err("it is quarantined");
+            assert!(refusal.message.contains("flowstone partition recover"), "{refusal}");
+            world.stop(3).await;
+        }
+        world.start(3).await;
+        let request = pb::RecoverPartitionRequest { topic: "orders".into(), from_broker_id: 3, ..Default::default() };
+        until("the recovery", async || {
+            world.any().admin.recover_partition(request.clone()).await.map(drop).map_err(|status| status.to_string())
+        })
+        .await;
+        world.produce(&topic, 0, "new").await;
+        assert_eq!(world.values(&topic, 0).await, ["first", "new"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_from_before_the_cluster_had_other_brokers_does_not_go_on_alone() {
+    let mut world = World::of(1).await;
+    world.stop(1).await;
+    let old = copy(&world, 1);
+    world.start(1).await;
+    world.add_place(2).await;
+    world.start(2).await;
+    knows_later_state(&world, 2, 1, &old).await;
+    world.kill(1).await;
+    put_back(&world, 1, &old);
+    let refusal = soon("the start", world.starting(1)).await.expect_err("it is refused").to_string();
+    assert!(refusal.contains("from before the cluster had other brokers"), "{refusal}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_that_an_operator_has_given_up_are_reported_and_kept() {
     let (mut world, topic) = cluster().await;
     world.hand_over("orders", 0, 1).await;
     world.hand_over("__cluster_metadata", 0, 1).await;
@@ -172,7 +336,14 @@ async fn records_lost_through_unrecognized_restore_are_reported_and_kept() {
     world.stop(1).await;
     world.stop(3).await;
     restore(&mut world, 3, old);
-    world.start_all(&[2, 3]).await;
+    start_waiting(&mut world, async |_, mut two| {
+        until("broker 3 goes on", async || match stop_waiting(&mut two, 1).await? {
+            brokers if brokers == [3] => Ok(()),
+            brokers => Err(format!("{brokers:?}")),
+        })
+        .await;
+    })
+    .await;
     world.produce(&topic, 0, "later").await;
 
     world.start(1).await;

@@ -409,6 +409,7 @@ fn admin_cases() -> Vec<Case> {
                 "Admin/TransferLeader",
                 "Admin/Rebalance",
                 "Admin/RecoverPartition",
+                "Admin/StopWaiting",
                 "Archive/CreateBackup",
                 "Archive/VerifyBackup",
                 "Autopilot/PauseAutopilot",

@@ -4,6 +4,7 @@ mod clock;
 pub(crate) mod compare;
 mod health;
 mod limits;
+mod stop_waiting;
 mod traffic;
 mod upgrade;
 
@@ -50,6 +51,8 @@ Examples:
     /// Confirm the brokers' time after a long pause, or ignore a clock that is wrong
     #[command(subcommand)]
     Clock(clock::ClockCommand),
+    /// Elect leaders without a broker that is gone for good, if others wait for it
+    StopWaiting(stop_waiting::StopWaitingArgs),
     /// Fill a new cluster from a backup of an old one
     Restore(restore::ClusterArgs),
     /// Compare a standby or a restore with its original, which may be Kafka; exits with 0 only if they are equal
@@ -173,6 +176,7 @@ pub(crate) async fn run(command: ClusterCommand, common: &Common) -> Outcome {
         ClusterCommand::Config(command) => configure(command, common).await,
         ClusterCommand::Upgrade(args) => upgrade::run(args, common).await,
         ClusterCommand::Clock(command) => clock::run(command, common).await,
+        ClusterCommand::StopWaiting(args) => stop_waiting::run(&args, common).await,
         ClusterCommand::Compare(args) => compare::run(&args, common).await,
         ClusterCommand::Restore(args) => restore::cluster(&args, common).await,
     }

@@ -165,6 +165,20 @@ fn older_copy_in_place_of_the_data_directory_is_brought_up_to_date() {
 }
 
 #[test]
+fn restart_does_not_take_an_empty_mount_point_for_a_new_disk() {
+    let mut site = Site::of(1);
+    let away = site.folder.path().join("away");
+    fs::rename(site.data(0), &away).expect("renamed");
+    fs::create_dir(site.data(0)).expect("created");
+    site.until_page_has(0, "/readyz", "put it back, and the broker goes on by itself");
+    site.brokers.drain(..).for_each(Daemon::kill);
+    site.setups[0].start_fails().fails(1, &["was moved or unmounted while its broker ran: put it back"]);
+    fs::rename(away, site.data(0)).expect("only an empty folder can be replaced");
+    site.start();
+    site.assert_whole();
+}
+
+#[test]
 fn empty_mount_point_stays_empty_and_the_broker_goes_on_when_its_directory_is_back() {
     let mut site = Site::of(1);
     let away = site.folder.path().join("away");

@@ -1079,6 +1079,7 @@ impl Admin for Service {
         list_partitions: ListPartitionsRequest -> ListPartitionsResponse,
         read_history: ReadHistoryRequest -> ReadHistoryResponse,
         list_moves: ListMovesRequest -> ListMovesResponse,
+        stop_waiting: StopWaitingRequest -> StopWaitingResponse,
         transfer_leader: TransferLeaderRequest -> TransferLeaderResponse,
     }
 }

@@ -2,10 +2,21 @@
 
 use flowstone_protocol::{RaftIndex, ReplicaId, Term};
 
+use crate::raft_adapter::{ELECTION_TICKS, HEARTBEAT_TICKS, ROUND_TRIP_TICKS_MAX};
 use crate::request::SoftState;
 
 /// Term and index of the last entry of a log. Ordered as Raft orders the logs of candidates.
 pub(crate) type LogEnd = (Term, RaftIndex);
+
+/// Ticks between a suspect replica's questions for the terms of the other voters.
+const ASK_EVERY_TICKS: u64 = 2;
+/// Unanswered heartbeats after which their sender must have found a majority without this replica.
+const UNANSWERED_HEARTBEATS: u64 = 14;
+/// Heartbeats that arrive closer together than this have waited on their way, and count as one.
+const HEARTBEATS_APART_TICKS: u64 = HEARTBEAT_TICKS - 1;
+
+// The first check of the quorum may be late, and may count an answer of this replica's previous run.
+const _: () = assert!((UNANSWERED_HEARTBEATS - 1) * HEARTBEAT_TICKS > ROUND_TRIP_TICKS_MAX + 2 * ELECTION_TICKS as u64);
 
 /// Facts that a replica compares with the messages of other replicas.
 #[derive(Debug, Default)]
@@ -18,10 +29,24 @@ pub(crate) struct RollbackGuard {
     /// Whether the replica has led since it was opened, or has been found to match a leader's log into that leader's
     /// term. It then has every committed entry that it has ever acknowledged.
     is_confirmed: bool,
-    is_directory_outdated: bool,
     has_asked_for_entries: bool,
-    /// Log ends of the other voters, from their requests for votes. Collected only while the replica is suspect.
+    /// Present while the replica is suspect.
+    inquiry: Option<Box<Inquiry>>,
+}
+
+/// What a suspect replica has learned from the other voters since it was opened.
+#[derive(Debug, Default)]
+pub(crate) struct Inquiry {
+    /// Voters that it does not wait for.
+    pub(crate) excused: Vec<ReplicaId>,
+    /// Voters whose terms were not above its own when they answered.
+    answered: Vec<ReplicaId>,
+    /// Log ends of the other voters, from their requests for votes.
     log_ends: Vec<(ReplicaId, LogEnd)>,
+    /// Tick from which it may ask again.
+    asks_at: u64,
+    /// The newest term of a heartbeat that it has not answered, their number, and the tick of the last one.
+    unanswered: (Term, u64, u64),
 }
 
 impl RollbackGuard {
@@ -47,22 +72,22 @@ impl RollbackGuard {
         let is_second = self.leader.is_some_and(|known| known.0 == term && known.1 != leader);
         if self.leader.is_none_or(|known| known.0 <= term) {
             self.leader = Some((term, leader));
-            // The logs grow while there is a leader.
-            self.log_ends.clear();
         }
         is_second
     }
 
     /// Records that this replica, `own`, has won the election of `term`.
     pub(crate) fn elected(&mut self, term: Term, own: ReplicaId) {
-        (self.leader, self.is_confirmed) = (Some((term, own)), true);
+        (self.leader, self.is_confirmed, self.inquiry) = (Some((term, own)), true, None);
     }
 
     /// Records that the leader of `term` counts entries of this replica. `reaches_term` says whether one of these
     /// entries is of that term.
     pub(crate) fn acknowledged(&mut self, term: Term, reaches_term: bool) {
         self.acknowledged_term = self.acknowledged_term.max(term);
-        self.is_confirmed |= reaches_term;
+        if reaches_term {
+            (self.is_confirmed, self.inquiry) = (true, None);
+        }
     }
 
     pub(crate) fn may_have_acknowledged_in(&self, term: Term) -> bool {
@@ -73,18 +98,67 @@ impl RollbackGuard {
         self.is_confirmed
     }
 
-    pub(crate) fn set_directory_outdated(&mut self, is_outdated: bool) {
-        self.is_directory_outdated = is_outdated;
+    pub(crate) fn set_directory_in_doubt(&mut self, is_in_doubt: bool) {
+        if is_in_doubt && !self.is_confirmed {
+            self.inquiry.get_or_insert_default();
+        } else {
+            self.inquiry = None;
+        }
     }
 
     /// Returns whether the replica may have forgotten entries or votes.
     pub(crate) fn is_suspect(&self) -> bool {
-        self.is_directory_outdated && !self.is_confirmed
+        self.inquiry.is_some()
+    }
+
+    pub(crate) fn inquiry(&self) -> Option<&Inquiry> {
+        self.inquiry.as_deref()
+    }
+
+    pub(crate) fn inquiry_mut(&mut self) -> Option<&mut Inquiry> {
+        self.inquiry.as_deref_mut()
     }
 
     /// Returns true at most once, and only if the log of a previous run has not been compared with a leader's yet.
     pub(crate) fn take_request_for_entries(&mut self) -> bool {
         self.recalled.is_some() && !self.is_confirmed && !std::mem::replace(&mut self.has_asked_for_entries, true)
+    }
+}
+
+impl Inquiry {
+    /// Records that the term of `voter` is not above this replica's.
+    pub(crate) fn note_answer(&mut self, voter: ReplicaId) {
+        if !self.has_answered(voter) {
+            self.answered.push(voter);
+        }
+    }
+
+    pub(crate) fn has_answered(&self, voter: ReplicaId) -> bool {
+        self.answered.contains(&voter)
+    }
+
+    /// Returns whether the replica may ask for terms at the tick `now`, and if so, starts the pause.
+    pub(crate) fn take_turn_to_ask(&mut self, now: u64) -> bool {
+        let is_due = self.asks_at <= now;
+        if is_due {
+            self.asks_at = now + ASK_EVERY_TICKS;
+        }
+        is_due
+    }
+
+    /// Records a heartbeat that the replica does not answer.
+    pub(crate) fn note_unanswered(&mut self, term: Term, now: u64) {
+        let (known, count, at) = self.unanswered;
+        if term > known {
+            self.unanswered = (term, 1, now);
+        } else if term == known && now >= at + HEARTBEATS_APART_TICKS {
+            self.unanswered = (term, count + 1, now);
+        }
+    }
+
+    /// Returns whether the leader of `term` has outlasted a check of its quorum without this replica.
+    pub(crate) fn leads_unaided(&self, term: Term) -> bool {
+        self.unanswered.0 <= term && self.unanswered.1 >= UNANSWERED_HEARTBEATS
     }
 
     /// Records where the log of `voter` ends.
@@ -93,8 +167,7 @@ impl RollbackGuard {
         self.log_ends.push((voter, end));
     }
 
-    /// Returns whether the logs of all `voters` are known, and none of them is ahead of `end`.
-    pub(crate) fn is_longest(&self, end: LogEnd, mut voters: impl Iterator<Item = ReplicaId>) -> bool {
-        voters.all(|voter| self.log_ends.iter().any(|&(other, theirs)| other == voter && theirs <= end))
+    pub(crate) fn log_end_of(&self, voter: ReplicaId) -> Option<LogEnd> {
+        self.log_ends.iter().find(|(other, _)| *other == voter).map(|(_, end)| *end)
     }
 }

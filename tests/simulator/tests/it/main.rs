@@ -10,6 +10,7 @@
 //! - `moves`: the same with a zone that fails during a move.
 //! - `erasures`: the same with erased keys.
 //! - `undelete`: the same with a deleted topic that comes back.
+//! - `snapshots`: the same with a disk that is put back to an earlier state.
 //! - `slowness`: the same with one fault of all brokers.
 //! - `vanishing`: the same with files that are deleted under all brokers.
 //! - `clocks`: the same with clocks that are far off.
@@ -40,6 +41,7 @@ mod queues;
 mod scenarios;
 mod simulator;
 mod slowness;
+mod snapshots;
 mod undelete;
 mod vanishing;
 mod ways_out;

@@ -104,6 +104,9 @@ fn diverged_replicas_are_saved_and_deleted() {
     operator.cluster.broker(3).set_data_dir(&older);
     operator.start(2);
     operator.start(3);
+    let advice = operator.is_told(&format!("{HEALTH} --server {}", operator.addresses[&3]), "only if its data is gone");
+    assert!(advice.contains("flowstone cluster stop-waiting 1"), "{advice}");
+    assert_eq!(operator.json("cluster stop-waiting 1"), serde_json::json!([{ "broker": 3 }]));
     operator.sees(HEALTH, "broker 1 is down");
     operator.produce("t", "later");
     // Broker 3 may lead the same term as in its forgotten run, and the two logs would then pass for equal.

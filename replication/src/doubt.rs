@@ -1,0 +1,138 @@
+//! [`Doubt`]: whether this broker's data directory may have forgotten entries or votes, and whom its replicas need not
+//! wait for.
+
+use std::collections::{BTreeSet, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use flowstone_protocol::{BrokerId, ReplicaId};
+
+/// What a broker and its shards know about the age of their data directory. By default, nothing is in doubt.
+#[derive(Debug, Default)]
+pub struct Doubt {
+    is_unproven: AtomicBool,
+    is_outdated: AtomicBool,
+    details: Mutex<Details>,
+}
+
+#[derive(Debug, Default)]
+struct Details {
+    /// Brokers that were dead while this one last ran, as a witness says.
+    dead: BTreeSet<BrokerId>,
+    /// Brokers whose records an operator has given up.
+    given_up: BTreeSet<BrokerId>,
+    awaited: Vec<BrokerId>,
+    /// Replicas that the directory had been assigned when the broker started.
+    inherited: HashSet<ReplicaId>,
+}
+
+impl Doubt {
+    /// Returns whether the directory is unproven or outdated.
+    pub fn exists(&self) -> bool {
+        self.is_unproven.load(Ordering::SeqCst) || self.is_outdated()
+    }
+
+    /// Returns whether the directory is known to be an older copy.
+    pub fn is_outdated(&self) -> bool {
+        self.is_outdated.load(Ordering::SeqCst)
+    }
+
+    /// Records that nothing proves the directory to be in its latest state.
+    pub fn set_unproven(&self) {
+        self.is_unproven.store(true, Ordering::SeqCst);
+    }
+
+    /// Records that the directory is an older copy.
+    pub fn set_outdated(&self) {
+        self.is_outdated.store(true, Ordering::SeqCst);
+    }
+
+    /// Ends the doubt, since all replicas are confirmed. A directory stays outdated unless it `was_outdated` before
+    /// they were asked.
+    pub fn end(&self, was_outdated: bool) {
+        self.is_unproven.store(false, Ordering::SeqCst);
+        if was_outdated {
+            self.is_outdated.store(false, Ordering::SeqCst);
+        }
+        if !self.exists() {
+            *self.details() = Details::default();
+        }
+    }
+
+    /// Records that the brokers `dead` cannot share anything that an unproven directory has forgotten.
+    pub fn note_dead(&self, dead: impl IntoIterator<Item = BrokerId>) {
+        self.details().dead.extend(dead);
+    }
+
+    /// Lets the replicas go on without those of `broker`. Returns whether they might have waited for it.
+    pub fn give_up(&self, broker: BrokerId) -> bool {
+        let exists = self.exists();
+        if exists {
+            self.details().given_up.insert(broker);
+        }
+        exists
+    }
+
+    /// Returns the brokers without which partitions cannot elect a leader, although a majority runs.
+    pub fn awaited(&self) -> Vec<BrokerId> {
+        self.details().awaited.clone()
+    }
+
+    /// Sets the result of [`Self::awaited`].
+    pub fn set_awaited(&self, brokers: Vec<BrokerId>) {
+        self.details().awaited = brokers;
+    }
+
+    /// Records replicas that are older than this run of the broker. Those that a recovery creates later have forgotten
+    /// nothing.
+    pub fn inherit(&self, replicas: impl IntoIterator<Item = ReplicaId>) {
+        self.details().inherited.extend(replicas);
+    }
+
+    /// Returns whether `replica` has gone back with an outdated directory.
+    pub(crate) fn has_gone_back(&self, replica: ReplicaId) -> bool {
+        self.is_outdated() && self.details().inherited.contains(&replica)
+    }
+
+    /// Returns whether nobody waits for a voter on `broker`. That is `None` if the metadata no longer lists the voter.
+    pub(crate) fn excuses(&self, broker: Option<BrokerId>) -> bool {
+        let details = self.details();
+        let Some(broker) = broker else { return !details.given_up.is_empty() };
+        // An outdated directory may be from a time at which the dead ones still ran.
+        details.given_up.contains(&broker) || (details.dead.contains(&broker) && !self.is_outdated())
+    }
+
+    fn details(&self) -> MutexGuard<'_, Details> {
+        self.details.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn witness_excuses_only_for_an_unproven_directory_and_an_operator_for_any() {
+        let (doubt, broker) = (Doubt::default(), BrokerId::new(1));
+        doubt.set_unproven();
+        doubt.note_dead([broker]);
+        assert!(doubt.excuses(Some(broker)) && !doubt.excuses(Some(BrokerId::new(2))) && !doubt.excuses(None));
+        doubt.set_outdated();
+        assert!(!doubt.excuses(Some(broker)));
+        assert!(doubt.give_up(broker));
+        assert!(doubt.excuses(Some(broker)) && doubt.excuses(None));
+    }
+
+    #[test]
+    fn excuses_end_with_the_doubt() {
+        let (doubt, broker) = (Doubt::default(), BrokerId::new(1));
+        doubt.set_outdated();
+        doubt.give_up(broker);
+        doubt.end(false);
+        assert!(doubt.is_outdated());
+        doubt.end(true);
+        assert!(!doubt.give_up(broker));
+        doubt.set_outdated();
+        assert!(!doubt.excuses(Some(broker)));
+    }
+}
