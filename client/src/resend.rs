@@ -196,7 +196,7 @@ impl Admin {
     /// # Errors
     /// `INVALID_REQUEST` if the range has more than 10 million records or takes more than a minute to read, if more
     /// than 100 000 records or 64 MiB are selected, if the target is not clear, or if it would refuse the records,
-    /// or if all are dead letters without their record;
+    /// or if one is a dead letter without its record;
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `UNKNOWN_GROUP`, `TOPIC_READ_ONLY`, `INTERNAL_TOPIC`.
     pub async fn plan_resend(
         &self,
@@ -231,12 +231,12 @@ fn plan<'a>(admin: &'a Admin, resend: &'a Resend, selects: &'a mut Selects<'_>) 
             cluster.ask_for_topic(to).await?;
         }
         let (spans, mut warnings) = range::find(admin, resend, &source).await?;
-        let mut records = selection::read(cluster, &source.name, &spans, selects).await?;
+        let records = selection::read(cluster, &source.name, &spans, selects).await?;
         if records.is_empty() {
             return Ok(ResendPlan { to: resend.to.clone(), warnings, ..ResendPlan::default() });
         }
         let to = resend.to.clone().map_or_else(|| origin::common_topic(&records), Ok)?;
-        warnings.extend(bare_letters::leave_out(&mut records, &to)?);
+        warnings.extend(bare_letters::check(&records, &to)?);
         let target = cluster.ask_for_topic(&to).await?;
         let placed = Placed::new(&records, &source, &target, resend.placement)?;
         let described = Target::describe(admin, &to).await?;
@@ -293,8 +293,7 @@ fn send<'a>(admin: &'a Admin, ticket: &'a Fields, selects: &'a mut Selects<'_>) 
         let cluster = admin.cluster();
         let source = cluster.ask_for_topic(&ticket.topic).await.map_err(unsent)?;
         let target = cluster.ask_for_topic(&ticket.to).await.map_err(unsent)?;
-        let mut records = selection::read(cluster, &source.name, &ticket.spans, selects).await.map_err(unsent)?;
-        bare_letters::leave_out(&mut records, &ticket.to)?;
+        let records = selection::read(cluster, &source.name, &ticket.spans, selects).await.map_err(unsent)?;
         let placed = Placed::new(&records, &source, &target, ticket.chosen_placement()).map_err(|_| changed())?;
         if placed.digest(&source) != ticket.digest {
             return Err(changed());

@@ -173,9 +173,11 @@ async fn dead_letter_without_its_record_is_not_sent_back() {
 
     set(&world, &[(COPIES, "true")]).await;
     reject("copied").await;
-    let plan = admin.plan_resend(&Resend::of("dead"), |_| true).await.expect("planned");
-    assert!(plan.warnings.concat().contains("1 record left out"), "{plan:?}");
-    admin.resend(&plan.ticket.expect("a ticket"), |_| true).await.expect("sent");
+    let refused = admin.plan_resend(&Resend::of("dead"), |_| true).await.expect_err("one letter is bare");
+    assert!(refused.message().contains("select only those"), "{refused}");
+    let has_copy = |record: flowstone_client::RecordRef<'_>| record.value_bytes().is_some();
+    let plan = admin.plan_resend(&Resend::of("dead"), has_copy).await.expect("planned");
+    admin.resend(&plan.ticket.expect("a ticket"), has_copy).await.expect("sent");
     assert_eq!(world.values(&jobs, 0).await, ["bare", "copied", "copied"]);
 }
 

@@ -1,4 +1,4 @@
-//! Leaves out the dead letters that only say where their record is. A worker would get them as jobs without content.
+//! Refuses the dead letters that only say where their record is. A worker would get them as jobs without content.
 
 use super::{counted, invalid, origin};
 use crate::consumer::ConsumerRecord;
@@ -9,26 +9,25 @@ const PREFIX: &[u8] = b"__dlq.errors.";
 const CAUSE: &str = "the queue had `errors.deadletterqueue.copy.record.enable=false`, or the record was too large or \
                      already deleted; `flowstone queue retry` delivers the original record, if its topic still has it";
 
-/// Removes the bare letters that would return to their original topic, and returns a warning if `records` has bare
-/// letters. They may go to another topic `to`, as in a copy of the dead-letter topic.
+/// Returns a warning if `records` has bare letters. They may go to another topic `to` than their original one, as in a
+/// copy of the dead-letter topic.
 ///
 /// # Errors
-/// `INVALID_REQUEST` if no record is left.
-pub(super) fn leave_out(records: &mut Vec<ConsumerRecord>, to: &str) -> Result<Option<String>> {
-    let Some(first) = records.iter().find(|record| is_bare(record)) else { return Ok(None) };
+/// `INVALID_REQUEST` if one would return to its original topic.
+pub(super) fn check(records: &[ConsumerRecord], to: &str) -> Result<Option<String>> {
+    let bare: Vec<_> = records.iter().filter(|record| is_bare(record)).collect();
+    let Some(first) = bare.first() else { return Ok(None) };
     let what = format!(
         "the record's key, value and headers are missing in {}, first at offset {} of partition {}",
-        counted(records.iter().filter(|record| is_bare(record)).count(), "dead letter"),
+        counted(bare.len(), "dead letter"),
         first.offset,
         first.partition
     );
-    let before = records.len();
-    records.retain(|record| !is_bare(record) || origin::of(record).is_none_or(|(topic, _)| topic != to));
-    match before - records.len() {
-        _ if records.is_empty() => Err(invalid(format!("nothing is sent, because {what}: {CAUSE}"))),
-        0 => Ok(Some(format!("{what}: {CAUSE}"))),
-        left_out => Ok(Some(format!("{} left out, because {what}: {CAUSE}", counted(left_out, "record")))),
+    if !bare.iter().any(|record| origin::of(record).is_some_and(|(topic, _)| topic == to)) {
+        return Ok(Some(format!("{what}: {CAUSE}")));
     }
+    let others = if bare.len() < records.len() { "; to send the other records, select only those" } else { "" };
+    Err(invalid(format!("nothing is sent, because {what}: {CAUSE}{others}")))
 }
 
 fn is_bare(record: &ConsumerRecord) -> bool {
