@@ -1,5 +1,6 @@
 //! Words that the commands about the use of topics share.
 
+use crate::failure::{Failure, Outcome};
 use crate::output::stdio::say;
 use crate::values::{moment, principal};
 use flowstone_client::usage::Coverage;
@@ -27,4 +28,17 @@ pub(crate) fn warn_of_doubts(coverage: &Coverage) {
     if coverage.known_since_ms > coverage.from_ms {
         say(format_args!("note: the use of topics is known since {}", moment::rfc3339(coverage.known_since_ms)));
     }
+}
+
+/// Fails if the sums that were printed lack the share of a broker.
+pub(crate) fn check_has_all_brokers(coverage: &Coverage) -> Outcome {
+    let lacking: Vec<String> =
+        coverage.silent_brokers.iter().chain(&coverage.old_brokers).map(i32::to_string).collect();
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::failed(format!(
+        "the sums may be too low, because broker(s) {} did not give their figures; start, upgrade or decommission them",
+        lacking.join(", ")
+    )))
 }

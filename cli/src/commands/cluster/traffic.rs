@@ -4,7 +4,7 @@ use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
 use crate::output::stdio::say;
-use crate::output::usage::{chosen, warn_of_doubts};
+use crate::output::usage::{check_has_all_brokers, chosen, warn_of_doubts};
 use crate::output::{self, Shown, aligned, bytes, numbers, pairs, status};
 use crate::values::moment;
 use clap::Args;
@@ -49,7 +49,7 @@ pub(super) async fn run(args: &TrafficArgs, common: &Common) -> Outcome {
         let brokers = numbers(&traffic.rackless_brokers);
         say(format_args!("note: these brokers have no `node.rack`, so their bytes are of unknown rack: {brokers}"));
     }
-    Ok(())
+    check_has_all_brokers(&traffic.coverage)
 }
 
 impl Shown for RackTraffic {

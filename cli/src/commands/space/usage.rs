@@ -3,7 +3,7 @@
 use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::Outcome;
-use crate::output::usage::{user, warn_of_doubts};
+use crate::output::usage::{check_has_all_brokers, user, warn_of_doubts};
 use crate::output::{self, Shown, aligned, bytes};
 use crate::values::moment;
 use clap::Args;
@@ -52,5 +52,5 @@ pub(super) async fn run(args: UsageArgs, common: &Common) -> Outcome {
     let usage = connect(common).await?.admin().sum_space_usage(args.since).await?;
     output::print(common.output, &usage)?;
     warn_of_doubts(&usage.coverage);
-    Ok(())
+    check_has_all_brokers(&usage.coverage)
 }

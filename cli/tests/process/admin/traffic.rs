@@ -52,13 +52,14 @@ fn traffic_shows_causes_and_reasons_and_names_a_silent_broker() {
 
     cluster.signal(3, Signal::KILL);
     let asked = |flags| flowstone(&words(&format!("cluster traffic {flags} --server {}", cluster.broker(1).client)));
-    asked("--since 1h").fails(0, &["broker 3 does not answer"]);
+    asked("--since 1h").fails(1, &["broker 3 does not answer", "may be too low"]);
+    flowstone(&words(&format!("space usage --server {}", cluster.broker(1).client))).fails(1, &["may be too low"]);
     until("a measurement", || {
         let measured = asked("--for 1ms -o json");
-        if !measured.status.success() {
+        if !measured.stderr.contains("may be too low") {
             return Err(measured.stderr);
         }
-        let measured = measured.json();
+        let measured: Value = serde_json::from_slice(&measured.stdout).expect("the sums are printed");
         let has_no_reads = measured["topics"].as_array().expect("a list").iter().all(|it| it["readers"] != *readers);
         assert!(has_no_reads, "{measured}");
         if measured["coverage"]["silent_brokers"] == Value::from([3]) { Ok(()) } else { Err(measured.to_string()) }
