@@ -168,7 +168,15 @@ async fn only_in_archive(archive: &Archive) -> Result<Vec<pb::RecordsAtRisk>, Er
                 end_offset,
             })
         });
-        ranges.collect()
+        // The replicas of a deleted topic are closed, so they cannot tell what they have offloaded.
+        let deleted = table.deleted_topics().all().map(|deleted| &deleted.topic).filter(|topic| topic.had_local_limit);
+        let unknown = deleted.flat_map(|topic| topic.entries()).map(|(tp, _)| pb::RecordsAtRisk {
+            topic: tp.topic.to_string(),
+            partition: tp.partition.get(),
+            first_offset: -1,
+            end_offset: -1,
+        });
+        ranges.chain(unknown).collect()
     }))
 }
 

@@ -322,6 +322,14 @@ async fn new_archive_is_started_only_with_a_confirmation_and_gets_what_the_disks
     let planned = admin(&world).await.plan_start_afresh().await.expect("planned");
     let lost: Vec<_> = planned.only_in_old.iter().map(|it| (&*it.topic, it.first_offset, it.end_offset)).collect();
     assert_eq!(lost, [("clicks", 0, 1)]);
+    configure(&world, &[("undelete.window", "1d")]).await;
+    let topics = client(&world).await;
+    let id = topics.topic_id("clicks").await.expect("it exists");
+    topics.admin().delete_topic("clicks").await.expect("deleted");
+    let planned = admin(&world).await.plan_start_afresh().await.expect("planned");
+    assert_eq!(Vec::from_iter(planned.only_in_old.iter().map(|it| &it.topic)), [&id], "it can still come back");
+    topics.admin().undelete_topic(flowstone_client::admin::UndeleteTopic::new("clicks")).await.expect("undeleted");
+    configure(&world, &[("undelete.window", "0")]).await;
     assert_eq!(
         admin(&world).await.start_afresh(false).await.expect_err("unconfirmed").code(),
         flowstone_client::ErrorCode::InvalidRequest

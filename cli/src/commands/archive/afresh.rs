@@ -18,7 +18,10 @@ pub(super) async fn run(client: &Client, dry_run: bool, yes: bool, common: &Comm
         say(format_args!("warning: only the old archive has {}", describe(records)));
     }
     match planned.only_in_old.is_empty() {
-        true => say(format_args!("the brokers' disks or {} have all records of the present topics", planned.url)),
+        true => say(format_args!(
+            "the brokers' disks or {} have all records of the topics, also of those that can be undeleted",
+            planned.url
+        )),
         false => say(format_args!(
             "those records cannot be read, and no backup is complete, until you copy their objects to {}; or give up \
              what `flowstone archive status` names afterwards, with `flowstone topic trim`",
