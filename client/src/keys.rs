@@ -113,7 +113,8 @@ impl Keys {
         self
     }
 
-    /// Lets a key without a record count as absent, even if its partition has lost records. Histories stay incomplete.
+    /// Lets a key without a record count as absent, and returns values that [may be stale](Newest::may_be_stale), even
+    /// if the partition has lost records. Histories stay incomplete.
     #[must_use]
     pub fn ignore_losses(mut self) -> Self {
         self.target.ignores_losses = true;

@@ -150,8 +150,10 @@ async fn run(
     let (records, version, next, complete_from, losses) = match work {
         Work::Get { is_current, ignores_losses } => {
             let newest = indexed.index.newest(key, is_current).await?;
-            if !ignores_losses && newest.version.last.is_none() {
-                newest.losses.check_absent()?;
+            match newest.version.last {
+                _ if ignores_losses => {}
+                None => newest.losses.check_absent()?,
+                Some(_) => newest.losses.check_newest()?,
             }
             if looks_elsewhere && newest.version.last.is_none() {
                 Box::pin(check_absent(keys, partition.tp, key)).await?;

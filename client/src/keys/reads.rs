@@ -41,6 +41,7 @@ impl Newest {
     }
 
     /// Returns whether the partition may have lost a newer record of the key, and no operator has acknowledged that.
+    /// Such a read fails with `RECORDS_LOST` unless the handle [ignores losses](super::Keys::ignore_losses).
     pub fn may_be_stale(&self) -> bool {
         self.0.loss.may_be_stale
     }

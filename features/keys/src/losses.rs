@@ -42,10 +42,22 @@ impl KeyLosses {
     /// # Errors
     /// `RECORDS_LOST` if its value may be lost.
     pub fn check_absent(&self) -> Result<(), Error> {
+        self.check_known("this key exists")
+    }
+
+    /// Checks that the value which the log has of a key is known to be its newest.
+    ///
+    /// # Errors
+    /// `RECORDS_LOST` if a newer record may be lost.
+    pub fn check_newest(&self) -> Result<(), Error> {
+        self.check_known("this key's value is its newest")
+    }
+
+    fn check_known(&self, claim: &str) -> Result<(), Error> {
         let Some(range) = self.hiding else { return Ok(()) };
         let message = format!(
-            "it is unknown whether this key exists, because its partition has lost {range}; write the lost records \
-             again if you have them, and then run `flowstone topic acknowledge-loss`"
+            "it is unknown whether {claim}, because its partition has lost {range}; write the lost records again if you \
+             have them, and then run `flowstone topic acknowledge-loss`"
         );
         Err(Error::new(ErrorCode::RecordsLost, message))
     }

@@ -276,7 +276,8 @@ async fn lost_range_makes_keys_unknown_until_acknowledged_and_outlives_restarts_
     assert_refused(keys.get("lost").await, ErrorCode::RecordsLost, &["offset 1", "acknowledge-loss"]);
     assert_refused(keys.append("lost", empty.version(), event()).await, ErrorCode::RecordsLost, &[]);
     assert_refused(keys.update("eve", |_| Ok(event())).await, ErrorCode::RecordsLost, &[]);
-    assert!(keys.get("ada").await.expect("read").may_be_stale());
+    assert_refused(keys.get("ada").await, ErrorCode::RecordsLost, &["is its newest"]);
+    assert!(client.keys("new").ignore_losses().get("ada").await.expect("read").may_be_stale());
     assert!(!keys.get("eve").await.expect("read").may_be_stale());
     assert!(keys.history_from("eve", 2).await.expect("read").is_complete());
     let version = keys.append("bob", Condition::Any, event()).await.expect("stored without a condition");

@@ -34,7 +34,7 @@ Examples:
 /// Print the value of a key's newest record
 ///
 /// The exit code is 3 if the key has no record, or if it is deleted. It is 1 if
-/// the key may be among records that its partition has lost.
+/// a newer record of the key may be among those that its partition has lost.
 #[derive(Args, Debug)]
 #[command(after_help = GET_EXAMPLES)]
 pub(crate) struct GetArgs {
@@ -44,6 +44,10 @@ pub(crate) struct GetArgs {
     /// What to print of the record, as in `consume`: %o offset, %v value, %T timestamp in ms, and others
     #[arg(short, long, value_name = "TEMPLATE")]
     format: Option<Template>,
+
+    /// Answer from the records that are left, even if a newer one may be lost
+    #[arg(long)]
+    ignore_losses: bool,
 
     #[command(flatten)]
     decode: DecodeArgs,
@@ -100,6 +104,7 @@ pub(super) async fn get(args: GetArgs, common: &Common) -> Outcome {
     let (form, key) = (Form::choose("key get", args.format, common.output)?, args.target.key()?);
     let client = connect(common).await?;
     let (keys, mut printer) = (client.keys(&args.target.topic), Printer::new(form, &args.decode, common, &client)?);
+    let keys = if args.ignore_losses { keys.ignore_losses() } else { keys };
     let (newest, ()) = tokio::join!(keys.get(&key), look_for_misplaced(&keys));
     let newest = newest?;
     if newest.may_be_stale() {

@@ -43,9 +43,13 @@ async fn lost_key_is_not_absent_in_a_restored_topic_and_its_mirror_until_acknowl
         let described = once(&api, topic, |it| it["partitions"][0]["high_watermark"] == 2).await;
         assert_eq!(described["partitions"][0]["lost"][0]["cause"], cause);
         api.get(&format!("{topic}/keys/bob")).await.fails(409, "RECORDS_LOST");
-        assert_eq!(api.get(&format!("{topic}/keys/ada")).await.header("flowstone-may-be-stale"), Some("true"));
+        api.get(&format!("{topic}/keys/ada")).await.fails(409, "RECORDS_LOST");
+        let stale = api.get(&format!("{topic}/keys/ada?ignore_losses=true")).await;
+        assert_eq!(stale.header("flowstone-may-be-stale"), Some("true"));
     }
     drop(copier);
+    cluster.run(&["key", "get", "t", "ada"]).fails(1, &["is its newest"]);
+    cluster.run(&["key", "get", "t", "ada", "--ignore-losses"]).fails(0, &["may be lost"]);
     let create = async || api.header("if-none-match", "*").send("PUT", "topics/t/keys/bob", "new").await;
     let planned = api.post("topics/t/acknowledge-loss?dry_run=true", json!({})).await.ok();
     assert_eq!(planned["lost"][0]["text"], "offset 1");

@@ -24,7 +24,8 @@ def keys(ledger: Ledger, site: Site) -> None:
         absent = site.api.call("GET", f"topics/{name}/keys/nobody", also=[404, 409])
         expect_equal(absent.status, 409 if topic.lost else 404, f"the status of a read of an unused key of {name}")
         for key, place in ledger.newest(name).items():
-            found = site.api.call("GET", f"topics/{name}/keys/{key}", also=[404]).body
+            query = "?ignore_losses=true" if topic.lost else ""
+            found = site.api.call("GET", f"topics/{name}/keys/{key}{query}", also=[404]).body
             value = ledger.records[place].value
             booked = (place.offset, value.decode()) if value else (None, None)
             expect_equal((found.get("offset"), found.get("value")), booked, f"the newest record of {key} in {name}")

@@ -27,7 +27,7 @@ pub(super) fn routes() -> Vec<Route> {
     const KEY: &str = "topics/{topic}/keys/{key}";
     const HISTORY: &str = "topics/{topic}/keys/{key}/history";
     vec![
-        Route::new(Method::GET, KEY, key!["decode", "cut"], read::newest),
+        Route::new(Method::GET, KEY, key!["decode", "cut", "ignore_losses"], read::newest),
         Route::new(Method::POST, KEY, key![], write::append),
         Route::new(Method::PUT, KEY, key![], write::put),
         Route::new(Method::DELETE, KEY, key!["dry_run"], write::delete),

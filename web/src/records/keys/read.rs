@@ -30,7 +30,10 @@ use crate::route::Answer;
 const STALE_HEADER: HeaderName = HeaderName::from_static("flowstone-may-be-stale");
 
 pub(super) async fn newest(call: Call) -> Answer {
-    let (shown, target) = (shown(&call.query)?, Target::open(&call, &[Operation::Read])?);
+    let (shown, mut target) = (shown(&call.query)?, Target::open(&call, &[Operation::Read])?);
+    if call.query.flag("ignore_losses")? {
+        target.keys = target.keys.ignore_losses();
+    }
     let slot = take_slot(&call)?;
     let newest = read(target.keys.get(&target.key)).await?;
     let Some(record) = newest.record() else { return Err(unknown_key(&target, newest.version())) };
