@@ -13,6 +13,7 @@ use super::super::queues::Queue;
 use super::super::records::{show_kept, show_missed_erasure, show_topic};
 use super::super::table::{DeletedTopic, MetadataTable, Topic};
 use super::config::check_stays_archived;
+use super::denials::check_keeps_denials;
 use super::queues::dead_letters;
 use super::{Decided, MetadataReply, mirrors, space_limits, topics, unknown_topic_id};
 
@@ -63,6 +64,7 @@ pub fn check_may_return(
         return Err(Error::new(ErrorCode::TopicAlreadyExists, text).with_topic(name));
     }
     topics::check_new_name(table, name)?;
+    check_keeps_denials(table, &topic.name, name)?;
     if deleted.missed_erasure_at.is_some() && !without_erasures {
         let text = format!(
             "keys were erased from `{}` after this topic was deleted, and it may still have their records; an \
