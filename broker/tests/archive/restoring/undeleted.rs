@@ -3,6 +3,7 @@
 use flowstone_client::admin::UndeleteTopic;
 use flowstone_client::archive::{RestoreCluster, RestoreTopic};
 use flowstone_client::copies::PlaceKind;
+use flowstone_client::security::{Acl, Operation, Resource};
 use flowstone_client::{Client, ErrorCode, Record};
 
 use super::{assert_refused, restore, send, values};
@@ -106,5 +107,46 @@ async fn erasure_in_a_restored_copy_marks_its_origin_and_spares_records_from_aft
         let request = RestoreTopic::new("people").new_name(name).backup(number);
         client.archive().restore_topic(request).await.expect("restored");
         assert_eq!(values(&client, name).await, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn topic_returns_under_another_name_only_with_its_denials() {
+    let archive = TestArchive::new();
+    let (world, client) = keeping(&archive).await;
+    create(&world, "salaries", 1, &[]).await.expect("created");
+    let deny = async |user: &str, topic: &str| {
+        client.security().add_acls([Acl::deny(user, Operation::Read, Resource::topic(topic))]).await.expect("added");
+    };
+    deny("ann", "salaries").await;
+    deny("bob", "old").await;
+    client.admin().delete_topic("salaries").await.expect("deleted");
+    let undelete = async || client.admin().undelete_topic(UndeleteTopic::new("salaries").new_name("old")).await;
+    assert_refused(undelete().await, ErrorCode::InvalidRequest, &["deny access to topic `salaries`"]);
+    deny("ann", "old").await;
+    undelete().await.expect("undeleted");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_is_refused_if_it_would_bring_back_a_key_that_was_erased_elsewhere() {
+    let archive = TestArchive::new();
+    let ((world, client), (new, other)) = tokio::join!(keeping(&archive), keeping(&archive));
+    for name in ["deleted", "moved"] {
+        create(&world, name, 1, &INDEXED).await.expect("created");
+        put(&world, name, "ada", "secret").await;
+    }
+    let number = backup(&world).await.number;
+    restore(&new, RestoreCluster::new(cluster_id(&world)).backup(number)).await.expect("restored");
+    other.keys("moved").erase("ada").await.expect("erased");
+    client.admin().delete_topic("deleted").await.expect("deleted");
+    create(&world, "deleted", 1, &INDEXED).await.expect("created");
+    put(&world, "deleted", "ada", "secret").await;
+    client.keys("deleted").erase("ada").await.expect("erased");
+
+    for (name, why) in [("deleted", "after its deletion"), ("moved", "if it was a drill")] {
+        let request = RestoreTopic::new(name).new_name(format!("{name}-copy")).backup(number);
+        let refused = client.archive().restore_topic(request.clone()).await;
+        assert_refused(refused, ErrorCode::InvalidRequest, &[why, "`--skip-lost`"]);
+        client.archive().restore_topic(request.skip_lost(true)).await.expect("restored");
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_coordination::metadata::table::Topic;
 use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_inventory::some_of;
 use flowstone_levels::gates;
@@ -65,21 +66,37 @@ impl Restorer {
         let is_deleted = table.cluster_id() == Some(from) && topic.is_some_and(|id| table.topic(id).is_none());
         let deleted = topic.and_then(|id| table.deleted_topics().get(id));
         let has_missed = deleted.is_some_and(|deleted| deleted.missed_erasure_at.is_some());
+        // An erasure in a topic that was restored from the deleted one is in the archive's list of that one too.
+        let was_restored = deleted.is_some_and(|deleted| {
+            let is_restored = |living: &Topic| living.origins.iter().any(|origin| origin.topic == deleted.topic.id);
+            match table.topic_named(&deleted.topic.name) {
+                Some(namesake) => is_restored(namesake),
+                None => table.topics().any(|living| is_restored(living)),
+            }
+        });
+        if has_missed && !was_restored && !skip_lost {
+            let text = "keys were erased under this topic's name after its deletion, so erased records could come back; \
+                        `--skip-lost` accepts that, and you must then erase these keys again";
+            return Err(Error::new(ErrorCode::InvalidRequest, text));
+        }
         if has_missed || (is_deleted && !Folder::Erasures(from).list(&*self.store, None).await?.is_empty()) {
             let text = "this cluster has erased keys, and erasures do not reach a deleted topic; repeat in the restored \
                         topic those that came after its deletion";
             source.omissions.warnings.push(text.to_owned());
         }
-        // Another restored cluster may be a drill, so its erasures are only named. Its files need not be readable.
+        // Another restored cluster may be a drill, so its erasures are not applied. Its files need not be readable.
         for cluster in others {
             let mut later = Later::default();
             drop(self.read_later(cluster, (&source.loaded, topic), &mut later).await);
-            source.omissions.warnings.extend(names(&source.loaded, later.keys.keys()).map(|names| {
-                format!(
-                    "cluster {cluster} has restored {names} too, and the keys that it has erased since are back; unless \
-                     it was a drill, restore from that cluster, or erase them again"
-                )
-            }));
+            let Some(names) = names(&source.loaded, later.keys.keys()) else { continue };
+            let restored = format!("cluster {cluster} has restored {names} too, and the keys that it has erased since");
+            if !skip_lost {
+                let text = format!(
+                    "{restored} would come back; restore from that cluster, or if it was a drill, add `--skip-lost`"
+                );
+                return Err(Error::new(ErrorCode::InvalidRequest, text));
+            }
+            source.omissions.warnings.push(format!("{restored} are back; unless it was a drill, erase them again"));
         }
         Ok(())
     }
