@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::{
     BatchHeader, ControlType, Error, ErrorCode, Marker, Offset, ProducerId, Term, Timestamp, TransactionNumber,
     WritersState,
@@ -136,6 +137,13 @@ impl PartitionMachine {
         }
     }
 
+    /// Notes what the partition has lost. Call it before the replica is opened.
+    pub fn begin_with_losses(&mut self, lost: LostRanges) {
+        if let Self::Records(producers) = self {
+            producers.begin_with_losses(lost);
+        }
+    }
+
     /// Notes how often the partition's topic has come back from its deletion. Call it before the replica is opened.
     pub fn begin_returned(&mut self, returns: u32) {
         if let Self::Records(producers) = self {
@@ -235,8 +243,15 @@ impl Machine for PartitionMachine {
 
     fn records_end(&self, log_start: Offset) -> Offset {
         match self {
-            Self::Records(producers) => producers.records_end(log_start),
+            Self::Records(producers) => producers.before_holes(producers.records_end(log_start)),
             _ => log_start,
+        }
+    }
+
+    fn continues_at(&self, end: Offset) -> Offset {
+        match self {
+            Self::Records(producers) => producers.continues_at(end),
+            _ => end,
         }
     }
 

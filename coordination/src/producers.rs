@@ -37,6 +37,7 @@
 mod checkpoint;
 mod counts;
 mod forgotten;
+mod holes;
 mod producer;
 mod queues;
 mod restored;
@@ -53,6 +54,7 @@ use bytes::Bytes;
 use flowstone_deliveries::QueueStates;
 use flowstone_protocol::control::decode_marker;
 use flowstone_protocol::internal::ProducersExpired;
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::{
     BatchHeader, ControlType, Error, ErrorCode, Marker, Offset, ProducerId, RaftIndex, Sequence, Timestamp,
     TransactionNumber, WritersState,
@@ -65,6 +67,7 @@ use prost::Message;
 
 pub use counts::TransactionCounts;
 use forgotten::{Forgotten, RemovedProducer};
+pub use holes::SKIPPED_OFFSETS_MAX;
 pub use producer::ActiveProducer;
 use producer::{BATCHES_MAX, Batch, Producer, ProducerChange, ahead_of};
 pub use queues::{QueueCommand, QueueReply};
@@ -99,6 +102,8 @@ pub struct Producers {
     began_frozen: bool,
     /// How often the topic had come back from its deletion when this replica was opened.
     returns: u32,
+    /// What the partition had lost when this replica was opened.
+    lost: LostRanges,
     queues: QueueStates,
     /// Published after each change of the committed transactions.
     counts: Arc<TransactionCounts>,
@@ -232,6 +237,7 @@ impl Producers {
             began_as_mirror: false,
             began_frozen: false,
             returns: 0,
+            lost: LostRanges::default(),
             queues: QueueStates::default(),
             counts: Arc::default(),
         }
@@ -652,8 +658,9 @@ impl Producers {
     pub fn restore(&mut self, checkpoint: &[u8]) -> Result<(), Error> {
         let (committed, queues) = checkpoint::decode(checkpoint)?;
         let Self { began_as_mirror, began_frozen, returns, expiration_ms, .. } = *self;
-        let counts = self.counts();
+        let (counts, lost) = (self.counts(), self.lost.clone());
         *self = Self { committed, began_as_mirror, began_frozen, returns, expiration_ms, counts, ..Self::default() };
+        self.lost = lost;
         self.counts.publish(&self.committed.transactions);
         self.queues.restore(&queues);
         Ok(())

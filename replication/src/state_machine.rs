@@ -83,6 +83,12 @@ pub trait Machine: Debug + Send + 'static {
         log_start
     }
 
+    /// Returns the offset of the next record of a log that ends at `end`. It is higher if the offsets in between
+    /// belong to lost records.
+    fn continues_at(&self, end: Offset) -> Offset {
+        end
+    }
+
     /// Returns the offset below which the queue of `hold` has finished all records, by committed entries. Returns `None`
     /// if the queue has stored no state since it got the hold's start.
     fn lowest_unfinished(&self, hold: &QueueHold) -> Option<Offset> {

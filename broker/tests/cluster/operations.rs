@@ -175,6 +175,10 @@ async fn partition_without_majority_recovers_from_survivor() {
     world.start(gone).await;
     world.healthy().await;
     assert_eq!(world.values(&topic, 0).await, ["kept", "after"]);
+    // The replica that was given up might have had more than the survivor.
+    let set_aside = |id: i32| std::fs::read_dir(world.places[&id].dir.join("set-aside")).into_iter().flatten().count();
+    until("the old files are set aside", async || if set_aside(gone) == 1 { Ok(()) } else { Err(String::new()) }).await;
+    assert_eq!(set_aside(survivor), 0);
 }
 
 /// Starts three brokers with a session timeout so long that the controller does not notice the death of a broker, even

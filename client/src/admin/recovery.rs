@@ -1,6 +1,6 @@
 //! Forced recovery of partitions that have lost their majority or their only replica.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ const BEST_SURVIVOR: i32 = -2;
 /// Stands in a request for the surviving broker if the partition starts empty.
 const EMPTY_LOG: i32 = -3;
 const METADATA_TOPIC: &str = "__cluster_metadata";
+const GROUPS_TOPIC: &str = "__consumer_offsets";
 /// Pause before a broker is asked again about work that is still under way.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 /// Maximum number of partitions that are planned or recovered at once.
@@ -68,14 +69,16 @@ impl Admin {
     /// records may be lost**: any record missing from that replica is gone. Of a damaged replica, all that can be read
     /// is kept. If the partition's newest backup is ahead of that replica, the backup is used instead.
     ///
+    /// New records get offsets behind all that groups, queues and backups know of the partition.
+    ///
     /// Returns once the partition takes writes. Reading a large damaged replica can take longer than the request timeout.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if the partition has a majority, or the broker `from`
-    /// has no usable replica; `QUARANTINED` if the recovery has begun, but the partition takes no writes.
+    /// has no usable replica, or groups or the archive cannot be asked for their offsets; `QUARANTINED` if the recovery
+    /// has begun, but the partition takes no writes.
     pub async fn recover_partition(&self, topic: &str, partition: i32, from: i32) -> Result<RecoveredPartition> {
-        let planned = self.plan_recovery(topic, partition, from).await?;
-        self.recover_once(request(topic, partition, from), planned).await
+        self.recover_partition_at(topic, partition, Some(from), None).await
     }
 
     /// Returns the state that [`recover_partition`](Self::recover_partition) would restore.
@@ -83,11 +86,40 @@ impl Admin {
     /// # Errors
     /// As [`recover_partition`](Self::recover_partition).
     pub async fn plan_recovery(&self, topic: &str, partition: i32, from: i32) -> Result<RecoveredPartition> {
-        // With a negative id, the cluster would use a backup or choose a broker.
-        if from < 0 {
-            return Err(Error::new(ErrorCode::InvalidRequest, format!("{from} is not the id of a broker")));
-        }
-        self.ask_until_done(request(topic, partition, from)).await
+        self.plan_recovery_at(topic, partition, Some(from), None).await
+    }
+
+    /// Like [`recover_partition`](Self::recover_partition), or without `from` like
+    /// [`recover_partition_from_backup`](Self::recover_partition_from_backup). New records get at least the offset
+    /// `min_offset`. If that is given, the recovery goes on even if groups or the archive cannot be asked.
+    ///
+    /// # Errors
+    /// As [`recover_partition`](Self::recover_partition).
+    pub async fn recover_partition_at(
+        &self,
+        topic: &str,
+        partition: i32,
+        from: Option<i32>,
+        min_offset: Option<i64>,
+    ) -> Result<RecoveredPartition> {
+        let request = pb::RecoverPartitionRequest { min_offset, ..request(topic, partition, survivor(from)?) };
+        let planned = self.ask_until_done(request.clone()).await?;
+        self.recover_once(request, planned).await
+    }
+
+    /// Returns the state that [`recover_partition_at`](Self::recover_partition_at) would restore.
+    ///
+    /// # Errors
+    /// As [`recover_partition`](Self::recover_partition).
+    pub async fn plan_recovery_at(
+        &self,
+        topic: &str,
+        partition: i32,
+        from: Option<i32>,
+        min_offset: Option<i64>,
+    ) -> Result<RecoveredPartition> {
+        let request = pb::RecoverPartitionRequest { min_offset, ..request(topic, partition, survivor(from)?) };
+        self.ask_until_done(request).await
     }
 
     /// Restores a partition that has permanently lost all its replicas, using its newest backup. **Records after that
@@ -96,8 +128,7 @@ impl Admin {
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if the partition has a majority, or no backup has it.
     pub async fn recover_partition_from_backup(&self, topic: &str, partition: i32) -> Result<RecoveredPartition> {
-        let planned = self.plan_recovery_from_backup(topic, partition).await?;
-        self.recover_once(request(topic, partition, NO_SURVIVOR), planned).await
+        self.recover_partition_at(topic, partition, None, None).await
     }
 
     /// Returns the state that [`recover_partition_from_backup`](Self::recover_partition_from_backup) would restore.
@@ -105,7 +136,7 @@ impl Admin {
     /// # Errors
     /// As [`recover_partition_from_backup`](Self::recover_partition_from_backup).
     pub async fn plan_recovery_from_backup(&self, topic: &str, partition: i32) -> Result<RecoveredPartition> {
-        self.ask_until_done(request(topic, partition, NO_SURVIVOR)).await
+        self.plan_recovery_at(topic, partition, None, None).await
     }
 
     /// Lets a partition that has permanently lost all its replicas continue with an empty log. **All its records are
@@ -154,7 +185,8 @@ impl Admin {
 
     /// Carries out the `plans` of [`plan_recoveries`](Self::plan_recoveries), and returns an outcome for each.
     /// **Acknowledged records may be lost.** A partition that fails does not stop the others. It is left alone if its
-    /// plan has an error, or if its source or its end would now be another.
+    /// plan has an error, or if its source or its end would now be another. The partitions of `__consumer_offsets` are
+    /// recovered first, because the other recoveries ask them how far the groups have read.
     pub async fn recover_partitions(&self, plans: Vec<RecoveryOutcome>) -> Vec<RecoveryOutcome> {
         self.recover_partitions_boxed(plans).await
     }
@@ -206,6 +238,19 @@ impl Admin {
 
     #[inline(never)]
     fn recover_partitions_boxed(&self, plans: Vec<RecoveryOutcome>) -> BoxFuture<'_, Vec<RecoveryOutcome>> {
+        Box::pin(async move {
+            let (groups, others): (Vec<_>, Vec<_>) =
+                plans.into_iter().enumerate().partition(|(_, plan)| plan.topic == GROUPS_TOPIC);
+            let mut outcomes = BTreeMap::new();
+            for plans in [groups, others] {
+                let (positions, plans): (Vec<usize>, Vec<_>) = plans.into_iter().unzip();
+                outcomes.extend(positions.into_iter().zip(self.carry_out(plans).await));
+            }
+            outcomes.into_values().collect()
+        })
+    }
+
+    fn carry_out(&self, plans: Vec<RecoveryOutcome>) -> BoxFuture<'_, Vec<RecoveryOutcome>> {
         let outcomes = stream::iter(plans).map(move |plan: RecoveryOutcome| async move {
             let Some(confirmed) = &plan.recovered else { return plan };
             let request = request(&plan.topic, plan.partition, BEST_SURVIVOR);
@@ -297,6 +342,15 @@ impl Admin {
 fn request(topic: &str, partition: i32, from_broker_id: i32) -> pb::RecoverPartitionRequest {
     let topic = topic.to_owned();
     pb::RecoverPartitionRequest { topic, partition, from_broker_id, validate_only: true, ..Default::default() }
+}
+
+/// Returns the value of `from_broker_id` for the replica on broker `from`, or else for the newest backup.
+fn survivor(from: Option<i32>) -> Result<i32> {
+    match from {
+        // With a negative id, the cluster would use a backup or choose a broker.
+        Some(from @ ..0) => Err(Error::new(ErrorCode::InvalidRequest, format!("{from} is not the id of a broker"))),
+        from => Ok(from.unwrap_or(NO_SURVIVOR)),
+    }
 }
 
 /// Returns whether no leader serves the partition. One on a full disk does.

@@ -199,7 +199,15 @@ fn partition_continues_from_a_backup_only_without_a_majority() {
     cluster.create("orders", 1, 3);
     let (tp, before) = cluster.topic("orders").entries().map(|(tp, entry)| (tp, entry.clone())).next().expect("one");
     cluster.lead(tp, 1, 6);
-    let recover = RestorePartition { tp, cut: CUT, end: 0.into(), hold: HOLD, known_lost: Vec::new(), seed: 1 };
+    let recover = RestorePartition {
+        tp,
+        cut: CUT,
+        end: 0.into(),
+        known_end: 0.into(),
+        hold: HOLD,
+        known_lost: Vec::new(),
+        seed: 1,
+    };
     let recover = MetadataCommand::Restore(RestoreCommand::Partition(recover));
     assert_refused(cluster.run(recover.clone()), ErrorCode::InvalidRequest, "seems to be alive");
     cluster.fence(1);

@@ -17,11 +17,15 @@
 
 use std::collections::BTreeSet;
 
+use flowstone_levels::gates;
 use flowstone_protocol::{BrokerId, DirectoryId, LeaderEpoch, ReplicaId};
 
 use super::archive::CutSource;
 use super::empty_start::Emptied;
 use super::order::Order;
+
+/// Maximum length of a list of given-up replicas. It forgets those of the oldest recoveries.
+pub(super) const GIVEN_UP_MAX: usize = 64;
 
 /// Location of a replica: its broker, its data directory and its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,6 +139,9 @@ pub struct Assignment {
     /// The state from a backup with which the initial voters begin; `None` if they begin with an empty log.
     pub restored: Option<CutSource>,
     pub emptied: Option<Box<Emptied>>,
+    /// Replicas that recoveries from a survivor or a backup have dropped, the latest first. They stay through moves,
+    /// because a disk may return at any time.
+    pub given_up: Vec<ReplicaId>,
     /// Whether a person has chosen the brokers. The autopilot then moves only the replicas of dead brokers.
     pub is_pinned: bool,
     pub mover: Mover,
@@ -165,6 +172,7 @@ struct Unsettled {
     recovered: Option<Recovered>,
     restored: Option<Box<CutSource>>,
     emptied: Option<Box<Emptied>>,
+    given_up: Box<[ReplicaId]>,
     is_pinned: bool,
     mover: Mover,
     order: Option<Box<Order>>,
@@ -180,6 +188,7 @@ impl PartitionEntry {
             recovered: assignment.recovered,
             restored: assignment.restored.map(Box::new),
             emptied: assignment.emptied,
+            given_up: assignment.given_up.into_boxed_slice(),
             is_pinned: assignment.is_pinned,
             mover: assignment.mover,
             order: assignment.order.map(Box::new),
@@ -191,6 +200,7 @@ impl PartitionEntry {
             && unsettled.recovered.is_none()
             && unsettled.restored.is_none()
             && unsettled.emptied.is_none()
+            && unsettled.given_up.is_empty()
             && !unsettled.is_pinned;
         let unsettled = if at_rest { None } else { Some(Box::new(unsettled)) };
         Self { replicas: assignment.replicas.into_boxed_slice(), leader: Leader::NONE, unsettled }
@@ -277,9 +287,11 @@ impl PartitionEntry {
         self.unsettled.as_ref()?.emptied.as_deref()
     }
 
-    /// Returns whether a recovery as an empty log has dropped `replica`. Its files must be set aside, and not deleted.
-    pub fn has_given_up(&self, replica: ReplicaId) -> bool {
-        self.emptied().is_some_and(|emptied| emptied.given_up.contains(&replica))
+    /// Returns the replicas that recoveries have dropped. Their files may have the only copy of lost records, so they
+    /// must be set aside, and not deleted.
+    pub fn given_up(&self) -> impl Iterator<Item = ReplicaId> {
+        let emptied = self.emptied().into_iter().flat_map(|emptied| &emptied.given_up);
+        self.unsettled.iter().flat_map(|unsettled| &*unsettled.given_up).chain(emptied).copied()
     }
 
     /// Returns the sorted ids of the Raft group's initial voters. A voter that has left the group stays listed until
@@ -368,6 +380,7 @@ impl PartitionEntry {
                 recovered: unsettled.recovered,
                 restored: unsettled.restored.map(|cut| *cut),
                 emptied: unsettled.emptied,
+                given_up: unsettled.given_up.into_vec(),
                 is_pinned: unsettled.is_pinned,
                 mover: unsettled.mover,
                 order: unsettled.order.map(|order| *order),
@@ -397,6 +410,7 @@ impl Assignment {
             recovered: None,
             restored: None,
             emptied: None,
+            given_up: Vec::new(),
             is_pinned: false,
             mover: Mover::Other,
             order: None,
@@ -541,6 +555,22 @@ impl Assignment {
     pub fn succeeding(mut self, entry: &PartitionEntry) -> Self {
         self.is_pinned = entry.is_pinned();
         self.emptied = self.emptied.or_else(|| entry.emptied().cloned().map(Box::new));
+        self.given_up = entry.assignment().given_up;
+        self
+    }
+
+    /// Adds to the assignment of a recovery the replicas of `entry` whose files it does not continue.
+    #[must_use]
+    pub fn giving_up(mut self, feature_level: i32, entry: &PartitionEntry) -> Self {
+        if !gates::SKIPPED_OFFSETS.is_open_at(feature_level) {
+            return self;
+        }
+        let survivor = self.recovered.map(|recovered| recovered.from);
+        let members = entry.places().map(|place| place.replica).filter(|replica| Some(*replica) != survivor);
+        // The survivor of an earlier recovery may have died before its files got their new id.
+        let earlier = entry.recovered().filter(|earlier| Some(earlier.replica) != survivor).map(|earlier| earlier.from);
+        self.given_up.splice(..0, members.chain(earlier));
+        self.given_up.truncate(GIVEN_UP_MAX);
         self
     }
 

@@ -96,6 +96,7 @@ fn given_up_replicas_are_remembered_through_recoveries_moves_and_checkpoints() {
     let copy = MetadataTable::from_checkpoint(&cluster.table().checkpoint()).expect("valid");
     let copied = copy.partition(tp).expect("the partition");
     assert_eq!(*copied, entry(&cluster, tp));
-    assert!(original.places().all(|place| copied.has_given_up(place.replica)));
-    assert!(!replicas.iter().any(|place| copied.has_given_up(place.replica)));
+    assert!(original.places().all(|place| copied.given_up().any(|replica| replica == place.replica)));
+    let is_given_up = |position: usize| copied.given_up().any(|replica| replica == replicas[position].replica);
+    assert_eq!([0, 1].map(is_given_up), [false, true], "only the survivor's files go on");
 }

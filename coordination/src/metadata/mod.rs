@@ -52,6 +52,7 @@ pub mod queues;
 pub mod racks;
 pub mod ranking;
 mod records;
+pub mod skipped;
 pub mod table;
 pub mod trials;
 pub mod unfit;

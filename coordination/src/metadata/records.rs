@@ -142,6 +142,7 @@ impl MetadataTable {
             recovered,
             restored: restored.map_err(|field| malformed(at, field))?,
             emptied: shown.emptied.as_ref().map(|emptied| Box::new(Emptied::parse(emptied))),
+            given_up: ids(&shown.given_up),
         };
         let leader = shown.leader.map(|leader| Leader {
             broker: BrokerId::new(leader.broker_id),
@@ -274,6 +275,7 @@ fn show_assignment_with(
         leader: None,
         restored: assignment.restored.map(CutSource::show),
         emptied: assignment.emptied.as_deref().map(Emptied::show),
+        given_up: ids(&assignment.given_up),
     }
 }
 

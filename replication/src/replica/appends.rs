@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use flowstone_protocol::control::encode_marker;
+use flowstone_protocol::record::cleaning::empty_batch;
 use flowstone_protocol::{
     BatchHeader, ControlType, Error, ErrorCode, LeaderEpoch, Marker, Offset, RaftIndex, Timestamp, TimestampType,
 };
@@ -208,20 +209,37 @@ impl<M: Machine> Replica<M> {
         self.queue_proposal(batch, &header).0
     }
 
-    /// Aborts the transactions that were open in the backup from which the log was restored. A leader does this in the
-    /// step in which it begins to serve, so the markers precede all new records. Returns whether it queued an entry.
+    /// Aborts the transactions that were open in the backup from which the log was restored, after skipping the offsets
+    /// of lost records. A leader does this in the step in which it begins to serve, so both precede all new records.
+    /// Returns whether it queued an entry.
     pub(super) fn abort_orphans(&mut self, now: Timestamp) -> Result<bool, Ended> {
         if !self.must_abort_orphans || !self.leadership.is_serving() || !self.raft.takes_proposals() {
             return Ok(false);
         }
         self.must_abort_orphans = false;
+        let has_skipped = self.skip_lost_offsets()?;
         let markers = self.machine.orphan_aborts();
         for marker in &markers {
             let batch = encode_marker(marker, now);
             self.raft.log_mut().reserve_privileged(batch.len())?;
             self.queue_marker(batch);
         }
-        Ok(self.mark_outdated_producers() || !markers.is_empty())
+        Ok(self.mark_outdated_producers() || has_skipped || !markers.is_empty())
+    }
+
+    /// Fills the offsets of lost records with empty batches, so that no new record takes them. A reader that had read
+    /// the lost records would skip it. Returns whether it queued an entry.
+    fn skip_lost_offsets(&mut self) -> Result<bool, Ended> {
+        let end = self.leadership.next_offset();
+        let next = self.machine.continues_at(end);
+        while self.leadership.next_offset() < next {
+            let first = self.leadership.next_offset();
+            let batch = empty_batch(first, next.min(first.plus(i32::MAX.into())), LeaderEpoch::NONE);
+            let header = BatchHeader::parse(&batch).expect("created above");
+            self.raft.log_mut().reserve_privileged(batch.len())?;
+            self.queue_proposal(batch, &header);
+        }
+        Ok(end < next)
     }
 
     /// Marks the producers from before the topic's deletion. Returns whether it queued an entry. If the disk has no space

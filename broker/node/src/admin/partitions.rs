@@ -10,6 +10,8 @@ use flowstone_coordination::metadata::commands::{
 };
 use flowstone_coordination::metadata::order::OrderKind;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC, MetadataTable, Topic};
+use flowstone_coordination::metadata::upgrade::check_level;
+use flowstone_levels::gates;
 use flowstone_protocol::peer::{InstructRequest, instruct_request};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, PartitionId, ReplicaId, TopicPartition, pb};
 use futures::future::BoxFuture;
@@ -309,8 +311,15 @@ pub async fn recover_partition(
     request: pb::RecoverPartitionRequest,
 ) -> Result<pb::RecoverPartitionResponse, Error> {
     caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
-    if request.min_offset.is_some() && request.from_broker_id != EMPTY_LOG {
-        return Err(Error::new(ErrorCode::InvalidRequest, "`min_offset` applies only to a recovery as an empty log"));
+    if request.min_offset.is_some_and(|offset| offset != 0) && request.from_broker_id != EMPTY_LOG {
+        if request.topic == METADATA_TOPIC {
+            return Err(Error::new(
+                ErrorCode::InvalidRequest,
+                "the metadata skips no offsets; leave `--min-offset` out",
+            ));
+        }
+        // An older controller would ignore it.
+        node.table.with(|table| check_level(table, gates::SKIPPED_OFFSETS, "`--min-offset` without `--empty`"))?;
     }
     if request.topic != METADATA_TOPIC {
         return node.control.run(node, caller, calls::RecoverPartition(request)).await;

@@ -2,6 +2,7 @@
 //! damaged, continues from one replica, from its newest backup, or with an empty log.
 
 mod empty;
+mod evidence;
 mod survivors;
 
 use std::sync::Weak;
@@ -13,12 +14,16 @@ use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{
     LostMajority, MetadataCommand, MetadataReply, RecoverPartition, check_may_be_emptied,
 };
+use flowstone_coordination::metadata::skipped::skips_lost_offsets;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::lost::NOT_REMEMBERED;
 use flowstone_protocol::peer::{DiskProbe, ReplicaReport};
-use flowstone_protocol::{BrokerId, Error, ErrorCode, LeaderEpoch, RaftIndex, ReplicaId, Term, TopicPartition, pb};
+use flowstone_protocol::{
+    BrokerId, Error, ErrorCode, LeaderEpoch, Offset, RaftIndex, ReplicaId, Term, TopicPartition, pb,
+};
 use futures::future::BoxFuture;
 
+use self::evidence::{Evidence, archive};
 use self::survivors::{Found, Survivor, is_open, is_quarantined};
 use super::describe::{confirmed, named};
 use super::moves::not_a_replica;
@@ -136,8 +141,19 @@ async fn recover(
         let emptied = empty::recover(node, topic, lost, survivor, request.min_offset).await;
         return emptied.map_err(|refusal| naming_faulty_disks(refusal, &reports, entry));
     }
+    // A leader loses nothing at its end, and takes further records while it is being read.
+    let skips = leader.is_none() && node.table.with(|table| skips_lost_offsets(table, topic));
+    let mut evidence = Evidence::of_operator(request.min_offset, skips || starts_empty)?;
+    if skips && !is_surveying && (survivor.is_some() || may_use_backup) {
+        evidence.add_all(node, (topic, tp), &reports).await?;
+        // A plan only names what is missing: `--all` recovers `__consumer_offsets` between its plans and the rest.
+        if !request.validate_only {
+            evidence.check_is_complete()?;
+        }
+        lost.known_end = evidence.reached.offset;
+    }
     let Some(Survivor { place, row, survey }) = survivor else {
-        let recovered = if may_use_backup { from_backup(node, lost).await? } else { None };
+        let recovered = if may_use_backup { from_backup(node, lost, &evidence).await? } else { None };
         return recovered.ok_or_else(|| nothing_left(request, &unusable));
     };
     let from = place.broker;
@@ -162,18 +178,19 @@ async fn recover(
             None => None,
         };
         if lost.survivor.is_some()
-            && let Some(recovered) = from_backup(node, lost.clone()).await?
+            && let Some(recovered) = from_backup(node, lost.clone(), &evidence).await?
         {
             return Ok(recovered);
         }
     }
     let had_others = entry.places().any(|place| place.broker != from);
+    let (known_end, now) = (lost.known_end, crate::clock::now());
     let command = RecoverPartition {
         tp,
         survivor: place.replica,
         survives_as: None,
         known_lost: lost.known_lost,
-        lost: survey.as_ref().map(|survey| lost_ranges(survey, had_others, crate::clock::now())).unwrap_or_default(),
+        lost: survey.as_ref().map(|survey| lost_ranges(survey, had_others, known_end, now)).unwrap_or_default(),
         reason: format!("an operator asked to recover from the replica on broker {from}"),
         seed: rand::random(),
         validate_only: request.validate_only,
@@ -188,7 +205,9 @@ async fn recover(
         let detail = format!("the data in the files of broker {from} is kept if it is intact; all other data is lost");
         return Ok(unknown(from, detail));
     };
-    let mut response = described(&survey, from, &given_up, topic.coordinated() != Some(InternalTopic::Schemas));
+    let reuses_offsets = !skips && topic.coordinated() != Some(InternalTopic::Schemas);
+    let mut response = described(&survey, from, &given_up, reuses_offsets);
+    add_continuation(&mut response, &evidence);
     if leader.is_some() {
         response.detail += "; records that were written after the log was read are kept too";
     }
@@ -259,7 +278,8 @@ fn lost_majority(node: &Node, reports: &Reports, tp: TopicPartition, validate_on
     let blocked: Vec<ReplicaId> = rows().filter(lacks_old_majority).map(|row| ReplicaId::new(row.replica_id)).collect();
     known_lost.extend(blocked);
     let epoch = rows().filter_map(|row| LeaderEpoch::from_term(Term::new(row.term))).max();
-    LostMajority { tp, survivor: None, known_lost, epoch: epoch.unwrap_or(LeaderEpoch::NONE), validate_only }
+    let epoch = epoch.unwrap_or(LeaderEpoch::NONE);
+    LostMajority { tp, survivor: None, known_lost, epoch, known_end: Offset::ZERO, validate_only }
 }
 
 /// Returns the response for a survivor of which it is not known what it has.
@@ -285,9 +305,21 @@ fn nothing_left(request: &pb::RecoverPartitionRequest, unusable: &[String]) -> E
     )
 }
 
-async fn from_backup(node: &Node, lost: LostMajority) -> Result<Option<pb::RecoverPartitionResponse>, Error> {
-    let starting = || Error::new(ErrorCode::LeaderNotReady, "the controller is starting or stopping; try again");
-    node.backup_recovery.get().and_then(Weak::upgrade).ok_or_else(starting)?.recover(lost).await
+async fn from_backup(
+    node: &Node,
+    lost: LostMajority,
+    evidence: &Evidence,
+) -> Result<Option<pb::RecoverPartitionResponse>, Error> {
+    let mut recovered = archive(node)?.recover(lost).await?;
+    if let Some(response) = &mut recovered {
+        add_continuation(response, evidence);
+    }
+    Ok(recovered)
+}
+
+fn add_continuation(response: &mut pb::RecoverPartitionResponse, evidence: &Evidence) {
+    let sentences = evidence.continuation(Offset::new(response.end_offset));
+    response.detail.extend(sentences.iter().flat_map(|sentence| ["; ", sentence.as_str()]));
 }
 
 /// Returns the rest of the response's detail. A failure is only told, since the recovery itself has succeeded.

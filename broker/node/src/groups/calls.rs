@@ -10,7 +10,7 @@ pub mod copied_offsets;
 pub mod delete_offsets;
 pub mod describe;
 pub mod earliest;
-mod furthest;
+pub mod furthest;
 pub mod members;
 mod mixed;
 pub mod offsets;

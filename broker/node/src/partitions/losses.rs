@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use flowstone_coordination::metadata::skipped::lost_end;
 use flowstone_protocol::lost::{LossCause, LostRange};
 use flowstone_protocol::peer::ReplicaSurvey;
 use flowstone_protocol::{BrokerId, Offset, Timestamp, pb};
@@ -44,12 +45,12 @@ pub(crate) fn readable_elsewhere(chosen: &ReplicaSurvey, other: &ReplicaSurvey) 
 }
 
 /// Describes a recovery from the replica on broker `from`. The replicas of the brokers `given_up` start empty.
-/// `has_groups` is false for a partition that no group reads.
+/// `reuses_offsets` is true if new records get the offsets of lost ones, and groups may read them.
 pub(crate) fn described(
     survey: &ReplicaSurvey,
     from: BrokerId,
     given_up: &[BrokerId],
-    has_groups: bool,
+    reuses_offsets: bool,
 ) -> pb::RecoverPartitionResponse {
     let end = survey.end_offset;
     let mut parts = vec![match has_no_files(survey) {
@@ -62,7 +63,7 @@ pub(crate) fn described(
         let brokers = brokers.join(", ");
         parts.push(format!("records that only brokers {brokers} had are lost, and their replicas start empty"));
     }
-    if has_groups && (!given_up.is_empty() || may_be_shorter(survey)) {
+    if reuses_offsets && (!given_up.is_empty() || may_be_shorter(survey)) {
         parts.push(format!(
             "offsets from {end} on may be used a second time, so move groups that are beyond it with `flowstone group \
              seek`"
@@ -85,7 +86,13 @@ fn may_be_shorter(survey: &ReplicaSurvey) -> bool {
 }
 
 /// Returns what a partition lacks after a recovery from this replica. If it `had_others`, they may have been ahead.
-pub(crate) fn lost_ranges(survey: &ReplicaSurvey, had_others: bool, now: Timestamp) -> Vec<LostRange> {
+/// The log is known to have reached `known_end`.
+pub(crate) fn lost_ranges(
+    survey: &ReplicaSurvey,
+    had_others: bool,
+    known_end: Offset,
+    now: Timestamp,
+) -> Vec<LostRange> {
     let hole = |first, end, cause| LostRange::hole(Offset::new(first)..Offset::new(end), cause, now);
     let point = |offset, cause| LostRange::end_at(Offset::new(offset), cause, now);
     let mut lost = Vec::from_iter(hole(0, survey.log_start, LossCause::Recovery).filter(|_| survey.is_state_lost));
@@ -95,8 +102,9 @@ pub(crate) fn lost_ranges(survey: &ReplicaSurvey, had_others: bool, now: Timesta
     if gaps(survey).map(|gap| gap.end.abs_diff(gap.first)).sum::<u64>() < survey.lost_offsets {
         lost.extend(hole(last_gap.map_or(survey.log_start, |gap| gap.end), survey.end_offset, LossCause::Merged));
     }
-    if had_others || may_be_shorter(survey) || has_no_files(survey) {
-        lost.push(point(survey.end_offset, LossCause::Recovery));
+    let end = Offset::new(survey.end_offset);
+    if had_others || end < known_end || may_be_shorter(survey) || has_no_files(survey) {
+        lost.extend(lost_end(end, known_end, now));
     }
     if survey.aborted_transactions > 0 {
         lost.push(point(last_gap.map_or(survey.end_offset, |gap| gap.first), LossCause::Aborted));
@@ -192,6 +200,10 @@ mod tests {
     #[test]
     fn recovery_stores_each_loss_and_no_other() {
         let whole = || ReplicaSurvey { has_read_files: true, missing_entries: Some(0), ..log(3, 9, 0) };
+        let bounds = |survey: &ReplicaSurvey, had_others, known_end| {
+            let lost = lost_ranges(survey, had_others, Offset::new(known_end), Timestamp::new(1));
+            Vec::from_iter(lost.iter().map(|range| (range.first.get(), range.end.map(Offset::get))))
+        };
         let holed = || ReplicaSurvey { gap_bounds: vec![2, 4], lost_offsets: 2, ..whole() };
         for (survey, had_others, wanted) in [
             (whole(), false, vec![]),
@@ -202,10 +214,9 @@ mod tests {
             (ReplicaSurvey { lost_offsets: 3, ..holed() }, false, vec![(2, Some(4)), (4, Some(9))]),
             (ReplicaSurvey { aborted_transactions: 1, ..holed() }, false, vec![(2, Some(4)), (2, None)]),
         ] {
-            let lost = lost_ranges(&survey, had_others, Timestamp::new(1));
-            let found: Vec<_> = lost.iter().map(|range| (range.first.get(), range.end.map(Offset::get))).collect();
-            assert_eq!(found, wanted, "{survey:?}");
+            assert_eq!(bounds(&survey, had_others, 9), wanted, "{survey:?}");
         }
+        assert_eq!(bounds(&whole(), false, 12), [(9, Some(12)), (12, None)]);
     }
 
     #[test]

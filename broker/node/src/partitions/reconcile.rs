@@ -554,6 +554,7 @@ impl Reconciler {
                 machine.begin_frozen();
             }
             machine.begin_returned(topic.returns);
+            machine.begin_with_losses(topic.lost(tp.partition));
             let opened = match start_of(&wanted, data_dir, starts).await {
                 Ok(start) => open_handle(&shards, ReplicaSpec { start, ..spec }, machine).await,
                 // The reader of the archive has logged it, once for all partitions.

@@ -1,7 +1,7 @@
 //! Deletes the files of replicas that the metadata does not assign to this broker.
 //!
 //! A forced recovery of the metadata log can lose assignments. After such a recovery, the files are moved to the folder
-//! `set-aside` instead. So are the files of a replica that returns after its partition was recovered as an empty log.
+//! `set-aside` instead. So are the files of a replica that a recovery of its partition has given up.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -19,7 +19,7 @@ use crate::cluster::identity_file::IdentityFile;
 /// Numbers of the replica folders in `set-aside`.
 #[derive(Debug, Default)]
 pub(crate) struct SetAside {
-    /// Replicas that the metadata has lost, or that a recovery as an empty log has given up.
+    /// Replicas that the metadata has lost, or that a recovery of their partition has given up.
     pub(crate) unknown: u32,
     /// Replicas that had committed entries which their leader lacks.
     pub(crate) diverged: u32,
@@ -105,9 +105,9 @@ pub(super) async fn remove_unassigned(
     }
 }
 
-/// Returns the replicas that recoveries of `tp` as an empty log have dropped.
+/// Returns the replicas that recoveries of `tp` have dropped.
 pub(super) fn given_up(table: &Published<MetadataTable>, tp: TopicPartition) -> Vec<ReplicaId> {
-    table.with(|table| Some(table.partition(tp)?.emptied()?.given_up.clone())).unwrap_or_default()
+    table.with(|table| table.partition(tp).map(|entry| entry.given_up().collect::<Vec<_>>())).unwrap_or_default()
 }
 
 /// Returns whether the folder of `tp` may have the files of one of `replicas`. Files without a readable id count.
@@ -147,7 +147,7 @@ pub(super) fn set_aside(data_dir: &DataDir, tp: TopicPartition) -> std::io::Resu
     let to = aside.join(format!("{}-{}-{:016x}", tp.topic, tp.partition, rand::random::<u64>()));
     tracing::error!(
         %tp, to = %to.display(),
-        "this replica is missing from the recovered metadata, or its partition was recovered as an empty log: its \
+        "this replica is missing from the recovered metadata, or its partition was recovered without it: its \
          folder is set aside; delete it if you do not need its records"
     );
     disk.rename(&from, &to)?;

@@ -10,10 +10,11 @@ use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
 use serde::Serialize;
-use std::collections::BTreeMap;
 
 /// Name of the topic with the cluster's metadata.
 const METADATA_TOPIC: &str = "__cluster_metadata";
+/// Name of the topic with the groups' offsets.
+const GROUPS_TOPIC: &str = "__consumer_offsets";
 /// Maximum number of partitions that are recovered at once.
 const AT_ONCE: usize = 16;
 
@@ -35,8 +36,8 @@ pub(crate) struct RecoverArgs {
     /// Continue with an empty log, because all copies are gone for good and there is no backup
     #[arg(long)]
     empty: bool,
-    /// With --empty: begin at this offset or later, even if the groups or the archive cannot be asked for theirs
-    #[arg(long, value_name = "OFFSET", requires = "source", conflicts_with_all = ["from", "from_backup", "all"],
+    /// Give new records this offset or a later one, even if the groups or the archive cannot be asked for theirs
+    #[arg(long, value_name = "OFFSET", requires = "source", conflicts_with = "all",
           value_parser = clap::value_parser!(i64).range(0..))]
     min_offset: Option<i64>,
     /// Recover every partition without a leader or with damaged records, each from its best copy or from a backup
@@ -129,10 +130,7 @@ pub(super) async fn run(admin: &Admin, args: &RecoverArgs, format: Format) -> Ou
 }
 
 async fn recover_one(admin: &Admin, (topic, partition): (&str, i32), args: &RecoverArgs, format: Format) -> Outcome {
-    let planned = match args.from {
-        Some(from) => waiting_for(reading, admin.plan_recovery(topic, partition, from)).await?,
-        None => admin.plan_recovery_from_backup(topic, partition).await?,
-    };
+    let planned = waiting_for(reading, admin.plan_recovery_at(topic, partition, args.from, args.min_offset)).await?;
     let source = source(&planned, args.from);
     if args.dry_run {
         say(format_args!("{topic}/{partition} would continue with the records of {source}: {}", planned.detail));
@@ -145,16 +143,11 @@ async fn recover_one(admin: &Admin, (topic, partition): (&str, i32), args: &Reco
     };
     let question = format!("Continue with {kept}? All other acknowledged records are lost permanently.");
     confirm(&question, args.yes)?;
-    let recovered = match args.from {
-        Some(from) => waiting_for(opening, admin.recover_partition(topic, partition, from)).await?,
-        None => admin.recover_partition_from_backup(topic, partition).await?,
-    };
+    let recovered =
+        waiting_for(opening, admin.recover_partition_at(topic, partition, args.from, args.min_offset)).await?;
     match recovered.backup.is_some() && recovered.detail == planned.detail {
         true => say(format_args!("{topic}/{partition} was recovered from {source}")),
         false => say(format_args!("{topic}/{partition} was recovered: {}", recovered.detail)),
-    }
-    if !args.is_of_metadata() {
-        warn_of_groups(admin, vec![(topic, partition, &recovered)]).await;
     }
     output::print_done(format, &recovered)
 }
@@ -196,15 +189,20 @@ async fn recover_many(admin: &Admin, args: &RecoverArgs, format: Format) -> Outc
         say(format_args!(
             "recovering; this goes on after Ctrl-C for those begun, which `flowstone cluster info` lists"
         ));
-        let outcomes = waiting_for(opening, recover_each(admin, plans)).await;
-        let done = outcomes.iter().filter_map(|it| Some((it.topic.as_str(), it.partition, it.recovered.as_ref()?)));
-        let done: Vec<_> = done.collect();
-        warn_of_groups(admin, done).await;
-        outcomes
+        waiting_for(opening, recover_all(admin, plans)).await
     };
     let failed = outcomes.iter().filter(|outcome| outcome.error.is_some()).count();
     output::print_done(format, &listed(outcomes, "recovered"))?;
     unless_some_fail(failed, total, "could not be recovered")
+}
+
+/// Recovers the groups' offsets first, because the other recoveries ask how far the groups have read.
+async fn recover_all(admin: &Admin, plans: Vec<RecoveryOutcome>) -> Vec<RecoveryOutcome> {
+    let (groups, others) = plans.into_iter().partition(|plan| plan.topic == GROUPS_TOPIC);
+    let mut outcomes = recover_each(admin, groups).await;
+    outcomes.extend(recover_each(admin, others).await);
+    outcomes.sort_by(|left, right| (&left.topic, left.partition).cmp(&(&right.topic, right.partition)));
+    outcomes
 }
 
 /// Carries out `plans`, and reports each outcome at once, because the command may be interrupted.
@@ -221,38 +219,7 @@ async fn recover_each(admin: &Admin, plans: Vec<RecoveryOutcome>) -> Vec<Recover
         tell(&done, "was recovered", "was not recovered");
         outcomes.extend(done);
     }
-    outcomes.sort_by(|left, right| (&left.topic, left.partition).cmp(&(&right.topic, right.partition)));
     outcomes
-}
-
-/// Names the groups whose committed offsets lie beyond the end of a recovered partition.
-async fn warn_of_groups(admin: &Admin, recovered: Vec<(&str, i32, &RecoveredPartition)>) {
-    let mut ends: BTreeMap<&str, BTreeMap<i32, i64>> = BTreeMap::new();
-    for (topic, partition, it) in recovered {
-        // A replica that has lost nothing at its end may have taken writes since it was read.
-        if let Some(end) = it.end_offset.filter(|_| it.lost_batches != Some(0)) {
-            ends.entry(topic).or_default().insert(partition, end);
-        }
-    }
-    for (topic, ends) in ends {
-        let found = admin.survey_groups(Some(topic)).await;
-        let missing = found.as_ref().map_or_else(ToString::to_string, |found| found.missing.join("; "));
-        for group in found.iter().flat_map(|found| &found.items) {
-            for committed in &group.offsets {
-                if let Some(end) = ends.get(&committed.partition).filter(|end| committed.offset > **end) {
-                    say(format_args!(
-                        "warning: group {} is at offset {} of {topic}/{}, beyond its end {end}; move it now with \
-                         `flowstone group seek`, or it may skip new records",
-                        group.group, committed.offset, committed.partition
-                    ));
-                }
-            }
-        }
-        // The next topic would wait for the same brokers.
-        if !missing.is_empty() {
-            return say(format_args!("not all groups were checked for offsets beyond the end: {missing}"));
-        }
-    }
 }
 
 fn tell(outcomes: &[RecoveryOutcome], good: &str, bad: &str) {

@@ -70,10 +70,9 @@ fn damaged_partitions_continue_with_all_that_can_be_read() {
     let aside = recovered[1]["recovered"]["set_aside"].as_str().expect("a folder");
     assert!(segment_with(Path::new(aside), "mid-0").is_some(), "the damaged file is kept");
     broker.run(&["group", "list"]).ok();
-    let says = ["was recovered", "starts empty", "group ahead is at offset 1 of t/2"];
+    let says = ["was recovered", "starts empty", "new records begin at offset 1", "group `ahead`"];
     broker.run(&["partition", "recover", "t", "2", "--from", "1"]).fails(0, &says);
     broker.run(&["partition", "recover", "--all"]).fails(0, &["nothing needs a recovery"]);
-    broker.run(&["group", "lag", "ahead"]).fails(0, &["offset 1 of t/2, beyond its end 0"]);
     for partition in ["0", "1", "2"] {
         broker.feed(&["produce", "t", "-p", partition], b"new").ok();
     }
@@ -85,7 +84,7 @@ fn damaged_partitions_continue_with_all_that_can_be_read() {
     }
     // The header of the cut batch is left, so its offset becomes a hole, and the lost end lies behind that.
     assert_eq!(recovered[0]["recovered"]["gaps"], json!([{"start": 1, "end": 2}]));
-    assert_eq!(lost(&broker, "t"), json!([[0, 1, 2], [0, 2, null], [1, 1, 2], [2, 0, null]]));
+    assert_eq!(lost(&broker, "t"), json!([[0, 1, 2], [0, 2, null], [1, 1, 2], [2, 0, 1], [2, 1, null]]));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use flowstone_levels::gates;
 use flowstone_protocol::lost::{LossCause, LostRange};
 use flowstone_protocol::{Error, ErrorCode, Offset, ReplicaId, Timestamp, TopicPartition};
 
-use super::super::change::{Assignment, PartitionEntry};
+use super::super::change::{Assignment, GIVEN_UP_MAX, PartitionEntry};
 use super::super::emptied::{Reached, first_position};
 use super::super::empty_start::Emptied;
 use super::super::placement::SeededRandom;
@@ -13,9 +13,6 @@ use super::super::table::{METADATA_PARTITION, MetadataTable, Recovery};
 use super::super::upgrade::check_level;
 use super::partitions::{check_majority_lost, companions, first_voter};
 use super::{Decided, MetadataReply, RecoverEmpty, lost_ranges, unknown_partition, unknown_topic_id};
-
-/// Maximum number of given-up replicas that a partition remembers. It forgets those of the oldest recoveries.
-const GIVEN_UP_MAX: usize = 64;
 
 /// Checks that the partition `tp` is of a kind that can start empty in this cluster.
 ///

@@ -416,7 +416,10 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
         }
     }
     let recovery = Recovery { tp, survivor: survives, given_up: given_up.clone(), at: now, reason, backup: 0 };
-    let next = Assignment::recovered(survives, survivor, others).succeeding(entry);
+    let mut next = Assignment::recovered(survives, survivor, others).succeeding(entry);
+    if tp != METADATA_PARTITION {
+        next = next.giving_up(table.feature_level(), entry);
+    }
     records.extend(super::lost_ranges::recovered(table, topic, tp.partition, &lost));
     records.push(show_recovered(&recovery, &next));
     if validate_only {

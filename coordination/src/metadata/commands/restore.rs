@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{ClusterConfigChanged, RestoreBegan, RestoreEnded};
-use flowstone_protocol::lost::{LossCause, LostRange, LostRanges};
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::{
     ControlFormat, Error, ErrorCode, LeaderEpoch, Offset, PartitionId, RaftIndex, ReplicaId, Term, Timestamp,
     TopicPartition,
@@ -19,6 +19,7 @@ use super::super::mirror::{Mirror, MirrorEnd};
 use super::super::placement::SeededRandom;
 use super::super::queues::QueueTable;
 use super::super::records::{show_configs, show_created, show_recovered};
+use super::super::skipped::lost_end;
 use super::super::table::{MetadataTable, Recovery, Topic};
 use super::super::upgrade::stored;
 use super::super::usage::Usage;
@@ -99,6 +100,8 @@ pub struct RestorePartition {
     pub cut: CutSource,
     /// Offset at which the cut ends. Later records are lost.
     pub end: Offset,
+    /// Offset up to which the log is known to have reached. New records come behind it.
+    pub known_end: Offset,
     pub hold: HoldId,
     /// Replicas that have lost data and so can never vote again, although their brokers are alive.
     pub known_lost: Vec<ReplicaId>,
@@ -115,6 +118,8 @@ pub struct LostMajority {
     pub known_lost: Vec<ReplicaId>,
     /// The highest epoch that a replica has reported.
     pub epoch: LeaderEpoch,
+    /// Offset up to which the log is known to have reached; 0 if it skips no offsets.
+    pub known_end: Offset,
     pub validate_only: bool,
 }
 
@@ -266,7 +271,7 @@ fn restore_copied_ends(table: &MetadataTable, mirror: &mut Mirror, backup_ends: 
 
 /// Gives the partition one new voter, which begins with the backup's state. The other replicas copy from that one.
 fn recover(table: &MetadataTable, restore: RestorePartition, now: Timestamp) -> Result<Decided, Error> {
-    let RestorePartition { tp, mut cut, end, hold, known_lost, seed } = restore;
+    let RestorePartition { tp, mut cut, end, known_end, hold, known_lost, seed } = restore;
     let topic = table.topic(tp.topic).ok_or_else(|| unknown_topic_id(tp.topic))?;
     let entry = topic.partition(tp.partition).ok_or_else(|| unknown_partition(topic, tp.partition.get()))?;
     let refuse = |text: &str| {
@@ -286,8 +291,8 @@ fn recover(table: &MetadataTable, restore: RestorePartition, now: Timestamp) -> 
     let backup = cut.backup.number;
     let reason = format!("an operator asked to recover the partition, and it continues from backup {backup}");
     let recovery = Recovery { tp, survivor: first, given_up: given_up.clone(), at: now, reason, backup };
-    let next = Assignment::restored(first, cut, others).succeeding(entry);
-    let lost = lost_ranges::recovered(table, topic, tp.partition, &[LostRange::end_at(end, LossCause::Recovery, now)]);
+    let next = Assignment::restored(first, cut, others).succeeding(entry).giving_up(table.feature_level(), entry);
+    let lost = lost_ranges::recovered(table, topic, tp.partition, &lost_end(end, known_end, now));
     let records = lost.into_iter().chain([held(table, hold)?, show_recovered(&recovery, &next)]).collect();
     Ok((records, MetadataReply::Recovered { given_up }))
 }

@@ -34,7 +34,7 @@ impl Restorer {
     }
 
     async fn recover(&self, lost: LostMajority) -> Result<Option<pb::RecoverPartitionResponse>, Error> {
-        let LostMajority { tp, survivor, known_lost, epoch, validate_only } = lost;
+        let LostMajority { tp, survivor, known_lost, epoch, known_end, validate_only } = lost;
         let table = self.controller.table();
         let me = own_cluster(&table)?;
         if backup::list(&*self.store, me).await?.is_empty() {
@@ -56,7 +56,7 @@ impl Restorer {
         let hold = HoldFile::new(loaded, self.env.random() as u64, me, Some(topic), self.env.now());
         let from = CutSource { backup: cut.backup, topic: tp.topic, after: epoch };
         let seed = self.env.random() as u64;
-        let command = RestorePartition { tp, cut: from, end: cut.end, hold: hold.id, known_lost, seed };
+        let command = RestorePartition { tp, cut: from, end: cut.end, known_end, hold: hold.id, known_lost, seed };
         let command = RestoreCommand::Partition(command);
         plan::rehearse(table.clone(), vec![MetadataCommand::Restore(command.clone())])?;
         if validate_only {

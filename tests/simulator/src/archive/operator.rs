@@ -143,7 +143,7 @@ impl World {
         let epoch = terms.max().unwrap_or(LeaderEpoch::NONE);
         // A survivor is seldom behind the backup, so the operator often names none.
         let survivor = self.random.one_in(2).then_some(survivor);
-        let lost = LostMajority { tp, survivor, known_lost, epoch, validate_only: false };
+        let lost = LostMajority { tp, survivor, known_lost, epoch, known_end: 0.into(), validate_only: false };
         self.spawn(broker, async move |it| match it.restorer.partition(lost).await {
             Ok(None) => drop(it.process.submit(METADATA, from_survivor).await),
             Ok(Some(done)) => it.process.tell(move |world| world.note("from backup", &[], || done.detail)),

@@ -155,13 +155,13 @@ pub(super) async fn chosen<'a>(
     Ok(found)
 }
 
-/// Describes a replica that has no files. The operator must learn that `--from` lets offsets go back.
+/// Describes a replica that has no files.
 fn without_records(node: &Node, tp: TopicPartition, broker: BrokerId) -> String {
     let better = match node.table.with(|table| check_may_be_emptied(table, tp)) {
         Ok(()) => "use `--empty`, which keeps offsets from going back; ",
         Err(_) => "",
     };
-    format!("broker {broker} has no record left ({better}`--from {broker}` lets the partition start empty at offset 0)")
+    format!("broker {broker} has no record left ({better}`--from {broker}` lets the partition start empty)")
 }
 
 /// Returns the status of the replica at `place`. Fails if it is not reported, or is being opened.

@@ -36,7 +36,7 @@ fn partition_without_any_disk_starts_empty() {
 
     let advice = operator.is_told(HEALTH, "which shows first what is lost");
     let refusal = operator.sees(command_in(&advice, "partition recover --all"), "--empty`");
-    for unnamed in ["--all --empty", "t --empty", "t 0 --min-offset 5", "t 0 --from 4 --min-offset 5"] {
+    for unnamed in ["--all --empty", "t --empty", "t 0 --min-offset 5"] {
         operator.sees(&format!("partition recover {unnamed}"), "Usage:");
     }
     operator.sees("partition recover t 0 --empty --dry-run", "at offset 3, known from group `readers`");
