@@ -12,6 +12,7 @@ use flowstone_broker_node::admin::topics::refuse_internal_look;
 use flowstone_broker_node::beat;
 use flowstone_broker_node::cluster::broker_calls::{BrokerCall, Opaque, Running, Runs};
 use flowstone_broker_node::cluster::feature_calls;
+use flowstone_broker_node::groups::calls::furthest::furthest_groups;
 use flowstone_broker_node::groups::calls::offsets;
 use flowstone_broker_node::partitions::restored::{BackupRecovery, RestoredStarts};
 use flowstone_broker_node::schemas_routing;
@@ -23,7 +24,7 @@ use flowstone_coordination::metadata::emptied::Reached;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::wanted_replica::RestoredVoter;
 use flowstone_coordination::schemas::commands::SchemaCommand;
-use flowstone_protocol::{Error, ErrorCode, PartitionId, TopicId, TopicName, TopicPartition, pb};
+use flowstone_protocol::{Error, ErrorCode, Offset, PartitionId, TopicId, TopicName, TopicPartition, pb};
 use flowstone_replication::Start;
 use futures::future::BoxFuture;
 
@@ -255,6 +256,14 @@ impl Controller for OfNode {
 
     fn is_led(&self, tp: TopicPartition, entry: &PartitionEntry) -> bool {
         self.archive().is_ok_and(|archive| archive.node.led(tp, entry.leader()).by.is_some())
+    }
+
+    fn furthest_group(&self, tp: TopicPartition) -> BoxFuture<'_, Offset> {
+        Box::pin(async move {
+            let Ok(archive) = self.archive() else { return Offset::ZERO };
+            let answers = furthest_groups(&archive.node, tp).await;
+            Offset::new(answers.iter().map(|answer| answer.offset).max().unwrap_or_default())
+        })
     }
 
     fn enable(&self) -> BoxFuture<'_, Result<(), Error>> {

@@ -7,6 +7,7 @@ mod left_out;
 mod records;
 mod salvaging;
 mod schemas;
+mod skipped;
 mod spaces;
 mod topics;
 mod undeleted;

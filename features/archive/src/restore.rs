@@ -14,7 +14,7 @@
 //! | `offsets` | brings the groups' offsets to their coordinators |
 //! | `schemas` | brings the schemas to the registry's coordinator |
 //! | `lost_schemas` | finds the schemas that a recovery of the registry has lost |
-//! | `reached` | finds out how far a partition had come that starts empty |
+//! | `reached` | finds out how far a partition had come, so that new records get later offsets |
 //! | `cuts` | gives each new replica its first state, on every broker |
 
 mod cluster;
@@ -42,7 +42,7 @@ use bytes::Bytes;
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand, MetadataReply, RestoreCommand};
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::{ClusterId, Error, ErrorCode, TopicId, TopicPartition, pb};
+use flowstone_protocol::{ClusterId, Error, ErrorCode, Offset, TopicId, TopicPartition, pb};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
@@ -75,6 +75,10 @@ pub trait Controller: Send + Sync {
     /// Delivers `request` to the leader of `__schemas`. That broker catches up with the metadata, and then stores the
     /// [`schema_entries`].
     fn restore_schemas(&self, request: Bytes) -> BoxFuture<'_, Result<(), Error>>;
+    /// Returns the highest offset that a group has committed in `tp`, as far as the running brokers know.
+    fn furthest_group(&self, _tp: TopicPartition) -> BoxFuture<'_, Offset> {
+        Box::pin(async { Offset::ZERO })
+    }
     /// Returns whether a partition has a leader. The only broker of a cluster does not record that in the metadata.
     fn is_led(&self, _tp: TopicPartition, entry: &PartitionEntry) -> bool {
         entry.leader().is_some()

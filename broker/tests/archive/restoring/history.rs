@@ -105,7 +105,7 @@ async fn backup_of_a_higher_feature_level_is_refused() {
     new.install(1, 3);
     new.start(1).await;
     let refused = restore(&new, RestoreCluster::new(old_id)).await;
-    assert_refused(refused, ErrorCode::Unsupported, &["feature level 6", "cluster upgrade finish"]);
+    assert_refused(refused, ErrorCode::Unsupported, &["feature level 7", "cluster upgrade finish"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,7 +125,7 @@ async fn options_that_an_older_broker_would_ignore_are_refused_below_their_level
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_of_a_partial_backup_names_the_complete_one_before_it() {
+async fn partial_backup_is_restored_only_by_number_and_names_the_complete_one_before_it() {
     let archive = TestArchive::new();
     let (world, store) = archive.enabled(1).await;
     let client = client(&world).await;
@@ -137,12 +137,21 @@ async fn restore_of_a_partial_backup_names_the_complete_one_before_it() {
     create(&world, "late", 1, &[]).await.expect("created");
     let created = soon("a backup", calls(&world).create_backup(pb::CreateBackupRequest::default())).await;
     let partial = created.expect("taken").into_inner().backup.expect("a backup").number;
+    // While uploads fail, any later backup is partial too.
+    let (new, _) = archive.fresh(1).await;
+    let unnamed = [
+        client.archive().restore_topic(RestoreTopic::new("orders").new_name("copy")).await,
+        restore(&new, RestoreCluster::new(cluster_id(&world))).await,
+    ];
     store.heal();
     let listed =
         soon("the list", client.archive().list_backups_with(ListBackups::new())).await.expect("listed").backups;
     let complete = listed.iter().find(|it| it.number < partial && it.partial.is_none()).expect("the first one").number;
     let advice = format!("older: a restore takes it with `--backup {complete}`");
 
+    for refused in unnamed {
+        assert_refused(refused, ErrorCode::InvalidRequest, &["is partial", "restores it all the same", &advice]);
+    }
     let warnings = async |topic: &str, number| {
         let request = RestoreTopic::new(topic).new_name("copy").backup(number).validate_only(true);
         soon("the restore", client.archive().restore_topic(request)).await.expect("a plan").warnings.join("\n")
@@ -150,7 +159,6 @@ async fn restore_of_a_partial_backup_names_the_complete_one_before_it() {
     assert!(warnings("orders", partial).await.contains(&advice));
     assert!(warnings("late", partial).await.contains("no complete backup before"));
     assert!(!warnings("orders", complete).await.contains("complete"));
-    let (new, _) = archive.fresh(1).await;
     let restored = restore(&new, RestoreCluster::new(cluster_id(&world)).backup(partial)).await.expect("restored");
     assert!(restored.warnings.iter().any(|it| it.ends_with(&advice)), "{:?}", restored.warnings);
 }

@@ -1,10 +1,10 @@
 //! A restore names what the old cluster had and the restore does not bring.
 
-use flowstone_client::NewQueue;
 use flowstone_client::archive::{RestoreCluster, RestoreTopic};
 use flowstone_client::security::{Acl, Operation, QuotaKind, Resource};
+use flowstone_client::{ErrorCode, NewQueue};
 
-use super::restore;
+use super::{assert_refused, restore};
 use crate::archive::support::{TestArchive, backup, client, cluster_id, configure, create};
 
 const PRODUCERS: &str = "idempotent producers (their sequence numbers)";
@@ -36,6 +36,7 @@ async fn dry_runs_name_each_kind_that_stays_behind() {
     let acls = [
         Acl::allow("ann", Operation::Read, Resource::topic("*")),
         Acl::deny("ann", Operation::Read, Resource::topic("people")),
+        Acl::allow("bob", Operation::Read, Resource::topic("people")),
     ];
     security.add_acls(acls).await.expect("added");
     security.set_quotas("ann", [(QuotaKind::BytesOut, 1 << 30)]).await.expect("set");
@@ -54,9 +55,12 @@ async fn dry_runs_name_each_kind_that_stays_behind() {
         ["queues (`deleted`)", "progress of queues (`recreated`)", PRODUCERS]
     );
     let pins = "pins (`people/0`)";
+    let exposed = before.archive().restore_topic(RestoreTopic::new("people").new_name("copy")).await;
+    assert_refused(exposed, ErrorCode::InvalidRequest, &["1 ACL(s) deny access to topic `people`"]);
+    security.add_acls([Acl::deny("ann", Operation::Read, Resource::topic("copy"))]).await.expect("added");
     assert_eq!(
         left_out(&plan(RestoreTopic::new("people").new_name("copy")).await),
-        ["ACLs (`deny User:ann read topic people`)", pins, PRODUCERS]
+        ["ACLs (`allow User:bob read topic people`)", pins, PRODUCERS]
     );
     assert_eq!(left_out(&plan(RestoreTopic::new("unarchived").new_name("empty")).await), [""; 0]);
 

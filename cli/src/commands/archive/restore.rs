@@ -126,7 +126,7 @@ pub(crate) async fn topic(client: &Client, args: TopicArgs, format: Format) -> O
                        `flowstone group seek` before you start them"
             .to_owned(),
     };
-    say(format_args!("note: it lacks all later records, and new ones get their offsets; {groups}"));
+    say(format_args!("note: it lacks all later records; {groups}"));
     Ok(())
 }
 

@@ -68,7 +68,7 @@ fn object(cluster: u128, random: u128) -> ObjectName {
 fn hold() -> HoldFile {
     let (id, objects) = (HoldId { backup: backup(9), random: 5 }, vec![object(1, 1), object(7, 2), object(7, 3)]);
     let offsets = [Some(9.into()), None].map(|end| Gone { tp: tp(1), first: 3.into(), end }).to_vec();
-    let omissions = Omissions { offsets, warnings: vec!["why".into()] };
+    let omissions = Omissions { offsets, warnings: vec!["why".into()], ..Omissions::default() };
     HoldFile {
         omissions,
         id,

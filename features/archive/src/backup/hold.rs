@@ -1,6 +1,6 @@
 //! Holds: files that keep sweeps from deleting what a restored cluster, topic or partition reads.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use flowstone_coordination::metadata::archive::{BackupId, HoldId};
@@ -48,13 +48,15 @@ pub(crate) fn is_awaited(table: &MetadataTable, hold: HoldId) -> bool {
     entries.any(|(_, entry)| entry.leader().is_none() && entry.restored().is_some_and(|cut| is_held(&cut.backup)))
 }
 
-/// What the archive has lost of a backup that is restored.
+/// What a restore goes without: the parts of its backup that the archive has lost, and later records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Omissions {
     /// Sorted by partition and offset.
     pub offsets: Vec<Gone>,
     /// For people: the files that cannot be read, and what that means for groups and schemas.
     pub warnings: Vec<String>,
+    /// The partitions that are known to have grown after the backup, each with the offset that it reached.
+    pub later_ends: BTreeMap<TopicPartition, Offset>,
 }
 
 /// Offsets whose records a restored partition lacks.
@@ -105,6 +107,7 @@ impl HoldFile {
             folders: self.objects.chunk_by(|a, b| (a.cluster, a.tp) == (b.cluster, b.tp)).map(show_folder).collect(),
             gone: self.omissions.offsets.iter().map(show_gone).collect(),
             warnings: self.omissions.warnings.clone(),
+            later_ends: self.omissions.later_ends.iter().map(show_later_end).collect(),
         };
         wire::encode(MAGIC, &message)
     }
@@ -121,6 +124,7 @@ impl HoldFile {
                 objects.extend(parse_folder(folder)?);
             }
             let offsets = message.gone.iter().map(parse_gone).collect::<Result<_, _>>()?;
+            let later_ends = message.later_ends.iter().map(parse_later_end).collect::<Result<_, _>>()?;
             Ok(Self {
                 id: HoldId { backup: manifest.summary.id, random: message.random },
                 holder: ClusterId::from_slice(&message.holder).ok_or("holder")?,
@@ -128,7 +132,7 @@ impl HoldFile {
                 at: Timestamp::new(message.at_ms),
                 manifest,
                 objects,
-                omissions: Omissions { offsets, warnings: message.warnings },
+                omissions: Omissions { offsets, warnings: message.warnings, later_ends },
             })
         })
     }
@@ -160,6 +164,24 @@ struct HoldMessage {
     gone: Vec<GoneMessage>,
     #[prost(string, repeated, tag = "8")]
     warnings: Vec<String>,
+    #[prost(message, repeated, tag = "9")]
+    later_ends: Vec<LaterEndMessage>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct LaterEndMessage {
+    #[prost(message, optional, tag = "1")]
+    tp: Option<PartitionMessage>,
+    #[prost(int64, tag = "2")]
+    end: i64,
+}
+
+fn show_later_end((tp, end): (&TopicPartition, &Offset)) -> LaterEndMessage {
+    LaterEndMessage { tp: Some((*tp).into()), end: end.get() }
+}
+
+fn parse_later_end(later: &LaterEndMessage) -> Result<(TopicPartition, Offset), Malformed> {
+    Ok((wire::parse_partition(later.tp.as_ref())?, Offset::new(later.end)))
 }
 
 #[derive(Clone, PartialEq, Message)]

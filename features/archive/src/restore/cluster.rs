@@ -66,8 +66,8 @@ impl Restorer {
         }
 
         let pb::RestoreClusterRequest { backup: number, at_ms, read, skip_lost, validate_only, .. } = *request;
-        let Choice { number, skipped, .. } =
-            self.choose_for_cluster(Which { cluster: old, number, at_ms, skip_lost }).await?;
+        let which = Which { cluster: old, number, at_ms, skip_lost };
+        let Choice { number, skipped, .. } = self.choose_for_cluster(which).await?;
         let mut salvage = self.load(old, number, progress).await?;
         salvage.omissions.warnings = [self.doubts(&salvage.loaded, None).await, skipped].concat();
         let id = HoldId { backup: salvage.loaded.manifest.summary.id, random: self.hold_random(&request.request_id) };
@@ -86,6 +86,8 @@ impl Restorer {
         let scope = Scope { topic: None, groups: true };
         let care = Care { read, skip_lost, without_erasures: request.without_erasures };
         self.examine(&mut salvage, (scope, care), validate_only, progress).await?;
+        self.check_is_complete(which, &salvage.loaded, None).await?;
+        salvage.omissions.later_ends = self.later_ends(&salvage.loaded, None).await?;
         let summary = self.steps(&table, &salvage).summary;
         self.check_registry_is_unused(&salvage.loaded, id).await?;
         if validate_only {

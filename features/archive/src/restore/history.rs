@@ -193,10 +193,37 @@ impl Restorer {
                  taken may lack their dead letters and results; `flowstone queue seek` delivers them again"
             ));
         }
-        if chosen.is_complete() {
-            return warnings;
+        if !chosen.is_complete() {
+            warnings.push(self.instead_of_partial(chosen, topic).await);
         }
-        warnings.push(match self.complete_before(chosen.id, topic).await {
+        warnings
+    }
+
+    /// Refuses a partial backup that the request has not asked for. Taking the complete one before it would lose its
+    /// newer records, so only the operator can choose.
+    pub(super) async fn check_is_complete(
+        &self,
+        which: Which,
+        loaded: &Loaded,
+        topic: Option<TopicId>,
+    ) -> Result<(), Error> {
+        let chosen = &loaded.manifest.summary;
+        if chosen.is_complete() || which.number != 0 || which.skip_lost {
+            return Ok(());
+        }
+        let (number, instead) = (chosen.id.number, self.instead_of_partial(chosen, topic).await);
+        let text = format!(
+            "backup {number} is partial, so transactions may be torn: {}. Nothing was changed; `--backup {number}` \
+             restores it all the same, and {instead}",
+            chosen.partial
+        );
+        Err(Error::new(ErrorCode::InvalidRequest, text))
+    }
+
+    /// Says which complete backup came before the partial backup `chosen`.
+    async fn instead_of_partial(&self, chosen: &Summary, topic: Option<TopicId>) -> String {
+        let number = chosen.id.number;
+        match self.complete_before(chosen.id, topic).await {
             Ok(Some(older)) => {
                 let millis = chosen.at.get().saturating_sub(older.at.get()).max(1).unsigned_abs();
                 let (older, age) = (older.id.number, show_duration(Duration::from_secs(millis.div_ceil(1_000))));
@@ -205,8 +232,7 @@ impl Restorer {
             Ok(None) if topic.is_some() => format!("no complete backup before backup {number} has the topic"),
             Ok(None) => format!("no backup before backup {number} is complete"),
             Err(error) => format!("older backups could not be checked: {}; see `flowstone backup list`", error.message),
-        });
-        warnings
+        }
     }
 
     /// Returns the newest complete backup before `id` that can be read, if it has `topic`.

@@ -17,9 +17,10 @@ use flowstone_coordination::metadata::archive::{BackupId, CutSource, ORIGINS_MAX
 use flowstone_coordination::metadata::commands::{
     CreateTopic, MetadataCommand, RestoreTopic, RestoredWriters, after_loss, automatic_replicas, default_replicas,
 };
+use flowstone_coordination::metadata::skipped::{continues_at, skips_lost_offsets};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::lost::{LossCause, LostRange, LostRanges, NOT_REMEMBERED};
-use flowstone_protocol::{Error, LeaderEpoch, Offset, Timestamp, TopicId, pb};
+use flowstone_protocol::{Error, LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition, pb};
 
 use crate::backup::hold::{Gone, Omissions};
 use crate::backup::{Loaded, SavedCut};
@@ -31,6 +32,8 @@ const NAMED_MAX: usize = 5;
 
 /// The topics of a restore, and what an operator must know about them.
 pub(super) struct Plan<'a> {
+    /// The cluster that gets the topics.
+    table: &'a MetadataTable,
     loaded: &'a Loaded,
     omissions: &'a Omissions,
     /// The settings that the new topics inherit.
@@ -132,7 +135,7 @@ pub(super) fn rehearse(mut table: MetadataTable, commands: Vec<MetadataCommand>)
 impl<'a> Plan<'a> {
     /// Begins a plan for the cluster `table`, whose topics will inherit `defaults`.
     pub(super) fn new(
-        table: &MetadataTable,
+        table: &'a MetadataTable,
         defaults: &'a TopicOverrides,
         (loaded, omissions): (&'a Loaded, &'a Omissions),
         now: Timestamp,
@@ -140,6 +143,7 @@ impl<'a> Plan<'a> {
         let brokers = brokers(table);
         let replicas_possible = default_replicas(table).max(automatic_replicas(table)).min(brokers);
         Self {
+            table,
             loaded,
             omissions,
             defaults,
@@ -166,7 +170,12 @@ impl<'a> Plan<'a> {
         self.keep_records(name, &mut overrides, times.filter(|at| *at != Timestamp::NONE).min());
         let gone: Vec<&Gone> = self.omissions.offsets.iter().filter(|gone| gone.tp.topic == old.id).collect();
         let writers = writers(old, name, &cuts, backup, &gone);
-        let lost = lost(old, &cuts, &gone, old.live_mirror().is_some() && !writers.promotes, self.now);
+        let mut lost = lost(old, &cuts, &gone, old.live_mirror().is_some() && !writers.promotes, self.now);
+        if skips_lost_offsets(self.table, old) {
+            for ((lost, (tp, _)), cut) in lost.iter_mut().zip(old.entries()).zip(&cuts) {
+                *lost = lost.with(self.given_up(tp, *cut));
+            }
+        }
         let has_open_loss = lost.iter().flat_map(LostRanges::iter).any(|range| !range.is_acknowledged);
         let compacts = effective(&loaded.table.inherited(old), &old.overrides, "cleanup.policy").contains("compact");
         let warnings = [
@@ -234,6 +243,19 @@ impl<'a> Plan<'a> {
             writers,
             lost,
         }
+    }
+
+    /// Returns the holes that a restore from `cut` leaves even if the archive has lost nothing: the records that were not
+    /// archived, and the later ones. They are acknowledged, since the operator has chosen the backup.
+    fn given_up(&self, tp: TopicPartition, cut: Option<&SavedCut>) -> Vec<LostRange> {
+        let end = cut.map_or(Offset::ZERO, |cut| cut.end);
+        let unarchived = cut.filter(|cut| cut.checkpoint.is_none()).map(|_| Offset::ZERO..end);
+        let later = self.omissions.later_ends.get(&tp).map(|known| end..continues_at(end, *known));
+        let holes = unarchived
+            .into_iter()
+            .chain(later)
+            .filter_map(|offsets| LostRange::hole(offsets, LossCause::Restore, self.now));
+        holes.map(|hole| LostRange { is_acknowledged: true, ..hole }).collect()
     }
 
     /// Returns the topic's own settings, and also those that it would now inherit with another value.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flowstone_coordination::metadata::archive::{BackupId, HoldId};
-use flowstone_coordination::metadata::commands::{MetadataCommand, RestoreCommand, RestoreTopic};
+use flowstone_coordination::metadata::commands::{MetadataCommand, RestoreCommand, RestoreTopic, check_keeps_denials};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, ErrorCode, TopicId, TopicName, pb};
 
@@ -82,6 +82,7 @@ impl Restorer {
         let Choice { number, skipped, namesakes } = self.choose_for_topic(which, &request.topic, progress).await?;
         let mut source = self.load(cluster, number, progress).await?;
         let old = target.old(&source)?;
+        check_keeps_denials(table, &old.name, name)?;
         source.omissions.warnings = [self.doubts(&source.loaded, Some(old.id)).await, skipped].concat();
         let id = HoldId { backup: source.loaded.manifest.summary.id, random: self.hold_random(&request.request_id) };
         let beyond_limits = request.beyond_limits;
@@ -90,6 +91,11 @@ impl Restorer {
         plan::rehearse(table.clone(), vec![MetadataCommand::Restore(held(self.plan(target, &source, &old).0))])?;
         let (scope, care) = target.scope(&old);
         self.examine(&mut source, (scope, care), request.validate_only, progress).await?;
+        self.check_is_complete(which, &source.loaded, Some(old.id)).await?;
+        // Under another name it is another topic, in which nobody has a position.
+        if *name == old.name {
+            source.omissions.later_ends = self.later_ends(&source.loaded, Some(old.id)).await?;
+        }
         let (command, mut summary) = self.plan(target, &source, &old);
         summary.warnings.extend(namesakes);
         if request.validate_only {
