@@ -37,6 +37,7 @@ fn duration_means_the_same_in_setting_and_flag() {
         assert_eq!(broker.run(&["consume", "ages", "-e", "--from", &format!("@-{span}")]).text(), younger, "{span}");
     }
     broker.run(&["topic", "alter", "t", "-c", "retention.ms=0.5ms", "--yes"]).fails(2, &["fraction of a millisecond"]);
+    broker.run(&["topic", "alter", "t", "-c", "retention.ms=6M", "--yes"]).fails(2, &["months or minutes"]);
     broker.run(&["consume", "ages", "-e", "--from", "@-1M"]).fails(2, &["is not a month"]);
 }
 

@@ -22,8 +22,13 @@ pub fn now_ms() -> i64 {
 /// A text that describes the mistake, for a usage error.
 pub fn parse_span(text: &str) -> Result<Duration, String> {
     // The limit ensures that a time plus a duration does not overflow.
-    let span = duration::parse(text, BareNumber::Seconds).ok().filter(|span| *span <= SPAN_MAX);
-    span.ok_or_else(|| format!("`{text}` is not a span of time; write 500ms, 10s, 5m, 1h or 7d"))
+    match duration::parse(text, BareNumber::Seconds) {
+        Ok(span) if span <= SPAN_MAX => Ok(span),
+        Err(duration::Mistake::Months) => {
+            Err(format!("`M` in `{text}` is not a month; write minutes as 1m, and a month as 30d"))
+        }
+        _ => Err(format!("`{text}` is not a span of time; write 500ms, 10s, 5m, 1h or 7d")),
+    }
 }
 
 /// Parses a duration as [`parse_span`] does, but refuses a number without a unit. It is for spans that are usually
@@ -47,10 +52,6 @@ pub fn parse_span_with_unit(text: &str) -> Result<Duration, String> {
 pub fn parse_moment(text: &str, now_ms: i64) -> Result<i64, String> {
     if let Some(span) = text.strip_prefix('-') {
         let ago = parse_span(span)?;
-        // A user who means a month would have `topic trim` delete all but the last minute.
-        if span.split('M').skip(1).any(|after| !after.starts_with(['s', 'S'])) {
-            return Err(format!("`M` in `{span}` is not a month; write minutes as 1m, and a month as 30d"));
-        }
         return Ok(now_ms.saturating_sub(i64::try_from(ago.as_millis()).unwrap_or(i64::MAX)).max(0));
     }
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {

@@ -30,6 +30,9 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         Err(duration::Mistake::Malformed) => {
             Err(format!("`{text}` is not a duration; write a number with a unit, as in `250ms`, `30s`, `10m`, `7d`"))
         }
+        Err(duration::Mistake::Months) => {
+            Err(format!("`{text}` may mean months or minutes; write months as days, as in `180d`, or minutes as `6m`"))
+        }
         Err(duration::Mistake::TooLong) => Err(format!("`{text}` is too long")),
     }
 }

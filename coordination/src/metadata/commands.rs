@@ -20,6 +20,7 @@ mod protection;
 mod queues;
 mod replica_count;
 mod restore;
+mod rise;
 mod schemas;
 mod space_limits;
 mod spaces;

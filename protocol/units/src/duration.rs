@@ -25,12 +25,14 @@ pub enum BareNumber {
 pub enum Mistake {
     /// The text does not consist of numbers with known units.
     Malformed,
+    /// The unit is `M`, which may be meant as months or as minutes.
+    Months,
     /// The milliseconds do not fit into 64 bits.
     TooLong,
 }
 
 /// Parses a sum of numbers with units, such as `250ms`, `1.5h` or `1h 30m`. The units are `ms`, `s`, `m`, `h`, `d` and
-/// `w`, in either case. Each part is rounded to the nearest nanosecond.
+/// `w`, in either case, except for `M`. Each part is rounded to the nearest nanosecond.
 ///
 /// # Errors
 /// The first [`Mistake`] in the text.
@@ -69,6 +71,9 @@ pub fn show(duration: Duration) -> String {
 }
 
 fn add(sum: Duration, number: &Decimal<'_>, unit: &str) -> Result<Duration, Mistake> {
+    if unit == "M" {
+        return Err(Mistake::Months);
+    }
     let (_, ms) = UNITS.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(unit)).ok_or(Mistake::Malformed)?;
     let nanos = number.times(ms * NANOS_PER_MS).and_then(|nanos| nanos.checked_add(sum.as_nanos()));
     nanos.filter(|nanos| *nanos <= MAX.as_nanos()).map(Duration::from_nanos_u128).ok_or(Mistake::TooLong)

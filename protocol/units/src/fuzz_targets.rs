@@ -11,13 +11,14 @@ pub type Target = fn(&[u8]);
 pub const TARGETS: [(&str, Target); 1] = [("spellings", spellings)];
 
 /// Parses a text as a duration and as a size. A text that a setting accepts must mean the same in a flag, in upper
-/// case, and after it has been formatted.
+/// case unless it has minutes, and after it has been formatted.
 pub fn spellings(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let upper = text.to_ascii_uppercase();
 
     let in_flag = duration::parse(&text, BareNumber::Seconds);
-    assert_eq!(duration::parse(&upper, BareNumber::Seconds), in_flag, "{text:?}");
+    let in_upper = duration::parse(&upper, BareNumber::Seconds);
+    assert!(in_upper == in_flag || in_upper == Err(duration::Mistake::Months), "{text:?}");
     if let Ok(parsed) = duration::parse(&text, BareNumber::Refused) {
         assert_eq!(in_flag, Ok(parsed), "{text:?}");
         let again = duration::parse(&duration::show(parsed), BareNumber::Refused);

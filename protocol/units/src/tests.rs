@@ -23,13 +23,15 @@ fn spellings_have_their_listed_meanings() {
 
 #[test]
 fn refused_duration_names_its_mistake() {
-    use duration::Mistake::{Malformed, TooLong};
+    use duration::Mistake::{Malformed, Months, TooLong};
     for (text, expected) in [
         (" 0 ", Ok(Duration::ZERO)),
         ("5", Err(Malformed)),
         ("1.5", Err(Malformed)),
         ("0.0", Err(Malformed)),
         ("1y", Err(Malformed)),
+        ("6M", Err(Months)),
+        ("6MS", Ok(Duration::from_millis(6))),
         ("99999999999999999w", Err(TooLong)),
     ] {
         assert_eq!(duration::parse(text, BareNumber::Refused), expected, "{text}");

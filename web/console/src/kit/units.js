@@ -11,6 +11,8 @@ const SIZE = /^([\d_]*)(?:\.(\d*))?\s*(?:b?|([kmgt])(b|i|ib|))$/;
  * @param {string} text
  */
 export function millisecondsOf(text) {
+  // `M` may be meant as months.
+  if (/M(?![sS])/.test(text)) return NaN;
   const typed = text.trim().toLowerCase();
   if (BARE_NUMBER.test(typed)) return Number(typed) * 1000;
   const parts = [...typed.matchAll(DURATION_PART)];
