@@ -12,6 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flowstone_protocol::control::ControlFormat;
 use flowstone_protocol::{LeaderEpoch, Offset, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition};
 
+use crate::arrival::Arrival;
 use crate::catalog::Catalog;
 use crate::disk::Disk;
 use crate::disk::small_file::{self, Fields, FrameError};
@@ -30,9 +31,11 @@ const MANIFEST_MAGIC: [u8; 8] = *b"FLOWREPL";
 pub const LOG_FORMAT_VERSION: u32 = 2;
 
 const CHECKPOINT_MAGIC: [u8; 8] = *b"FLOWSTAT";
-/// Newest format version of a checkpoint file. Version 2 adds the catalog, version 3 the erased keys, and version 4
-/// their findings. A log writes the lowest version that has its state.
-pub const CHECKPOINT_FORMAT_VERSION: u32 = 4;
+/// Newest format version of a checkpoint file. Version 2 adds the catalog, version 3 the erased keys, version 4
+/// their findings, and version 5 the arrivals. A log writes the lowest version that has its state.
+pub const CHECKPOINT_FORMAT_VERSION: u32 = 5;
+/// Version of a checkpoint with arrivals. They follow the epochs, and then comes the version that the rest has.
+const WITH_ARRIVALS: u32 = 5;
 /// Suffix of a checkpoint's file name.
 pub(crate) const CHECKPOINT_SUFFIX: &str = ".state";
 
@@ -161,6 +164,8 @@ pub struct Checkpoint {
     pub catalog: Catalog,
     /// The partition's erased keys.
     pub erasures: Erasures,
+    /// When the records arrived whose timestamps were already old. Unlike the rest, it may differ between replicas.
+    pub arrivals: Vec<Arrival>,
 }
 
 impl Checkpoint {
@@ -176,6 +181,7 @@ impl Checkpoint {
             epochs: Vec::new(),
             catalog: Catalog::default(),
             erasures: Erasures::default(),
+            arrivals: Vec::new(),
         }
     }
 
@@ -213,19 +219,22 @@ impl Checkpoint {
             body.put_u64_le(start.index.get());
             body.put_i64_le(start.offset.get());
         }
-        if self.erasures.is_empty() {
-            if !self.catalog.is_in_use() {
-                return small_file::frame(CHECKPOINT_MAGIC, 1, &body);
-            }
-            self.catalog.put(&mut body);
-            return small_file::frame(CHECKPOINT_MAGIC, 2, &body);
-        }
         let has_findings = self.erasures.has_findings();
-        self.erasures.put(&mut body, has_findings);
+        let version = match self.erasures.is_empty() {
+            true => 1 + u32::from(self.catalog.is_in_use()),
+            false => 3 + u32::from(has_findings),
+        };
+        if !self.arrivals.is_empty() {
+            Arrival::put_all(&self.arrivals, &mut body);
+            body.put_u32_le(version);
+        }
+        if !self.erasures.is_empty() {
+            self.erasures.put(&mut body, has_findings);
+        }
         if self.catalog.is_in_use() {
             self.catalog.put(&mut body);
         }
-        small_file::frame(CHECKPOINT_MAGIC, if has_findings { 4 } else { 3 }, &body)
+        small_file::frame(CHECKPOINT_MAGIC, if self.arrivals.is_empty() { version } else { WITH_ARRIVALS }, &body)
     }
 
     fn parse(file: &Bytes) -> Result<Self, FrameError> {
@@ -251,12 +260,29 @@ impl Checkpoint {
                 offset: Offset::new(fields.i64()?),
             });
         }
+        let (arrivals, version) = match version {
+            WITH_ARRIVALS => (Arrival::take_all(&mut fields)?, fields.u32()?),
+            _ => (Vec::new(), version),
+        };
+        if !(1..WITH_ARRIVALS).contains(&version) {
+            return Err(FrameError::Invalid("wrong version after the arrivals"));
+        }
         let erasures = if version < 3 { Erasures::default() } else { Erasures::take(&mut fields, version > 3)? };
         let has_catalog = version == 2 || (version > 2 && !fields.0.is_empty());
         let catalog = if has_catalog { Catalog::take(&mut fields)? } else { Catalog::default() };
         fields.end()?;
-        let checkpoint =
-            Self { applied, term, log_start, end_offset_at_applied, membership, machine, epochs, catalog, erasures };
+        let checkpoint = Self {
+            applied,
+            term,
+            log_start,
+            end_offset_at_applied,
+            membership,
+            machine,
+            epochs,
+            catalog,
+            erasures,
+            arrivals,
+        };
         checkpoint.check()?;
         Ok(checkpoint)
     }

@@ -339,8 +339,7 @@ impl Log {
             // An erasure rewrites young segments too.
             let was_compacted =
                 segment.name.is_cleaned() && (self.erasures.is_empty() || segment.name.base_offset < self.clean_to());
-            let is_old =
-                was_compacted || lag_min.is_zero() || age(segment.max_timestamp, segment.ahead_for, now) >= lag_min;
+            let is_old = was_compacted || lag_min.is_zero() || self.age_of(segment, now) >= lag_min;
             let is_flushed = !self.flushes.needs(segment.name);
             segment.end_index <= up_to.next() && segment.end_offset <= end && is_old && is_flushed
         };

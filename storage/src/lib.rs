@@ -36,6 +36,7 @@
 
 #![deny(unsafe_code)]
 
+pub mod arrival;
 pub mod catalog;
 pub mod checkpoint;
 pub mod compaction;

@@ -56,6 +56,7 @@ pub use self::flush::{FlushDone, FlushJob};
 pub use self::flush_group::FlushGroup;
 use self::journaled::Journaled;
 pub(crate) use self::tail::{Tail, TailEntry};
+use crate::arrival::Arrivals;
 use crate::catalog::Catalog;
 use crate::checkpoint::{CREATION_INDEX, CREATION_TERM, Checkpoint, EpochStart, MANIFEST_NAME, ReplicaIdentity};
 use crate::compaction::LogCompaction;
@@ -124,8 +125,10 @@ pub struct Log {
     /// Message of the first failed write or flush. Once it is set, the log accepts no writes.
     pub(crate) poison: Option<Arc<String>>,
     /// How long the log has held records whose timestamps are in the future. Retention and compaction use this time as
-    /// the age of those records (see `age.rs`). `None` if there are no such records.
+    /// the age of those records (see `age.rs`). `None` if there are neither such records nor `arrivals`.
     pub(crate) ahead: Option<Box<Ahead>>,
+    /// When the records arrived whose timestamps were already old.
+    pub(crate) arrivals: Arrivals,
     pub(crate) _counted: OpenLog,
 }
 

@@ -67,5 +67,6 @@ pub(crate) fn first_checkpoint<M: Machine>(
         epochs,
         catalog,
         erasures,
+        arrivals: cut.arrivals.clone(),
     })
 }

@@ -1,9 +1,11 @@
 //! Computes the age of records for retention and compaction, in a way that tolerates wrong clocks.
 //!
-//! A record's age is normally the time since its timestamp. The timestamp may be in the future if the producer's clock
-//! was ahead or the local clock was set back. The age of the record's segment is then the time since the log first
-//! noticed the future timestamp. Without this rule, retention would keep that segment and all later ones until the
-//! timestamp has passed. Segments whose records have no timestamps age in the same way.
+//! A record's age is the time since its timestamp, or since its [arrival](crate::arrival) if that is later.
+//!
+//! The timestamp may be in the future if the producer's clock was ahead or the local clock was set back. The age of the
+//! record's segment is then the time since the log first noticed the future timestamp. Without this rule, retention
+//! would keep that segment and all later ones until the timestamp has passed. Segments whose records have no timestamps
+//! age in the same way.
 //!
 //! When the log measures the age of such a segment, backward jumps of the clock are ignored and forward jumps are
 //! capped.
@@ -13,6 +15,7 @@ use std::time::Duration;
 
 use flowstone_protocol::Timestamp;
 
+use crate::arrival::Arrivals;
 use crate::disk::Disk;
 use crate::log::Log;
 use crate::segment::Sealed;
@@ -64,6 +67,26 @@ pub(crate) struct Ahead {
 }
 
 impl Log {
+    /// Returns the age of the youngest record in a sealed segment.
+    pub(crate) fn age_of(&self, segment: &Sealed, now: Timestamp) -> Duration {
+        let since_arrival = self.arrivals.age(segment.name.base_offset..segment.end_offset, now);
+        age(segment.max_timestamp, segment.ahead_for, now).min(since_arrival)
+    }
+
+    /// Sets the arrivals of a log that is opened at `now`. The checkpoint has those of the records that it covers. A
+    /// later record had arrived when its file was last written.
+    pub(crate) fn recall_arrivals(&mut self, now: Timestamp) {
+        self.arrivals = Arrivals::of(&self.checkpoint.arrivals);
+        let covered_to = self.checkpoint.end_offset_at_applied;
+        let sealed = self.sealed.iter().map(|segment| (segment.name, segment.end_offset, segment.records));
+        for (name, end, records) in sealed.chain([(self.active.name, self.end_offset, self.active.records())]) {
+            if records > 0 && end > covered_to {
+                let written_at = self.disk.modified(&name.log_path(&self.dir)).ok().flatten().unwrap_or(now);
+                self.arrivals.note(name.base_offset, name.base_offset.max(covered_to)..end, written_at);
+            }
+        }
+    }
+
     /// Updates the age of segments whose record timestamps are missing or in the future. Each call adds the time since
     /// the previous call to their age.
     ///
@@ -83,7 +106,7 @@ impl Log {
         }
         let is_active_ahead = is_undated(self.active.max_timestamp(), self.active.records(), now);
         let is_ahead = |segment: &Sealed| is_undated(segment.max_timestamp, segment.records, now);
-        if !is_active_ahead && !self.sealed.iter().any(is_ahead) {
+        if !is_active_ahead && !self.sealed.iter().any(is_ahead) && self.arrivals.is_empty() {
             self.ahead = None;
             return;
         }
@@ -92,6 +115,7 @@ impl Log {
         let passed = between(ahead.noted_at, now).min(between(ahead.earliest_noted_at, earliest)).min(PASSED_MAX);
         ahead.noted_at = now;
         ahead.earliest_noted_at = earliest;
+        self.arrivals.grow_older(passed);
         ahead.active_for = is_active_ahead.then(|| ahead.active_for.map_or(Duration::ZERO, |seen| seen + passed));
         for segment in &mut self.sealed {
             segment.ahead_for = is_ahead(segment).then(|| match segment.ahead_for {

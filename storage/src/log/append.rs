@@ -11,6 +11,7 @@ use flowstone_protocol::{BatchHeader, ControlType, LeaderEpoch, Offset, Term, Ti
 use super::config::SEGMENT_OFFSETS_MAX;
 use super::zeros::write_with_zeros;
 use super::{Appended, EntryBody, Log, LogConfig, LogEntry, TailEntry};
+use crate::arrival::is_late;
 use crate::catalog::CatalogChange;
 use crate::checkpoint::EpochStart;
 use crate::error::StorageError;
@@ -47,8 +48,8 @@ impl Stamped {
 }
 
 impl Log {
-    /// Appends entries to the log without flushing them, and assigns their offsets and leader epochs. `now` is only
-    /// used to decide whether the active segment is old enough to roll.
+    /// Appends entries to the log without flushing them, and assigns their offsets and leader epochs. `now` is the
+    /// time of their arrival, and decides whether the active segment is old enough to roll.
     ///
     /// Fails with [`StorageError::Refused`] and writes nothing if an entry:
     ///
@@ -165,6 +166,9 @@ impl Log {
             }
         }
         for next in entries {
+            if is_late(&next.header, now) {
+                self.arrivals.note(self.active.name.base_offset, next.header.base_offset..next.tail.end_offset, now);
+            }
             let slot = Slot::of(
                 &next.header,
                 next.control,

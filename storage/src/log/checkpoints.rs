@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flowstone_levels::gates;
 use flowstone_protocol::{Offset, RaftIndex};
 
 use super::Log;
@@ -80,6 +81,9 @@ impl Log {
             }
         };
         let epochs: Vec<_> = self.epochs.iter().copied().filter(|start| start.index <= applied).collect();
+        // A log that was just opened has not been told the level yet, but its files may show that the gate is open.
+        let keeps_arrivals = gates::ARRIVAL_TIMES.is_open_at(self.feature_level.max(self.identity.feature_level))
+            || !self.checkpoint.arrivals.is_empty();
         Checkpoint {
             applied,
             term: epochs.last().and_then(|start| start.epoch.term()).unwrap_or(CREATION_TERM),
@@ -90,6 +94,7 @@ impl Log {
             epochs,
             catalog: self.catalog.clone(),
             erasures: self.erasures.clone(),
+            arrivals: if keeps_arrivals { self.arrivals.below(end_offset_at_applied) } else { Vec::new() },
         }
     }
 

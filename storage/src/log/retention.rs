@@ -13,15 +13,15 @@ use crate::log::age::age;
 use crate::segment::Sealed;
 
 /// Grace period after the last append, during which retention does not expire the active segment. If the retention time
-/// is shorter, that time is used instead. The grace period lets consumers read records that were produced with old
-/// timestamps. The value equals Kafka's retention check interval.
+/// is shorter, that time is used instead. The grace period lets consumers read records with old timestamps whose
+/// arrival is not known, as below [`gates::ARRIVAL_TIMES`]. The value equals Kafka's retention check interval.
 const READABLE_FOR_MIN: Duration = Duration::from_secs(5 * 60);
 
 /// Retention limits of a topic. A limit that is `None` does not apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetentionConfig {
-    /// Age after which records may be deleted. It is counted from the records' timestamps, and only whole segments are
-    /// deleted.
+    /// Age after which records may be deleted. It is counted from a record's timestamp, or from its arrival if that is
+    /// later. Only whole segments are deleted.
     pub time: Option<Duration>,
     /// Retention size in bytes. The oldest segment may be deleted if the rest of the log is at least this large.
     pub bytes: Option<u64>,
@@ -60,7 +60,8 @@ impl Log {
             let mut bytes = objects.iter().map(|object| object.index_position).fold(above, u64::saturating_add);
             for object in objects {
                 bytes = bytes.saturating_sub(object.index_position);
-                let age = age(object.max_timestamp, Some(age(object.uploaded_at, None, now)), now);
+                let age = age(object.max_timestamp, Some(age(object.uploaded_at, None, now)), now)
+                    .min(self.arrivals.age(object.offsets(), now));
                 if object.records > 0 && !retention.allows_deleting(age, bytes) {
                     return target;
                 }
@@ -79,7 +80,7 @@ impl Log {
             if end_offset > self.high_watermark {
                 return target;
             }
-            let age = age(segment.max_timestamp, segment.ahead_for, now);
+            let age = self.age_of(segment, now);
             let may_go = retention.allows_deleting(age, bytes - segment_bytes) || (may_empty && self.is_spent(number));
             if records > 0 && !may_go {
                 return target;
@@ -107,6 +108,7 @@ impl Log {
         !self.sealed.is_empty()
             || self.active.born.is_some_and(is_due)
             || self.active.max_timestamp() > now
+            || self.arrivals.is_ahead(now)
             || self.is_active_expired(retention, now)
             || self.is_active_spent()
             || self.has_archived_work()
@@ -126,7 +128,8 @@ impl Log {
         earliest: Timestamp,
     ) -> bool {
         let ahead_for = self.ahead.as_ref().and_then(|ahead| ahead.active_for);
-        let record_age = age(self.active.max_timestamp(), ahead_for, earliest);
+        let since_arrival = self.arrivals.age(self.active.name.base_offset..self.end_offset, earliest);
+        let record_age = age(self.active.max_timestamp(), ahead_for, earliest).min(since_arrival);
         let there_for = age(self.active.written_at, None, now);
         let is_expired = |time: Duration| record_age > time && there_for > time.min(READABLE_FOR_MIN);
         self.active.records() > 0 && retention.time.is_some_and(is_expired)
@@ -144,6 +147,7 @@ impl Log {
         self.lacks_first_segments &= offset < self.log_start;
         self.log_start = self.log_start.max(offset.min(self.high_watermark));
         self.catalog.trim(self.log_start);
+        self.arrivals.trim(self.log_start);
     }
 
     /// Returns whether segments below the log start were missing when the log was opened, although no entry is known

@@ -257,6 +257,7 @@ impl Log {
             small_bytes: u32::MAX,
             poison: None,
             ahead: None,
+            arrivals: Default::default(),
             _counted: OpenLog::on(&*disk),
             catalog: checkpoint.catalog.clone(),
             erasures: checkpoint.erasures.clone(),
@@ -277,6 +278,7 @@ impl Log {
         }
         // The checkpoint has epochs from its own first index on. Older ones may belong to segments that were deleted.
         log.forget_deleted_epochs();
+        log.recall_arrivals(now);
         Ok(log)
     }
 }

@@ -479,5 +479,6 @@ fn checkpoint_before(target: &Checkpoint, first: EntryStart, flushed_to: EntrySt
         epochs,
         catalog: Catalog::default(),
         erasures: Erasures::default(),
+        arrivals: Vec::new(),
     }
 }

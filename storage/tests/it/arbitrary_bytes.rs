@@ -130,6 +130,7 @@ fn flipped_bit_in_checkpoint_is_detected() {
         machine: Bytes::from_static(b"the state of the machine"),
         catalog: flowstone_storage::Catalog::default(),
         erasures: flowstone_storage::Erasures::default(),
+        arrivals: Vec::new(),
         epochs: vec![
             EpochStart { epoch: LeaderEpoch::new(2), index: RaftIndex::new(2), offset: Offset::new(0) },
             EpochStart { epoch: LeaderEpoch::new(4), index: RaftIndex::new(50), offset: Offset::new(120) },

@@ -194,8 +194,8 @@ fn retention_deletes_whole_objects_and_counts_each_byte_once() {
 }
 
 #[test]
-fn objects_with_missing_or_future_timestamps_age_from_their_upload() {
-    for timestamp in [Timestamp::NONE, NOW.after(1_000 * HOUR)] {
+fn objects_with_missing_future_or_old_timestamps_age_from_when_they_were_written() {
+    for timestamp in [Timestamp::NONE, NOW.after(1_000 * HOUR), NOW.before(1_000 * HOUR)] {
         let mut it = ArchivedLog::uploaded(2, KEEP_NOTHING, 0);
         it.write(12, timestamp);
         let object = it.upload();

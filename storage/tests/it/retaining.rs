@@ -107,15 +107,75 @@ fn active_segment_is_emptied_only_from_feature_level_2_on() {
 }
 
 #[test]
-fn records_that_are_old_when_they_are_written_can_be_read_for_five_minutes() {
+fn records_that_are_old_when_they_are_written_age_from_their_arrival() {
     let (_sim, mut log) = three_records(NOW.before(30 * DAY));
-    for (time, early, late) in [(7 * DAY, 300, 301), (10 * SECOND, 10, 11)] {
-        let retention = by_time(time);
-        assert!(!log.may_retain(&retention, NOW.after(early * SECOND)));
-        assert!(log.may_retain(&retention, NOW.after(late * SECOND)));
+    let (week, early, late) = (by_time(7 * DAY), NOW.after(7 * DAY), NOW.after(7 * DAY + SECOND));
+    assert!(!log.may_retain(&week, early) && log.may_retain(&week, late));
+    assert_eq!(log.roll_if_due(&week, early).ok(), Some(false));
+    assert_eq!(log.roll_if_due(&week, late).ok(), Some(true));
+    assert_expires_a_week_after_now(&mut log);
+}
+
+#[track_caller]
+fn assert_expires_a_week_after_now(log: &mut Log) {
+    let week = by_time(7 * DAY);
+    assert_eq!(log.retention_target(&week, NOW.after(7 * DAY)), None);
+    assert_eq!(log.retention_target(&week, NOW.after(7 * DAY + SECOND)), Some(log.high_watermark()));
+}
+
+#[test]
+fn arrival_outlasts_compaction_and_a_restart() {
+    let (sim, mut log) = three_records(NOW.before(30 * DAY));
+    log.set_feature_level(gates::ARRIVAL_TIMES.level());
+    let compaction = CompactionConfig { lag_min: DAY, ..CompactionConfig::default() };
+    log.set_config(LogConfig { compaction: Some(compaction), ..source::config(1 << 20) });
+    log.seal().expect("closed");
+    settle(&mut log);
+    checkpoint(&mut log);
+    let end = log.high_watermark();
+    assert!(!log.is_compaction_due(end, &limits(NOW)), "the minimum lag counts from the arrival too");
+    let mut pass = log.begin_compaction(Settled::new(end, Vec::new()), limits(NOW.after(DAY))).expect("due");
+    while !pass.step(u64::MAX).expect("cleaned").is_done {
+        log.compacted(&mut pass);
     }
-    assert_eq!(log.roll_if_due(&by_time(7 * DAY), NOW.after(300 * SECOND)).ok(), Some(false));
-    assert_eq!(log.roll_if_due(&by_time(7 * DAY), NOW.after(301 * SECOND)).ok(), Some(true));
+    log.compacted(&mut pass);
+    drop(pass);
+    assert_expires_a_week_after_now(&mut log);
+    let last = log.close().expect("closed");
+    assert_expires_a_week_after_now(&mut open(&sim.shared(), 1 << 20, last));
+}
+
+#[test]
+fn records_after_the_checkpoint_are_no_older_than_their_file() {
+    let (sim, mut log) = three_records(NOW.before(30 * DAY));
+    log.seal().expect("closed");
+    let last = log.close().expect("closed");
+    let mut log = open(&sim.shared(), 1 << 20, last);
+    log.commit_to(last);
+    assert_expires_a_week_after_now(&mut log);
+}
+
+#[test]
+fn checkpoint_has_arrivals_only_if_records_were_late_and_the_level_allows_it() {
+    let level = gates::ARRIVAL_TIMES.level();
+    for (level, timestamp, count) in [(level, NOW, 0), (level - 1, NOW.before(DAY), 0), (level, NOW.before(DAY), 1)] {
+        let (_sim, mut log) = three_records(timestamp);
+        log.set_feature_level(level);
+        checkpoint(&mut log);
+        assert_eq!(log.checkpoint().arrivals.len(), count, "level {level}, timestamp {timestamp}");
+    }
+}
+
+#[test]
+fn arrival_on_a_clock_that_was_ahead_keeps_records_only_for_the_retention_time() {
+    let (_sim, mut log) = three_records(NOW.before(400 * DAY));
+    log.seal().expect("closed");
+    let corrected = NOW.before(365 * DAY);
+    for (seconds, is_expired) in [(0, false), (30, false), (60, false), (90, true)] {
+        let now = corrected.after(seconds * SECOND);
+        log.note_time(now);
+        assert_eq!(log.retention_target(&by_time(60 * SECOND), now).is_some(), is_expired, "after {seconds} s");
+    }
 }
 
 #[test]

@@ -96,9 +96,8 @@ pub(super) fn pass<'a>(
         return None;
     }
     let is_input = |object: &&ArchivedObject| {
-        let is_dated = object.max_timestamp != Timestamp::NONE && object.max_timestamp < object.uploaded_at;
-        let written_at = if is_dated { object.max_timestamp } else { object.uploaded_at };
-        let is_old = config.lag_min.is_zero() || object.records == 0 || written_at.after(config.lag_min) <= now;
+        // Timestamps will not do: records may have arrived long after them.
+        let is_old = config.lag_min.is_zero() || object.records == 0 || object.uploaded_at.after(config.lag_min) <= now;
         object.end <= last_stable && (is_old || object.name.first < clean_to)
     };
     let inputs = &catalog.objects()[..catalog.objects().iter().take_while(is_input).count()];
