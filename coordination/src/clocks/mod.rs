@@ -4,7 +4,7 @@
 //!
 //! | use | clock |
 //! |---|---|
-//! | deletion by age | the earliest; none after a leap ahead, or while a live broker has never answered |
+//! | deletion by age | the earliest, less an unconfirmed leap ahead; none just after that leap, or while a live broker has never answered |
 //! | new timestamps | the broker's own, unless it is known to be behind |
 //! | refusing a producer's timestamp | the latest |
 //! | who must not lead; the end of a delay, a maintenance or a transaction's timeout | the majority's |
@@ -161,6 +161,7 @@ impl Clocks {
             at: now,
             uptime: now.saturating_duration_since(self.began),
             earliest: self.earliest(),
+            omits_leap: self.own.without_leap() < self.own.at,
             corrected: self.corrected(),
             latest: self.others().map(|report| report.wall).max(),
         }
@@ -251,21 +252,22 @@ impl Clocks {
     }
 
     fn earliest(&self) -> Option<Timestamp> {
-        let is_waiting = matches!(self.own.doubt(), Some(Doubt::Ahead { .. }));
+        let is_waiting = matches!(self.own.doubt(), Some(Doubt::Ahead { left, .. }) if !left.is_zero());
         if is_waiting || !self.comparison.awaited.is_empty() {
             return None;
         }
         if is_injected(Bug::DeleteByOwnClock) {
             return Some(self.own.at);
         }
-        let own = (!self.comparison.ignored.contains(&self.me)).then_some(self.own.at);
+        let own = (!self.comparison.ignored.contains(&self.me)).then_some(self.own.without_leap());
         self.others().map(|report| report.wall).chain(own).min().filter(|time| !self.shares_doubt_about(*time))
     }
 
     /// Returns whether a live broker doubts `time`, and this one has too short a past to know better. Otherwise one new
     /// disk would end the protection of a cluster whose clocks have all leapt.
     fn shares_doubt_about(&self, time: Timestamp) -> bool {
-        let is_new = self.own.leap.is_none() && self.own.at < self.own.steady_since.after(WAIT);
+        let started_at = self.own.at.before(self.now.saturating_duration_since(self.began));
+        let is_new = self.own.leap.is_none() && started_at < self.own.steady_since.after(WAIT);
         let counted = self.peers.iter().filter(|(broker, _)| !self.comparison.ignored.contains(*broker));
         let doubting = counted.filter(|(_, peer)| peer.is_live && peer.was_always_doubted);
         let mut doubted = doubting.filter_map(|(_, peer)| peer.report(self.now));

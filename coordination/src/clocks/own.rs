@@ -10,6 +10,9 @@ use flowstone_protocol::Timestamp;
 pub const LEAP_MIN: Duration = Duration::from_secs(60 * 60);
 /// Running time for which nothing is deleted by age after a leap ahead.
 pub const WAIT: Duration = Duration::from_secs(60 * 60);
+/// Minimum running time for which a leap ahead is doubted. It is the default retention, so by then all records from
+/// before the leap are truly that old. A longer leap is doubted for its own length.
+const AHEAD_DOUBTED_FOR_MIN: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Running time for which a clock is doubted after a leap back. That pauses nothing.
 const SET_BACK_DOUBTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -45,7 +48,7 @@ pub struct Leap {
 /// Why a broker doubts its own clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doubt {
-    /// The broker deletes nothing by age for the time `left`.
+    /// The broker deletes nothing by age for the time `left`, and then as if the clock had not leapt.
     Ahead {
         by: Duration,
         left: Duration,
@@ -68,6 +71,11 @@ impl LastRun {
         Some(if self.at > expected { Doubt::Ahead { by, left } } else { Doubt::SetBack { by } })
     }
 
+    /// Returns the time by which data may be deleted: the latest reading, less a leap ahead that is still doubted.
+    pub(super) fn without_leap(&self) -> Timestamp {
+        self.leap.map_or(self.at, |leap| leap.from.after(leap.lasted).min(self.at))
+    }
+
     /// Takes the reading `wall`. The broker has run for `passed` since the previous one.
     pub(super) fn advance(&mut self, passed: Duration, wall: Timestamp, confirmation: Option<u64>) {
         let expected = self.at.after(passed);
@@ -85,7 +93,8 @@ impl LastRun {
         self.leap.take_if(|leap| {
             let unleapt = leap.from.after(leap.lasted);
             let is_corrected = distance(wall, unleapt) <= LEAP_MIN;
-            let is_over = leap.lasted >= if wall > unleapt { WAIT } else { SET_BACK_DOUBTED_FOR };
+            let ahead_doubted_for = distance(wall, unleapt).max(AHEAD_DOUBTED_FOR_MIN);
+            let is_over = leap.lasted >= if wall > unleapt { ahead_doubted_for } else { SET_BACK_DOUBTED_FOR };
             let is_confirmed = confirmation.is_some() && confirmation != leap.confirmation;
             is_corrected || is_over || is_confirmed
         });

@@ -182,13 +182,25 @@ fn ignored_clocks_neither_delay_nor_outvote_unless_all_are_ignored() {
 }
 
 #[test]
-fn clock_that_jumps_ahead_is_distrusted_for_an_hour_or_until_it_is_set_back() {
+fn clock_that_jumps_ahead_deletes_nothing_for_an_hour_and_then_as_if_it_had_not() {
     let mut cluster = Cluster::new(&[0]);
-    let rows = [(30, 1, Some(30)), (MONTH, 2, None), (0, 0, Some(0)), (MONTH, 59, None), (MONTH, 1, Some(MONTH))];
+    let rows = [(30, 1, Some(30)), (MONTH, 2, None), (0, 0, Some(0)), (MONTH, 59, None), (MONTH, 1, Some(0))];
     for (error, minutes, deletes_by) in rows {
         cluster.errors[0] = error;
         cluster.run(minutes);
         assert_eq!(cluster.deletes_by(), [deletes_by], "{error} for {minutes} minutes");
+    }
+}
+
+#[test]
+fn unconfirmed_leap_counts_once_the_broker_has_run_for_as_long_and_for_a_week() {
+    for (leap, doubted_for) in [(DAY, 7 * DAY), (MONTH, MONTH)] {
+        let mut cluster = Cluster::new(&[0]);
+        cluster.restart(0, leap);
+        cluster.run(doubted_for as u32 - 1);
+        assert_eq!(cluster.deletes_by(), [Some(0)]);
+        cluster.run(1);
+        assert_eq!(cluster.deletes_by(), [Some(leap)]);
     }
 }
 
@@ -203,7 +215,7 @@ fn brokers_that_all_start_ahead_wait_for_an_hour_across_restarts() {
         assert_eq!(cluster.deletes_by(), [None; 3]);
     }
     cluster.run(8);
-    assert_eq!(cluster.deletes_by(), [Some(MONTH), None, None], "the end of a wait makes no witness");
+    assert_eq!(cluster.deletes_by(), [Some(0), None, None], "the end of a wait makes no witness");
 }
 
 #[test]
@@ -296,6 +308,8 @@ fn broker_without_a_last_run_waits_with_those_that_doubt_its_time() {
             assert_eq!(cluster.deletes_by(), [deletes_by, None, None]);
             cluster.restart(0, error);
         }
+        cluster.run(120);
+        assert_eq!(cluster.deletes_by(), [deletes_by, Some(0), Some(0)]);
         cluster.members.confirmation = Some(7);
         cluster.run(1);
         assert_eq!(cluster.deletes_by(), [Some(error); 3]);

@@ -49,7 +49,7 @@ impl<M: Machine> Replica<M> {
         let log = self.raft.log_mut();
         let earliest = self.expiry.earliest(now);
         if let Some(earliest) = earliest {
-            log.note_times(now, earliest);
+            log.note_times(self.expiry.present(now), earliest);
         }
         // During a pause, `retention` has no time limit.
         let earliest = earliest.unwrap_or(now);

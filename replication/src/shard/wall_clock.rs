@@ -17,6 +17,8 @@ pub struct Agreement {
     pub uptime: Duration,
     /// Time by which data is deleted for its age; `None` while nothing may be.
     pub earliest: Option<Timestamp>,
+    /// Whether `earliest` leaves out a leap of the broker's clock that nobody has confirmed.
+    pub omits_leap: bool,
     /// Time to write into new data, if this broker's clock is known to be behind.
     pub corrected: Option<Timestamp>,
     /// Time on the latest clock of the other brokers.
@@ -37,6 +39,8 @@ pub enum Expiry {
         earliest: Timestamp,
         /// Time on a clock that never jumps, and has an arbitrary origin.
         steady: Timestamp,
+        /// See [`Agreement::omits_leap`].
+        omits_leap: bool,
     },
 }
 
@@ -47,6 +51,17 @@ impl Expiry {
             Self::OwnClock => Some(now),
             Self::Paused => None,
             Self::Agreed { earliest, .. } => Some(earliest.min(now)),
+        }
+    }
+
+    /// Returns the time after which a timestamp lies in the future, so that its record ages by the time that passes.
+    ///
+    /// While a leap is left out, that holds for all that was written since. Those records would otherwise stay longer
+    /// by the whole leap, which after a long stop could fill the disk.
+    pub fn present(self, now: Timestamp) -> Timestamp {
+        match self {
+            Self::Agreed { earliest, omits_leap: true, .. } => earliest.min(now),
+            _ => now,
         }
     }
 
@@ -107,7 +122,8 @@ impl AgreedClock {
         let stamp = agreement.corrected.map_or(wall, |corrected| corrected.after(passed).max(wall));
         let latest = agreement.latest.map_or(stamp, |latest| latest.after(passed).max(stamp));
         let steady = Timestamp::new(0).after(agreement.uptime + passed);
-        let agreed = |earliest: Timestamp| Expiry::Agreed { earliest: earliest.after(passed), steady };
+        let omits_leap = agreement.omits_leap;
+        let agreed = |earliest: Timestamp| Expiry::Agreed { earliest: earliest.after(passed), steady, omits_leap };
         Times { stamp, latest, expiry: agreement.earliest.map_or(Expiry::Paused, agreed) }
     }
 }
@@ -124,7 +140,14 @@ mod tests {
         let wall = Timestamp::new(1_700_000_000_000);
         let clock = AgreedClock::undecided();
         assert_eq!(clock.read(at, wall).earliest(), None);
-        clock.publish(Agreement { at, uptime: SECOND, earliest: Some(wall), corrected: None, latest: None });
+        clock.publish(Agreement {
+            at,
+            uptime: SECOND,
+            earliest: Some(wall),
+            omits_leap: false,
+            corrected: None,
+            latest: None,
+        });
         assert_eq!(clock.read(at + SECOND, wall.after(YEAR)).earliest(), Some(wall.after(SECOND)));
         assert_eq!(clock.read(at + SECOND, wall.before(YEAR)).earliest(), Some(wall.before(YEAR)));
     }

@@ -240,7 +240,8 @@ fn compaction_waits_after_clock_jump() {
         world.pass(second);
     }
     // The wall clock is a year ahead, so the comparison of clocks pauses deletion by age.
-    let paused = Agreement { at: world.now, uptime: second, earliest: None, corrected: None, latest: None };
+    let paused =
+        Agreement { at: world.now, uptime: second, earliest: None, omits_leap: false, corrected: None, latest: None };
     config.agreed_clock.publish(paused);
     world.wall.fetch_add(365 * 24 * 3_600_000, Ordering::Relaxed);
     let passes = |world: &World| world.shards.shards().metrics().remove(0).compactions;
@@ -276,7 +277,14 @@ fn tombstone_is_kept_from_the_written_time_until_the_earliest_clock_has_passed_i
     for (state, own, earliest, is_kept) in rows {
         world.wall.store(own.get(), Ordering::Relaxed);
         let earliest = Some(earliest);
-        config.agreed_clock.publish(Agreement { at: world.now, uptime: HOUR, earliest, corrected: None, latest: None });
+        config.agreed_clock.publish(Agreement {
+            at: world.now,
+            uptime: HOUR,
+            earliest,
+            omits_leap: false,
+            corrected: None,
+            latest: None,
+        });
         world.write_kilobytes(&handle, 300);
         for _ in 0..120 {
             world.pass(Duration::from_secs(1));

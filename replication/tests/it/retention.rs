@@ -19,6 +19,8 @@ fn leads(place: &Place<Ledger>, before: Option<Shell<Ledger>>) -> Shell<Ledger> 
     shell.now = now.unwrap_or(shell.now);
     shell.replica.set_feature_level(2);
     shell.step([Event::Campaign]);
+    // The files' times are real, and far ahead of this clock. So their records age from the first look at them.
+    shell.step([Event::Retain]);
     shell
 }
 
@@ -129,7 +131,7 @@ fn clock_jump_pauses_deletion_by_age() {
     shell.now = Timestamp::new(shell.now.get() + 1_000_000_000);
     // Half a second after the record's timestamp.
     let earliest = Timestamp::new(1_500);
-    shell.replica.set_expiry(flowstone_replication::Expiry::Agreed { earliest, steady: earliest });
+    shell.replica.set_expiry(flowstone_replication::Expiry::Agreed { earliest, steady: earliest, omits_leap: false });
     shell.step([Event::Retain]);
     assert_eq!(shell.replica.status().records, 1, "another broker's clock has not jumped");
     shell.replica.set_expiry(flowstone_replication::Expiry::Paused);
@@ -138,4 +140,24 @@ fn clock_jump_pauses_deletion_by_age() {
     shell.replica.set_expiry(flowstone_replication::Expiry::OwnClock);
     shell.step([Event::Retain]);
     assert_eq!(shell.replica.status().records, 0);
+}
+
+#[test]
+fn records_written_after_an_unconfirmed_leap_age_by_the_time_that_passes() {
+    let place = Place::<Ledger>::new();
+    let mut shell = leads(&place, None);
+    let leap = 1_000_000 * SECOND;
+    answered(shell.produce(batch(1, 0, 1, 10), Acks::Quorum)).expect("stored");
+    for records in [1, 0] {
+        shell.now = shell.now.after(60 * SECOND);
+        // Before the record's timestamp, which is 1 000.
+        let earliest = Timestamp::new(1_000).before(leap).after((2 - records) * 60 * SECOND);
+        shell.replica.set_expiry(flowstone_replication::Expiry::Agreed {
+            earliest,
+            steady: earliest,
+            omits_leap: true,
+        });
+        shell.step([Event::Retain]);
+        assert_eq!(shell.replica.status().records, u64::from(records));
+    }
 }

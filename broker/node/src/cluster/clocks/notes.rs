@@ -78,9 +78,12 @@ fn leapt(me: BrokerId, doubt: Doubt) -> pb::HealthNote {
     let what = match doubt {
         Doubt::Ahead { by, left } => format!(
             "the clock of broker {me} is {} ahead of its last run, after a long pause or because it is wrong: the broker \
-             deletes nothing by age for another {}",
+             {}",
             roughly(by),
-            roughly(left)
+            match left.is_zero() {
+                true => "does not count that time as age, so older data stays that much longer".to_owned(),
+                false => format!("deletes nothing by age for another {}", roughly(left)),
+            }
         ),
         Doubt::SetBack { by } => format!(
             "the clock of broker {me} is {} behind its last run: if it is wrong now, records with the right time may be \
