@@ -283,7 +283,7 @@ pub const KEYS: &[Key] = &[
         undelete.window,
         parse_duration,
         shown_duration,
-        "How long a deleted topic or queue can come back in a cluster that this broker forms. Later, the cluster's setting `undelete.window` changes that."
+        "How long a deleted topic or queue can come back in a cluster that this broker forms, or that lacks this default when the broker ends its upgrade. Later, the cluster's setting `undelete.window` changes that."
     ),
     key!(
         "security.insecure",
@@ -1185,7 +1185,7 @@ pub const KEYS: &[Key] = &[
         group.offsets_retention,
         positive_duration,
         shown_duration,
-        "How long a consumer group without members keeps its committed offsets."
+        "How long a consumer group without members keeps its committed offsets at least. An offset also stays while its partition has records."
     ),
     key!(
         "transaction.max_timeout",

@@ -395,6 +395,21 @@ async fn offsets_of_empty_group_expire_after_retention() {
 }
 
 #[tokio::test]
+async fn old_offset_stays_while_its_partition_has_records() {
+    let kept = [("cluster.internal_partitions", "1"), ("group.offsets_retention", "100 ms")];
+    let mut world = World::with(&kept).await;
+    let topic = world.create("orders", 2).await;
+    world.produce(&topic, 0, batch(&["read", "unread"])).await.expect("written");
+    found(&world).await;
+    let offsets = vec![at(&topic, 0, 1), at(&topic, 1, 0)];
+    let commit = pb::CommitOffsetsRequest { group: GROUP.to_owned(), offsets, ..Default::default() };
+    assert_eq!(groups(&world).await.commit_offsets(commit).await.expect("taken").into_inner().errors, []);
+    until("expiry in the empty partition", async || (committed(&world, &topic, 1).await == -1).then_some(())).await;
+    assert_eq!(committed(&world, &topic, 0).await, 1);
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn invalid_joins_are_refused_with_advice() {
     let world = World::with(&[("cluster.internal_partitions", "1"), ("group.members", "1")]).await;
     found(&world).await;

@@ -433,7 +433,7 @@ fn remark_unread(group: &str, topics: &BTreeSet<String>) {
         let topics = topics.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         remark(format_args!(
             "{group}: no member of the group subscribes to {topics} any more; its committed offsets there expire \
-             (group.offsets_retention)"
+             with the records (group.offsets_retention)"
         ));
     }
 }

@@ -37,6 +37,7 @@ use self::mixed::{ClassicJoin, JoinEnd};
 use self::offsets::CommitRules;
 use super::assignment::Assignor;
 use super::identity::Identity;
+use super::kept::KeptOffsets;
 use super::records::GroupLogRecord;
 use super::state::{Generation, Group, GroupTable, Member, TransactionEnd};
 use super::tasks;
@@ -128,9 +129,10 @@ pub enum GroupCommand {
     /// - `records_max`: approximate limit on the number of log records that the command writes.
     /// - `unread`: the topics that each group stopped reading long ago. A group with members loses only the offsets of
     ///   these topics.
+    /// - `kept`: the offsets that stay, however old they are.
     /// - `by`: the time at which the caller checked for expiry. Data that expires after this time is kept, so that a
     ///   forward jump of the clock since the check cannot remove data too early.
-    Expire { records_max: usize, unread: Arc<ExpiredTopics>, by: Timestamp },
+    Expire { records_max: usize, unread: Arc<ExpiredTopics>, kept: Arc<KeptOffsets>, by: Timestamp },
 }
 
 /// A member's request to join a group.
@@ -284,8 +286,8 @@ pub fn decide(table: &GroupTable, command: GroupCommand, now: Timestamp) -> Resu
         }
         GroupCommand::Delete { group } => offsets::delete(table, &group),
         GroupCommand::ForgetTopics(topics) => Ok(offsets::forget_topics(table, &topics)),
-        GroupCommand::Expire { records_max, unread, by } => {
-            Ok(offsets::expire(table, records_max, &unread, now.min(by)))
+        GroupCommand::Expire { records_max, unread, kept, by } => {
+            Ok(offsets::expire(table, records_max, &unread, &kept, now.min(by)))
         }
     }
 }

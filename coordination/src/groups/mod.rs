@@ -25,6 +25,7 @@ pub mod assignment;
 pub mod classic;
 pub mod commands;
 pub mod identity;
+pub mod kept;
 pub mod liveness;
 #[cfg(test)]
 mod mixed_tests;

@@ -13,6 +13,7 @@ use flowstone_protocol::{
 use super::assignment::WantedTopic;
 use super::commands::{Commit, GroupCommand, GroupReply, Install, Join, NewOffset, Report, Subscription, offsets};
 use super::identity::Identity;
+use super::kept::{KeptOffsets, Stock};
 use super::pattern::Patterns;
 use super::plan::AssignmentInput;
 use super::records::GroupLogRecord;
@@ -220,12 +221,17 @@ impl World {
 
     /// Removes expired offsets and groups, as the broker's periodic cleanup does.
     fn sweep(&mut self) {
+        self.sweep_keeping(Arc::default());
+    }
+
+    fn sweep_keeping(&mut self, kept: Arc<KeptOffsets>) {
         if let Some(group) = self.table.group(GROUP) {
             self.unread.update(&GROUP.into(), group, self.clock);
         }
         let unread = Arc::new(self.unread.expired(self.table.rules().offsets_retention, self.clock));
-        while offsets::is_due(&self.table, &unread, self.now) {
-            let command = GroupCommand::Expire { records_max: 1, unread: Arc::clone(&unread), by: self.now };
+        while offsets::is_due(&self.table, &unread, &kept, self.now) {
+            let (unread, kept) = (Arc::clone(&unread), Arc::clone(&kept));
+            let command = GroupCommand::Expire { records_max: 1, unread, kept, by: self.now };
             self.run(command).expect("gone");
         }
     }
@@ -624,8 +630,30 @@ fn clock_set_ahead_before_the_decision_expires_nothing() {
     let by = world.now;
     world.pass(100 * world.table.rules().offsets_retention);
     for (by, wanted) in [(by, Some(5)), (world.now, None)] {
-        world.run(GroupCommand::Expire { records_max: 100, unread: Arc::default(), by }).expect("decided");
+        world
+            .run(GroupCommand::Expire { records_max: 100, unread: Arc::default(), kept: Arc::default(), by })
+            .expect("decided");
         assert_eq!(world.committed(tp(1, 0)), wanted, "by {by}");
+    }
+}
+
+#[test]
+fn old_offset_stays_while_its_partition_has_records() {
+    let stock = |log_start, has_records| Some(Stock { log_start: Offset::new(log_start), has_records });
+    let crowded = GroupRules { groups_max: 1, ..GroupRules::default() };
+    for (stock, rules, wanted) in [
+        (None, &crowded, Some(5)),
+        (stock(5, true), &crowded, Some(5)),
+        (stock(6, true), &GroupRules::default(), Some(5)),
+        (stock(6, true), &crowded, None),
+        (stock(5, false), &GroupRules::default(), None),
+    ] {
+        let mut world = World::with(rules.clone(), &[(1, 1)]);
+        world.commit(None, &[(tp(1, 0), 5)]).expect("committed");
+        world.pass(100 * rules.offsets_retention);
+        let stocks = KeptOffsets::in_question(&world.table, world.now).into_iter().map(|tp| (tp, stock));
+        world.sweep_keeping(Arc::new(KeptOffsets::decide(&world.table, stocks)));
+        assert_eq!(world.committed(tp(1, 0)), wanted, "{stock:?}");
     }
 }
 

@@ -7,6 +7,7 @@
 //! whole session timeout, and the offsets of every unread topic are kept for the whole retention time.
 
 mod expiry;
+mod stocks;
 mod targets;
 
 use std::collections::{HashMap, HashSet};
@@ -127,6 +128,8 @@ struct Driver {
     paused: HashMap<Arc<str>, Instant>,
     patterns: Patterns,
     unread: UnreadTopics,
+    /// The removal of expired offsets, if one runs. It waits for other brokers, which must not hold up the groups.
+    sweeping: JoinSet<()>,
     /// Deleted topics for which groups may still have committed offsets.
     deleted_topics: HashSet<TopicId>,
     /// Offset in this partition of `__consumer_offsets` up to which changes of consumer groups were handled.
@@ -161,6 +164,7 @@ impl Driver {
             paused: HashMap::new(),
             patterns: Patterns::default(),
             unread: UnreadTopics::default(),
+            sweeping: JoinSet::new(),
             deleted_topics: HashSet::new(),
             seen: Offset::new(-1),
             topics_seen: Offset::new(-1),
@@ -226,7 +230,7 @@ impl Driver {
             }
             if now >= swept + sweep_every {
                 self.forget_deleted_topics().await;
-                self.sweep().await;
+                self.begin_sweep();
                 swept = Instant::now();
             }
         }

@@ -14,7 +14,7 @@
 //! message in several minutes. A broker of an older release may not support this call. The partitions that such a
 //! broker leads are left out of the lag, and the call is retried much later.
 
-mod count;
+pub(super) mod count;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;

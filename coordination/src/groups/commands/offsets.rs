@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use flowstone_protocol::{Error, ErrorCode, ProducerId, Timestamp, TopicId, TopicPartition};
 
+use super::super::kept::KeptOffsets;
 use super::super::records::{GroupLogRecord, show_ended, show_group, show_member, show_offset, show_pending};
 use super::super::state::{CommittedOffset, Group, GroupTable, Member, PendingOffset, TransactionEnd};
 use super::super::unread::ExpiredTopics;
@@ -395,8 +396,8 @@ pub(super) fn forget_topics(table: &GroupTable, topics: &[TopicId]) -> Decided {
 
 /// Returns whether any committed offset, empty group or ended transaction has expired at `now`. `unread` lists the
 /// topics that each group has not consumed for the whole retention time.
-pub fn is_due(table: &GroupTable, unread: &ExpiredTopics, now: Timestamp) -> bool {
-    !expire(table, 1, unread, now).0.is_empty()
+pub fn is_due(table: &GroupTable, unread: &ExpiredTopics, kept: &KeptOffsets, now: Timestamp) -> bool {
+    !expire(table, 1, unread, kept, now).0.is_empty()
 }
 
 /// Removes expired data of consumer groups:
@@ -407,8 +408,15 @@ pub fn is_due(table: &GroupTable, unread: &ExpiredTopics, now: Timestamp) -> boo
 /// - Groups that have had neither members nor offsets for some time.
 /// - Records of transactions that ended longer than [`ENDED_KEPT`] ago.
 ///
-/// Stops after about `records_max` log records. The reply then says that more data is left to remove.
-pub(super) fn expire(table: &GroupTable, records_max: usize, unread: &ExpiredTopics, now: Timestamp) -> Decided {
+/// The offsets in `kept` stay, and so do their groups. Stops after about `records_max` log records. The reply then says
+/// that more data is left to remove.
+pub(super) fn expire(
+    table: &GroupTable,
+    records_max: usize,
+    unread: &ExpiredTopics,
+    kept: &KeptOffsets,
+    now: Timestamp,
+) -> Decided {
     let before = now.before(table.rules().offsets_retention);
     let mut piece = Piece::default();
     let more = |piece: Piece| (piece.records, GroupReply::Expired { more: true });
@@ -428,7 +436,10 @@ pub(super) fn expire(table: &GroupTable, records_max: usize, unread: &ExpiredTop
                 && (group.has_classic_members() || group.is_unread(tp))
         };
         let is_old = |(tp, offset): &(&TopicPartition, &CommittedOffset)| {
-            offset.at < before && (is_expired || is_unread(**tp)) && !group.is_pending(**tp)
+            offset.at < before
+                && (is_expired || is_unread(**tp))
+                && !group.is_pending(**tp)
+                && !kept.keeps(**tp, offset)
         };
         let old: Vec<TopicPartition> = group.offsets.iter().filter(is_old).map(|(tp, _)| *tp).collect();
         let is_gone = is_expired && old.len() == group.offsets.len() && group.pending.is_empty();

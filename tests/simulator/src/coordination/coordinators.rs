@@ -311,7 +311,8 @@ impl Command {
 
     /// Returns the command that deletes the expired offsets of groups without members.
     pub(crate) fn expire_offsets() -> Self {
-        Self::groups(GroupCommand::Expire { records_max: 100, unread: Arc::default(), by: Timestamp::new(i64::MAX) })
+        let by = Timestamp::new(i64::MAX);
+        Self::groups(GroupCommand::Expire { records_max: 100, unread: Arc::default(), kept: Arc::default(), by })
     }
 }
 

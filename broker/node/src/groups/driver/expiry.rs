@@ -1,18 +1,23 @@
-//! Removes committed offsets that are no longer needed: those of deleted topics, and those older than the retention
-//! time.
+//! Removes committed offsets that are no longer needed: those of deleted topics, and old ones of partitions without
+//! records.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Instant;
 
 use flowstone_coordination::groups::commands::{GroupCommand, GroupReply, offsets};
+use flowstone_coordination::groups::kept::KeptOffsets;
 use flowstone_coordination::groups::state::GroupTable;
 use flowstone_coordination::groups::unread::ExpiredTopics;
-use flowstone_coordination::partition_machine::PartitionReply;
-use flowstone_protocol::TopicId;
+use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply};
+use flowstone_protocol::{Timestamp, TopicId};
 
-use super::Driver;
+use super::{Driver, stocks};
+use crate::coordinator_routing::submit;
 use crate::groups::classic_members::read_topics;
+use crate::groups::led::LedGroups;
+use crate::node::Node;
 
 /// Maximum number of records that one command for removing expired offsets may write.
 const SWEEP_RECORDS_MAX: usize = 1_000;
@@ -81,19 +86,34 @@ impl Driver {
         self.unread.excuse(name, |topic| deleted.get(topic).is_some());
     }
 
-    pub(super) async fn sweep(&mut self) {
+    /// Begins to remove what has expired, unless the previous removal still runs.
+    pub(super) fn begin_sweep(&mut self) {
         let unread = Arc::new(self.expired_topics());
-        while let Some(by) = self.node.clock.earliest()
-            && self.led.view.with(|table| offsets::is_due(table, &unread, by))
+        while self.sweeping.try_join_next().is_some() {}
+        if let Some(by) = self.node.clock.earliest()
+            && self.sweeping.is_empty()
+            && self.led.view.with(|table| offsets::is_due(table, &unread, &KeptOffsets::default(), by))
         {
-            let command = GroupCommand::Expire { records_max: SWEEP_RECORDS_MAX, unread: Arc::clone(&unread), by };
-            match self.submit(command).await {
-                Ok(PartitionReply::Groups(GroupReply::Expired { more: true })) => {}
-                Ok(_) => return,
-                Err(error) => {
-                    tracing::debug!(%error, "cannot remove expired offsets; retrying later");
-                    return;
-                }
+            self.sweeping.spawn(sweep(Arc::clone(&self.node), Arc::clone(&self.led), unread, by));
+        }
+    }
+}
+
+/// Removes what had expired at the time `by`, except for the offsets of partitions that still have records.
+async fn sweep(node: Arc<Node>, led: Arc<LedGroups>, unread: Arc<ExpiredTopics>, by: Timestamp) {
+    let in_question = led.view.with(|table| KeptOffsets::in_question(table, by));
+    let stocks = stocks::ask(&node, in_question).await;
+    let kept = Arc::new(led.view.with(|table| KeptOffsets::decide(table, stocks)));
+    while led.view.with(|table| offsets::is_due(table, &unread, &kept, by)) {
+        let (unread, kept) = (Arc::clone(&unread), Arc::clone(&kept));
+        let command =
+            PartitionCommand::Groups(GroupCommand::Expire { records_max: SWEEP_RECORDS_MAX, unread, kept, by });
+        match submit(&node, InternalTopic::Groups, &led.partition, command).await {
+            Ok(PartitionReply::Groups(GroupReply::Expired { more: true })) => {}
+            Ok(_) => return,
+            Err(error) => {
+                tracing::debug!(%error, "cannot remove expired offsets; retrying later");
+                return;
             }
         }
     }

@@ -132,7 +132,7 @@ pub(super) async fn count_at(
     counts
 }
 
-pub(super) fn query(tp: TopicPartition, from: i64) -> pb::OffsetQuery {
+pub(in crate::groups) fn query(tp: TopicPartition, from: i64) -> pb::OffsetQuery {
     pb::OffsetQuery {
         topic_id: Bytes::copy_from_slice(&tp.topic.to_bytes()),
         partition: tp.partition.get(),
