@@ -2,7 +2,8 @@
 //! feature level 6 on.
 //!
 //! Older releases store only the [given text](given) of such a setting. That text is *dormant*: it reads back, but has no
-//! effect, because an upgrade must not begin to refuse records. Setting the value again stores the setting itself.
+//! effect. Setting the value again stores the setting itself. The controller does that when the cluster reaches
+//! [`gates::KEPT_OFFSETS`].
 
 use flowstone_levels::gates;
 use flowstone_protocol::BrokerId;

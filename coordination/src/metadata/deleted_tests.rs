@@ -94,7 +94,7 @@ impl Cluster {
 }
 
 #[test]
-fn new_cluster_keeps_deletions_and_an_upgraded_one_does_not() {
+fn new_cluster_keeps_deletions_and_so_does_an_upgraded_one() {
     let window_after = |feature_level| {
         let mut table = MetadataTable::new(MetadataRules { undelete_window: HOUR, ..rules() });
         let found = MetadataCommand::Found { cluster: ClusterId::new(9), voters: Vec::new(), feature_level };
@@ -111,7 +111,9 @@ fn new_cluster_keeps_deletions_and_an_upgraded_one_does_not() {
     upgraded.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
     upgraded.create("orders", 1, 1);
     upgraded.delete_by("orders", "User:ann");
-    assert!(upgraded.table().deleted_topics().is_empty());
+    assert!(!upgraded.table().deleted_topics().is_empty());
+    let reread = MetadataTable::from_checkpoint(&upgraded.table().checkpoint()).expect("valid");
+    assert_eq!(reread.undelete_window(), HOUR, "a broker's own configuration does not count");
 }
 
 #[test]

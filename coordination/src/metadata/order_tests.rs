@@ -147,7 +147,7 @@ fn replacements_have_orders_and_are_not_taken_for_cancelled_moves() {
 fn level_4_stores_neither_orders_nor_actions() {
     let mut cluster = at_level_1();
     let mut table = cluster.table().clone();
-    let raised = Kind::FeatureLevelRaised(FeatureLevelRaised { feature_level: 4 });
+    let raised = Kind::FeatureLevelRaised(FeatureLevelRaised { feature_level: 4, undelete_window_ms: None });
     table.apply(MetadataRecord { record: Some(raised) }, table.applied().next()).expect("supported");
     let noted = MetadataCommand::NoteActions(vec![action(&cluster, &[4, 2, 3])]);
     for command in [acting(&mut cluster, &[4, 2, 3]), cancel(), drain(2), noted] {

@@ -132,3 +132,20 @@ async fn guard_from_before_the_upgrade_takes_effect_once_it_is_set_again() {
     assert_eq!(in_effect(client).await.as_deref(), Some("flush.messages,flush.ms"));
     assert_eq!(notes(&world).await, [""; 0]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn guards_from_before_the_upgrade_take_effect_with_the_safe_defaults() {
+    let mut world = prepare_cluster(1).await;
+    world.install(1, 5);
+    world.start(1).await;
+    let client = &mut Client::of_broker(&world, 1).await;
+    create(client, configured("orders", &[("flush.messages", "1")])).await;
+    assert_eq!(change(client, CLUSTER, &[(SET, "log.flush.interval.ms", "5")]).await, Code::NONE);
+    assert_eq!(change(client, ORDERS, &[(SET, "flowstone.flush", "relaxed")]).await, Code::NONE);
+
+    let client = &mut restart_as(&mut world, 7).await;
+    assert_eq!(settings(client, ORDERS, FROM_TOPIC).await, ["flowstone.flush=relaxed", "flush.messages=1"]);
+    assert_eq!(settings(client, CLUSTER, FROM_CLUSTER).await, ["log.flush.interval.ms=5"]);
+    assert_eq!(in_effect(client).await.as_deref(), Some("flush.messages,flush.ms"));
+    assert_eq!(notes(&world).await, [""; 0]);
+}

@@ -55,8 +55,6 @@ pub(crate) struct Facts {
     pub(crate) far_readers: FarReaders,
     /// The producers whose requests always wait for parcels, each as its client id and its user.
     pub(crate) held_up_producers: Vec<String>,
-    /// Whether the cluster is known to remove deleted topics at once only because it was upgraded.
-    pub(crate) lacks_undelete_window: bool,
 }
 
 /// Sorted names of the topics that have a partition with exactly one replica, and with exactly two.
@@ -275,7 +273,6 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
     let (servers, brokers, health, hanging, few_replicas, keys) =
         status::during("waiting for the brokers' answers", asking).await;
     // Without a controller, the question would only use up another timeout.
-    let lacks_undelete_window = health.is_ok() && lacks_undelete_window(&admin).await;
     let far_readers = if health.is_ok() { readers::find(&admin, timeout).await } else { FarReaders::default() };
     let held_up_producers = if health.is_ok() { held_up_producers(&admin).await } else { Vec::new() };
     let credentials = &common.login.credentials;
@@ -296,13 +293,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
         keys,
         far_readers,
         held_up_producers,
-        lacks_undelete_window,
     })
-}
-
-async fn lacks_undelete_window(admin: &Admin) -> bool {
-    // No deleted topic has this name, so no further broker is asked.
-    admin.list_deleted_topics(Some("__cluster_metadata")).await.is_ok_and(|listed| listed.is_window_from_upgrade)
 }
 
 /// Returns the topics that have a partition with one or two replicas. Stops looking after `timeout`.

@@ -5,7 +5,6 @@ use crate::running::{Ended, flowstone};
 use flowstone_broker::{Broker, Config, Listeners};
 use flowstone_test_support::LIGHT_SETTINGS;
 use flowstone_test_support::blocking::until;
-use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -55,13 +54,6 @@ impl Site {
     #[track_caller]
     fn run(&self, line: &str) -> Ended {
         self.broker.run(&Vec::from_iter(line.split(' ')))
-    }
-
-    /// Returns the finding of `doctor` about deletions. The command must exit with 0.
-    #[track_caller]
-    fn finding(&self) -> Option<Value> {
-        let report = self.run("doctor -o json").json();
-        report["checks"].as_array().expect("a list").iter().find(|finding| finding["check"] == "deletions").cloned()
     }
 }
 
@@ -215,28 +207,18 @@ fn apply_says_how_to_undo_and_bench_keeps_no_topic() {
     prune("--dry-run").fails(0, &["could be undone for up to 1d"]);
     prune("--yes").fails(0, &["`flowstone topic undelete orders"]);
     assert_eq!(site.run("topic list --deleted -o name").text(), "orders\n");
-    assert_eq!(site.finding(), None);
 }
 
 #[test]
-fn upgraded_cluster_keeps_deleted_topics_once_its_window_is_set() {
+fn upgraded_cluster_keeps_deleted_topics() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     form_at_level_5(&folder.path().join("data"));
     let site = Site::in_folder(folder);
-    let finding = until("the advice", || {
+    until("the end of the upgrade", || {
         // It is refused until the broker has reported its new release.
         drop(site.run("cluster upgrade finish --yes"));
-        site.finding()
+        site.run("topic delete orders --dry-run").fails(0, &[]).contains("could be undone for up to 1d").then_some(())
     });
-    assert_eq!(finding["result"], "warning");
-    site.run("topic delete orders --dry-run").fails(0, &["cannot be undone"]);
-
-    site.run("cluster config set undelete.window=0s").ok();
-    assert_eq!(site.finding(), None);
-    let advised = "cluster config set undelete.window=1d";
-    assert!(finding["remedy"].to_string().contains(advised), "{finding}");
-    site.run(advised).ok();
     site.run("topic delete orders").ok();
     site.run("topic undelete orders").ok();
-    assert_eq!(site.finding(), None);
 }

@@ -1,8 +1,8 @@
 //! Commands about brokers: registering, fencing, draining, replacing and decommissioning them.
 
 use flowstone_levels::gates;
+use flowstone_protocol::internal::ClusterFounded;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
-use flowstone_protocol::internal::{ClusterFounded, FeatureLevelRaised};
 use flowstone_protocol::{BrokerId, ClusterId, Error, ErrorCode, ErrorKind};
 
 use super::super::balance;
@@ -13,7 +13,6 @@ use super::super::records::{
     show_broker, show_config, show_draining, show_fenced, show_place, show_reassigned, show_removed,
 };
 use super::super::table::{BrokerEntry, METADATA_PARTITION, MetadataTable, ReplicaLocation};
-use super::super::upgrade::feature_level_due;
 use super::super::usage::Usage;
 use super::partitions::{can_replace, fresh_place, planned};
 use super::{Decided, MetadataReply, Registration, ReplaceBroker, unknown_broker};
@@ -43,12 +42,6 @@ pub(super) fn found(
     let config = ClusterConfig::of_topics(&table.rules().topic_defaults);
     let records = std::iter::once(Kind::ClusterFounded(record)).chain(show_config(&config));
     (records.collect(), MetadataReply::Done)
-}
-
-pub(super) fn raise_feature_level(table: &MetadataTable) -> Decided {
-    let raised = feature_level_due(table);
-    let record = |feature_level| Kind::FeatureLevelRaised(FeatureLevelRaised { feature_level });
-    (raised.map(record).into_iter().collect(), MetadataReply::Done)
 }
 
 /// Returns the error for a registration from `peer_address` that uses the same data directory id as the registered

@@ -1,14 +1,14 @@
 //! Commands that store the state of an upgrade, and raise the feature level. [`upgrade`] decides when.
 
+use flowstone_protocol::internal::ClusterConfigChanged;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
-use flowstone_protocol::internal::{ClusterConfigChanged, FeatureLevelRaised};
 use flowstone_protocol::{Error, Timestamp};
 
 use super::super::records::{show_broker, show_configs};
 use super::super::table::{BrokerEntry, MetadataTable};
 use super::super::upgrade::stored::{self, Release, WAITED};
 use super::super::upgrade::{self, Advance, Phase};
-use super::{Decided, MetadataReply, Registration, brokers};
+use super::{Decided, MetadataReply, Registration, brokers, rise};
 use crate::config::topic::TopicOverrides;
 
 /// Registers a broker. If it supports a level for which the cluster waits, stores that level as its [`Release`].
@@ -36,15 +36,16 @@ pub(super) fn register(table: &MetadataTable, registration: Registration, now: T
 
 /// Raises the level to the newest that all brokers support, and forgets the upgrade's state and its hold.
 pub(super) fn finish(table: &MetadataTable) -> Decided {
-    let (mut records, reply) = brokers::raise_feature_level(table);
+    let mut records = Vec::new();
     if let Some(level) = upgrade::feature_level_due(table) {
+        records = rise::to(table, level);
         // Brokers of a still newer release keep their entries.
         let is_ahead = |broker: &BrokerEntry| stored::release(table, broker).is_some_and(|it| it.level > level);
         let kept: Vec<String> = table.brokers().filter(|it| is_ahead(it)).map(|it| Release::key(it.id)).collect();
         let keys = table.config().settings().keys().filter(|key| stored::is_key(key) && !kept.contains(key));
         records.extend(changed(&TopicOverrides::new(), keys.cloned().collect()));
     }
-    (records, reply)
+    (records, MetadataReply::Done)
 }
 
 /// Raises the level as far as the controller may by itself, and stores the progress of the wait for the rest.
@@ -54,8 +55,7 @@ pub(super) fn advance(table: &MetadataTable, advance: Advance, now: Timestamp) -
         return finish(table);
     }
     let level = raised.unwrap_or(table.feature_level());
-    let raise = |feature_level| Kind::FeatureLevelRaised(FeatureLevelRaised { feature_level });
-    let mut records = Vec::from_iter(raised.map(raise));
+    let mut records = raised.map(|level| rise::to(table, level)).unwrap_or_default();
     let (mut set, mut unset) = (TopicOverrides::new(), stored::stale_keys(table));
     for broker in stored::exposed(table, level) {
         records.push(show_broker(&BrokerEntry { feature_level: level, ..broker.clone() }));

@@ -398,6 +398,9 @@ impl MetadataTable {
                     .as_mut()
                     .ok_or_else(|| contradiction(at, "the cluster is not bootstrapped"))?;
                 bootstrap_record.feature_level = record.feature_level;
+                if let Some(window) = record.undelete_window_ms {
+                    bootstrap_record.undelete_window = Some(Duration::from_millis(window));
+                }
                 if self.has_autopilot() && !had_autopilot {
                     Arc::make_mut(&mut self.autopilot).is_upgraded = true;
                 }

@@ -116,7 +116,8 @@ impl MetadataTable {
         gates::UNDELETE.is_open_at(self.feature_level())
     }
 
-    /// Returns the value of `undelete.window` while it is unset; `None` if the cluster was formed without the setting.
+    /// Returns the value of `undelete.window` while it is unset; `None` if the cluster was formed without the setting,
+    /// and has yet to reach the level of [`gates::KEPT_OFFSETS`].
     pub fn default_undelete_window(&self) -> Option<Duration> {
         self.bootstrap_record()?.undelete_window
     }

@@ -151,18 +151,6 @@ pub(super) fn replicas(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// Suggests `undelete.window` to a cluster that was upgraded without it. Adds no finding for other clusters.
-pub(super) fn deletions(facts: &Facts, findings: &mut Findings) {
-    if facts.lacks_undelete_window {
-        let what = "a deleted topic or queue cannot come back, as before this cluster's upgrade".to_owned();
-        let remedy = advice!(
-            upgraded_cluster_keeps_deleted_topics_once_its_window_is_set,
-            "keep them for a day with `flowstone cluster config set undelete.window=1d`, or confirm this with 0s"
-        );
-        findings.warning("deletions", None, what, remedy);
-    }
-}
-
 /// Warns of the notes in the cluster's health, such as a majority in one rack. Adds no finding if there are none.
 pub(super) fn notes(facts: &Facts, findings: &mut Findings) {
     for note in facts.health.iter().flat_map(|health| &health.notes) {

@@ -36,7 +36,6 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     readers::across_racks(facts, &mut findings);
     producers::held_up(facts, &mut findings);
     cluster::backups(facts, &mut findings);
-    cluster::deletions(facts, &mut findings);
     brokers::restores(facts, &mut findings);
     brokers::readiness(facts, &mut findings);
     cluster::versions(facts, &mut findings);

@@ -54,7 +54,6 @@ fn sound() -> Facts {
         hanging: Ok(Vec::new()),
         certificates: Vec::new(),
         few_replicas: Default::default(),
-        lacks_undelete_window: false,
         keys: Samples::default(),
         held_up_producers: Vec::new(),
         far_readers: Default::default(),
