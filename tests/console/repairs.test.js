@@ -67,5 +67,7 @@ test('the preview of a shorter retention counts the lost records', async ({ clus
   await press(page, 'Reset retention.ms');
   await page.getByText(`Topic ${topic} would lose about 1 of its 2 records.`).waitFor();
   await audit(page);
+  await press(page.getByRole('dialog'), 'Reset setting');
+  await page.getByText('retention.ms was changed').first().waitFor();
   await page.close();
 });

@@ -52,6 +52,22 @@ pub(crate) fn would_ask(yes: bool) -> bool {
     !yes && io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
+/// Like [`confirm`], for `losses` that cannot be undone: without a terminal, only `yes` confirms them.
+///
+/// # Errors
+/// Fails if there are losses, and they were not confirmed.
+pub(crate) fn confirm_losses(losses: &[String], yes: bool) -> Outcome {
+    if losses.is_empty() || yes {
+        return Ok(());
+    }
+    if !would_ask(yes) {
+        let losses = losses.join("; ");
+        return Err(Failure::usage(format!("nothing was changed: {losses}; use --yes if that is meant")));
+    }
+    losses.iter().for_each(|loss| say(format_args!("warning: {loss}")));
+    confirm("This cannot be undone. Change the settings all the same?", yes)
+}
+
 /// Asks the user to confirm an action. Succeeds without asking if `yes` is set or there is no terminal.
 ///
 /// # Errors

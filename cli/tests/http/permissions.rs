@@ -49,7 +49,7 @@ POST   topics                           | {"name":"guarded"} | topic create | 40
 GET    topics/guarded                   | | topic describe | 200
 GET    topics/guarded/clients           | | topic alter | 200
 PATCH  topics/guarded?dry_run=true      | {"partitions":2} | topic alter | 200
-PATCH  topics/guarded                   | {"set":{"retention.ms":"1d"}} | topic alter-configs | 200
+PATCH  topics/guarded                   | {"set":{"retention.ms":"1d"},"accept_loss":true} | topic alter-configs | 200
 DELETE topics/guarded?dry_run=true      | | topic delete | 200
 POST   topics/guarded/acknowledge-loss  | | topic alter | 200
 POST   topics/guarded/trim              | {"to":"0"} | topic delete | 200

@@ -39,6 +39,13 @@ impl AlterClusterConfig {
         self.request.validate_only = validate_only;
         self
     }
+
+    /// Returns whether the request names a setting whose change can delete records or backups.
+    /// [`Admin::cluster_losses`] says whether it would.
+    pub fn can_delete_records(&self) -> bool {
+        let mut keys = self.request.set.iter().map(|entry| &entry.key).chain(&self.request.unset);
+        keys.any(|key| super::RetentionLoss::can_follow_from(key))
+    }
 }
 
 impl Admin {

@@ -1,28 +1,46 @@
-//! Estimates how many records a shorter retention would delete.
+//! Estimates how many records a change of settings would delete.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use flowstone_protocol::pb;
+use flowstone_units::duration::{self, BareNumber};
 use futures::future::BoxFuture;
 use serde::Serialize;
 
 use super::{Admin, ConfigSource, ConfigValue, TopicDescription};
+use crate::archive::{Archive, ListBackups};
 use crate::error::Result;
 use crate::offsets::OffsetSpec;
 use crate::record::unix_millis;
 
-/// The records that a topic would lose under other settings. What compaction would remove is not counted.
+/// Records that would reach the new age limit within this time count as lost. Otherwise a retention of minutes would
+/// look harmless on a topic that was just filled.
+const SOON: Duration = Duration::from_secs(30 * 60);
+/// The settings of a topic that decide which records it keeps.
+const KEYS: [&str; 3] = ["cleanup.policy", "retention.ms", "retention.bytes"];
+const BACKUP_RETENTION: &str = "backup.retention";
+/// Age from which a backup's deletion counts as a loss. A younger one holds little that the newest does not.
+const OLD_BACKUP: Duration = Duration::from_secs(30 * 60);
+
+/// The records that a topic would lose under other settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct RetentionLoss {
-    /// Name of the topic.
+    /// Name of the topic; empty if the loss is of backups, or the topics are not known.
     pub topic: String,
-    /// Estimated number of records that are beyond the new limit now; `None` if they cannot be counted.
+    /// Estimated number of records that are beyond the new limit now or within half an hour; `None` if they cannot be
+    /// counted, like those that compaction would remove.
     pub lost: Option<u64>,
     /// The loss as a sentence, or why it cannot be counted.
     pub message: String,
 }
 
 impl RetentionLoss {
+    /// Returns whether a change of the setting `key` of a topic or of the cluster can delete records or backups.
+    pub fn can_follow_from(key: &str) -> bool {
+        KEYS.contains(&key.strip_prefix("topic.").unwrap_or(key)) || key == BACKUP_RETENTION
+    }
+
     fn unknown(topic: &str, why: &str) -> Self {
         let message = format!("topic {topic} may lose records, which cannot be counted: {why}");
         Self { topic: topic.to_owned(), lost: None, message }
@@ -36,6 +54,7 @@ struct Retention {
     ms: u64,
     /// Bytes of each partition; `u64::MAX` if there is no limit.
     bytes: u64,
+    compacts: bool,
 }
 
 impl Retention {
@@ -46,8 +65,9 @@ impl Retention {
 
     fn from_values<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Self {
         let deletes = value("cleanup.policy").is_some_and(|policy| policy.contains("delete"));
+        let compacts = value("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
         let limit = |key| value(key).filter(|_| deletes).and_then(|limit| limit.parse().ok()).unwrap_or(u64::MAX);
-        Retention { ms: limit("retention.ms"), bytes: limit("retention.bytes") }
+        Retention { ms: limit("retention.ms"), bytes: limit("retention.bytes"), compacts }
     }
 
     fn is_shorter_than(self, other: Retention) -> bool {
@@ -57,8 +77,8 @@ impl Retention {
 
 impl Admin {
     /// Returns what a topic would lose with the settings of `after`, which a validating
-    /// [`alter_topic`](Self::alter_topic) has returned. Returns `None` if the retention gets no shorter, or if no record
-    /// is beyond it.
+    /// [`alter_topic`](Self::alter_topic) has returned. Returns `None` if the topic would keep all records that it
+    /// keeps now.
     pub async fn retention_loss(&self, after: &TopicDescription) -> Option<RetentionLoss> {
         self.retention_loss_boxed(after).await
     }
@@ -86,10 +106,9 @@ impl Admin {
 
     #[inline(never)]
     fn retention_losses_boxed<'a>(&'a self, after: &'a [ConfigValue]) -> BoxFuture<'a, Result<Vec<RetentionLoss>>> {
-        const KEYS: [&str; 3] = ["topic.cleanup.policy", "topic.retention.ms", "topic.retention.bytes"];
         Box::pin(async move {
             let (before, mut losses) = (self.cluster_config().await?, Vec::new());
-            if KEYS.iter().all(|key| value(&before, key) == value(after, key)) {
+            if KEYS.iter().map(|key| format!("topic.{key}")).all(|key| value(&before, &key) == value(after, &key)) {
                 return Ok(losses);
             }
             for listed in self.list_topics().await? {
@@ -107,16 +126,65 @@ impl Admin {
         })
     }
 
-    async fn loss_under(&self, topic: &TopicDescription, after: Retention) -> Option<RetentionLoss> {
-        if !after.is_shorter_than(Retention::of(&topic.configs)) {
-            return None;
+    /// Returns all that should be confirmed before the cluster gets the settings `after`: the
+    /// [`retention_losses`](Self::retention_losses), and the backups that would be deleted. What cannot be found out is
+    /// reported as a loss too.
+    pub async fn cluster_losses(&self, after: &[ConfigValue]) -> Vec<RetentionLoss> {
+        self.cluster_losses_boxed(after).await
+    }
+
+    #[inline(never)]
+    fn cluster_losses_boxed<'a>(&'a self, after: &'a [ConfigValue]) -> BoxFuture<'a, Vec<RetentionLoss>> {
+        let of_cluster = |message| RetentionLoss { topic: String::new(), lost: None, message };
+        Box::pin(async move {
+            let mut losses = self.retention_losses(after).await.unwrap_or_else(|error| {
+                vec![of_cluster(format!("it is not known which topics would lose records: {error}"))]
+            });
+            let backups = self.backup_loss(after).await;
+            let unknown = |error| Some(format!("it is not known which backups would be deleted: {error}"));
+            losses.extend(backups.unwrap_or_else(unknown).map(of_cluster));
+            losses
+        })
+    }
+
+    /// Says how many backups the `backup.retention` in `after` would delete, if an old one is among them.
+    async fn backup_loss(&self, after: &[ConfigValue]) -> Result<Option<String>> {
+        let retention =
+            |configs: &[ConfigValue]| duration::parse(value(configs, BACKUP_RETENTION)?, BareNumber::Refused).ok();
+        let before = self.cluster_config().await?;
+        let Some(shorter) = retention(after).filter(|after| Some(*after) < retention(&before)) else { return Ok(None) };
+        let archive = Archive::new(self.cluster.clone());
+        if !archive.status().await?.enabled {
+            return Ok(None);
         }
-        let name = &topic.name;
+        let listed = archive.list_backups_with(ListBackups::new().retention(shorter)).await?;
+        let Some(expiry) = listed.expiry else { return Ok(None) };
+        let old_before = self.now_ms().await - OLD_BACKUP.as_millis() as i64;
+        let has_old = listed.backups.iter().any(|it| it.at < old_before && expiry.backups.contains(&it.number));
+        let count = expiry.backups.len() + expiry.adopted_backups as usize;
+        Ok((has_old || expiry.adopted_backups > 0).then(|| format!("{count} backup(s) would be deleted")))
+    }
+
+    /// Returns the later of this machine's time and the cluster's. Brokers delete by their own clocks, but not every
+    /// user may ask for their time.
+    async fn now_ms(&self) -> i64 {
+        let of_cluster = self.cluster.call_admin(&pb::DescribeClusterRequest {}).await.map_or(0, |it| it.clock_ms);
+        unix_millis(SystemTime::now()).max(of_cluster)
+    }
+
+    async fn loss_under(&self, topic: &TopicDescription, after: Retention) -> Option<RetentionLoss> {
+        let (name, before) = (&topic.name, Retention::of(&topic.configs));
+        let may_have_records = topic.partitions.iter().any(|it| it.records > 0 || it.error.is_some());
+        let compaction = (after.compacts && !before.compacts && may_have_records)
+            .then(|| RetentionLoss::unknown(name, "compaction would keep only the last record of each key"));
+        if !after.is_shorter_than(before) {
+            return compaction;
+        }
         if topic.configs.is_empty() {
             return Some(RetentionLoss::unknown(name, "you may not read its settings"));
         }
         match self.beyond(topic, after).await {
-            Ok(0) => None,
+            Ok(0) => compaction,
             Ok(lost) => {
                 let all: u64 = topic.partitions.iter().map(|partition| partition.records).sum();
                 let message = format!("topic {name} would lose about {lost} of its {all} records");
@@ -131,7 +199,8 @@ impl Admin {
         if let Some(why) = topic.partitions.iter().find_map(|partition| partition.error.clone()) {
             return Err(why);
         }
-        let first_kept = match unix_millis(SystemTime::now()).checked_sub_unsigned(retention.ms) {
+        let soon = self.now_ms().await.saturating_add(SOON.as_millis() as i64);
+        let first_kept = match soon.checked_sub_unsigned(retention.ms) {
             Some(oldest @ 0..) => OffsetSpec::Timestamp(oldest),
             _ => OffsetSpec::Start,
         };

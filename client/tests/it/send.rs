@@ -324,6 +324,7 @@ fn groups_and_transactions(admin: Admin) {
         admin.plan_reset(&name, flowstone_client::ResetTo::End, &[], &[]).await?;
         admin.plan_seek(&name, &flowstone_client::SeekTo::Shift(1), &[], &[]).await?;
         admin.retention_losses(&[]).await?;
+        admin.cluster_losses(&[]).await;
         admin.retention_loss(&admin.describe_topic(&name).await?).await;
         admin.key_partitioner(&name).await?;
         admin.placement(&name).await?;

@@ -82,7 +82,7 @@ def sweep(bucket: Bucket, cluster: Cluster) -> int:
     """Deletes a topic, and waits until sweeps have deleted its objects. Returns their number."""
     objects = set(bucket.objects(cluster, "scratch"))
     cluster.cli("topic", "delete", "scratch", "--yes", "--now")
-    cluster.cli("cluster", "config", "set", "backup.retention=1s", "archive.sweep_interval=2s")
+    cluster.cli("cluster", "config", "set", "backup.retention=1s", "archive.sweep_interval=2s", "--yes")
     wait_for("the sweeps", lambda: not objects & bucket.files().keys())
     cluster.cli("cluster", "config", "set", "backup.retention=1d", "archive.sweep_interval=1h")
     cluster.cli("backup", "create")

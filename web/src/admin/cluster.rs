@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::answers::{Totals, cluster_settings, ok};
 use super::asking::{Id, if_known, read};
+use super::confirming;
 use super::history::{Latest, Rates};
 use super::list::{Listed, Listing};
 use crate::call::Call;
@@ -223,6 +224,7 @@ pub(super) async fn describe(call: Call) -> Answer {
 struct Change {
     set: BTreeMap<String, String>,
     unset: Vec<String>,
+    accept_loss: bool,
 }
 
 pub(super) async fn config(call: Call) -> Answer {
@@ -232,18 +234,17 @@ pub(super) async fn config(call: Call) -> Answer {
 
 pub(super) async fn alter_config(call: Call) -> Answer {
     let change = AlterClusterConfig::new().validate_only(call.is_dry_run()?);
-    let Change { set, unset } = call.json().await?;
+    let Change { set, unset, accept_loss } = call.json().await?;
     let change = set.into_iter().fold(change, |change, (key, value)| change.set(key, value));
     let change = unset.into_iter().fold(change, AlterClusterConfig::unset);
-    let configs = call.admin()?.alter_cluster_config(change).await?;
+    let (admin, can_delete_records) = (call.admin()?, change.can_delete_records());
+    if can_delete_records && !accept_loss && !call.is_dry_run()? {
+        let after = admin.alter_cluster_config(change.clone().validate_only(true)).await?;
+        confirming::refuse(&admin.cluster_losses(&after).await)?;
+    }
+    let configs = admin.alter_cluster_config(change).await?;
     if call.is_dry_run()? {
-        let losses = match call.admin()?.retention_losses(&configs).await {
-            Ok(losses) => json!(losses),
-            Err(error) => {
-                let message = format!("it is not known which topics would lose records: {error}");
-                json!([{ "topic": "", "lost": null, "message": message }])
-            }
-        };
+        let losses = if can_delete_records { admin.cluster_losses(&configs).await } else { Vec::new() };
         let allowed = call.allowed(&Resource::Cluster);
         return ok(&json!({ "configs": cluster_settings(configs), "allowed": allowed, "losses": losses }));
     }

@@ -10,6 +10,7 @@ mod asking;
 mod autopilot;
 mod brokers;
 mod cluster;
+mod confirming;
 mod deleted;
 mod groups;
 mod history;

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use flowstone_client::archive::TopicOrigin;
 use flowstone_client::mirror::MirrorOrigin;
 use flowstone_client::security::{Operation, Resource};
-use flowstone_client::{AlterTopic, DeleteTopic, NewTopic, PartitionDescription, TopicDescription};
+use flowstone_client::{AlterTopic, DeleteTopic, NewTopic, PartitionDescription, RetentionLoss, TopicDescription};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::answers::{Setting, Totals, ok, settings};
 use super::asking::{given, read};
+use super::confirming;
 use super::deleted::{can_be_undone, would_be_kept};
 use crate::call::Call;
 use crate::response::json;
@@ -38,6 +39,8 @@ struct Change {
     set: BTreeMap<String, String>,
     #[serde(default)]
     unset: Vec<String>,
+    #[serde(default)]
+    accept_loss: bool,
 }
 
 #[derive(Serialize)]
@@ -58,7 +61,7 @@ struct Topic {
     allowed: Vec<Operation>,
     /// Only in the dry run of a change.
     #[serde(skip_serializing_if = "Option::is_none")]
-    losses: Option<Vec<flowstone_client::RetentionLoss>>,
+    losses: Option<Vec<RetentionLoss>>,
     /// What a change does to the keys of the records.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
@@ -109,11 +112,16 @@ pub(super) async fn key_index(call: Call) -> Answer {
 
 pub(super) async fn alter(call: Call) -> Answer {
     let change = AlterTopic::new(call.name("topic")).validate_only(call.is_dry_run()?);
-    let Change { partitions, set, unset } = call.json().await?;
+    let Change { partitions, set, unset, accept_loss } = call.json().await?;
+    let can_delete_records = set.keys().chain(&unset).any(|key| RetentionLoss::can_follow_from(key));
     let change = partitions.into_iter().fold(change, AlterTopic::partitions);
     let change = set.into_iter().fold(change, |change, (key, value)| change.set(key, value));
     let change = unset.into_iter().fold(change, AlterTopic::unset);
     let admin = call.admin()?;
+    if can_delete_records && !accept_loss && !call.is_dry_run()? {
+        let after = admin.alter_topic(change.clone().validate_only(true)).await?;
+        confirming::refuse(admin.retention_loss(&after).await.as_slice())?;
+    }
     let warning = admin.placement_warning(&change).await;
     let altered = admin.alter_topic(change).await?;
     let losses = match call.is_dry_run()? {

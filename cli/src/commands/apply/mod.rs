@@ -16,6 +16,7 @@ mod view;
 pub(crate) mod write;
 
 use crate::command_line::args::Common;
+use crate::commands::topic::change::confirm_record_losses;
 use crate::commands::topic::retention::warn_of_small_local_limit;
 use crate::commands::topic::warn_of_few_replicas;
 use crate::commands::undoing::Prospect;
@@ -85,7 +86,7 @@ pub(crate) struct ApplyArgs {
     /// Only show the differences
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask before topics, queues or replicas are deleted; a script needs this flag to delete topics or queues
+    /// Do not ask before topics, queues, records or replicas are deleted; a script needs this flag for all but replicas
     #[arg(short, long)]
     yes: bool,
     /// Do not wait for new replicas to catch up
@@ -215,6 +216,7 @@ async fn confirm_deletions(admin: &flowstone_client::Admin, plan: &Plan, yes: bo
             confirm(&Prospect::Final.question(&progress.join(", ")), yes)?;
         }
     }
+    confirm_record_losses(admin, plan.altered.iter().map(|topic| (&topic.change, &topic.after)).collect(), yes).await?;
     if plan.altered.iter().any(|topic| topic.drops_replicas()) {
         confirm("Keep fewer replicas, as shown?", yes)?;
     }

@@ -14,7 +14,7 @@ use crate::commands::config::is_new_key;
 use crate::commands::topic::retention;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
-use crate::output::stdio::say;
+use crate::output::stdio::{confirm_losses, say};
 use crate::output::{self, Format, List, Row, Shown};
 use crate::values::moment;
 use clap::{Args, Subcommand};
@@ -90,6 +90,9 @@ pub(crate) struct SetArgs {
     /// Only check whether the change is possible
     #[arg(long)]
     dry_run: bool,
+    /// Do not ask before a change that deletes records or backups; a script needs this flag for such a change
+    #[arg(short, long)]
+    yes: bool,
 }
 
 #[derive(Args, Debug)]
@@ -100,6 +103,9 @@ pub(crate) struct UnsetArgs {
     /// Only check whether the change is possible
     #[arg(long)]
     dry_run: bool,
+    /// Do not ask before a change that deletes records or backups; a script needs this flag for such a change
+    #[arg(short, long)]
+    yes: bool,
 }
 
 impl Row for BrokerDescription {
@@ -193,15 +199,19 @@ async fn configure(command: ConfigCommand, common: &Common) -> Outcome {
     let client = connect(common).await?;
     let admin = client.admin();
     let change = AlterClusterConfig::new();
-    let (change, dry_run) = match command {
+    let (change, dry_run, yes) = match command {
         ConfigCommand::List => return print_settings(common.output, admin.cluster_config().await?),
-        ConfigCommand::Set(SetArgs { settings, dry_run }) => {
-            (settings.into_iter().fold(change, |change, (key, value)| change.set(key, value)), dry_run)
+        ConfigCommand::Set(SetArgs { settings, dry_run, yes }) => {
+            (settings.into_iter().fold(change, |change, (key, value)| change.set(key, value)), dry_run, yes)
         }
-        ConfigCommand::Unset(UnsetArgs { keys, dry_run }) => {
-            (keys.into_iter().fold(change, AlterClusterConfig::unset), dry_run)
+        ConfigCommand::Unset(UnsetArgs { keys, dry_run, yes }) => {
+            (keys.into_iter().fold(change, AlterClusterConfig::unset), dry_run, yes)
         }
     };
+    if !dry_run && !yes && change.can_delete_records() {
+        let after = admin.alter_cluster_config(change.clone().validate_only(true)).await?;
+        confirm_losses(&Vec::from_iter(admin.cluster_losses(&after).await.into_iter().map(|loss| loss.message)), yes)?;
+    }
     let configs = admin.alter_cluster_config(change.validate_only(dry_run)).await?;
     if dry_run {
         // A user may be allowed to change the settings without being allowed to describe all topics.

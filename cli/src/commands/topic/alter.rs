@@ -68,11 +68,16 @@ async fn confirm_partitions_of_mirrors(admin: &Admin, names: &[String], args: &A
 
 async fn in_place(admin: &Admin, changes: Vec<Change>, args: &AlterArgs, format: Format) -> Outcome {
     let requests: Vec<_> = changes.iter().filter_map(Change::request).collect();
-    if requests.len() > 1 {
-        // Check all topics first, so that all or none are changed, as far as that can be checked.
-        for request in &requests {
-            admin.alter_topic(request.clone().validate_only(true)).await?;
+    // Check all topics first, so that all or none are changed, as far as that can be checked.
+    let mut checked = Vec::new();
+    for change in changes.iter().filter(|change| requests.len() > 1 || change.can_delete_records()) {
+        if let Some(request) = change.request() {
+            checked.push((change, admin.alter_topic(request.validate_only(true)).await?));
         }
+    }
+    if !args.dry_run {
+        let checked = checked.iter().map(|(change, after)| (*change, after)).collect();
+        change::confirm_record_losses(admin, checked, args.yes).await?;
     }
     let mut altered = Vec::new();
     for request in requests {
@@ -122,6 +127,8 @@ async fn with_moves(admin: &Admin, changes: Vec<Change>, count: i32, args: &Alte
         }
         return moves::show_plan(planned, format);
     }
+    let checked = topics.iter().map(|topic| (&topic.change, &topic.after)).collect();
+    change::confirm_record_losses(admin, checked, args.yes).await?;
     if topics.iter().any(|topic| topic.drops_replicas()) {
         confirm(&format!("Keep only {count} replica(s) of {}?", moves::counted(planned.len())), args.yes)?;
     }

@@ -4,8 +4,10 @@ use super::replicas::{self, Host, Hosts, Placed};
 use super::retention;
 use crate::failure::{Failure, Outcome};
 use crate::output::moves;
-use crate::output::stdio::say;
-use flowstone_client::{Admin, AlterTopic, BrokerState, ConfigSource, ErrorCode, PlannedMove, TopicDescription};
+use crate::output::stdio::{confirm_losses, say};
+use flowstone_client::{
+    Admin, AlterTopic, BrokerState, ConfigSource, ErrorCode, PlannedMove, RetentionLoss, TopicDescription,
+};
 use futures::{StreamExt, TryStreamExt, stream};
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
@@ -79,7 +81,26 @@ pub(super) async fn alter_and_warn(admin: &Admin, request: AlterTopic) -> Outcom
     Ok(after)
 }
 
+/// Has the user confirm the records that the `changes` would delete. Each comes with its topic as it would be then.
+pub(crate) async fn confirm_record_losses(
+    admin: &Admin,
+    changes: Vec<(&Change, &TopicDescription)>,
+    yes: bool,
+) -> Outcome {
+    let mut losses = Vec::new();
+    for (change, after) in changes {
+        if !yes && change.can_delete_records() {
+            losses.extend(admin.retention_loss(after).await.map(|loss| loss.message));
+        }
+    }
+    confirm_losses(&losses, yes)
+}
+
 impl Change {
+    pub(super) fn can_delete_records(&self) -> bool {
+        self.set.iter().map(|(key, _)| key).chain(&self.unset).any(|key| RetentionLoss::can_follow_from(key))
+    }
+
     /// Returns the request for the partitions and settings; `None` if neither changes.
     pub(super) fn request(&self) -> Option<AlterTopic> {
         if self.partitions.is_none() && self.set.is_empty() && self.unset.is_empty() {

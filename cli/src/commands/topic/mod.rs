@@ -194,7 +194,7 @@ pub(crate) struct AlterArgs {
     /// Only check the change, and show what would move and how many records would be lost
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask before replicas are dropped; scripts are never asked
+    /// Do not ask before records are deleted or replicas dropped; a script needs this flag for a change that deletes records
     #[arg(short, long)]
     yes: bool,
     /// Return once the moves have begun

@@ -1,4 +1,4 @@
-//! Prints how many records a shorter retention would delete, for dry runs, and warns of a limit without effect.
+//! Prints how many records a change of settings would delete, for dry runs, and warns of a limit without effect.
 
 use crate::failure::Outcome;
 use crate::output;

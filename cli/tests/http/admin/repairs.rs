@@ -261,7 +261,10 @@ async fn dry_run_of_a_shorter_retention_counts_the_lost_records() {
     assert_eq!(lost(json!({"unset": ["retention.ms"]})).await, json!([4]));
     assert_eq!(lost(json!({"set": {"retention.bytes": "1GiB"}})).await, json!([]));
     let compacted = json!({"set": {"cleanup.policy": "compact", "retention.ms": "1d"}});
-    api.send_json("PATCH", &format!("topics/{topic}"), compacted).await.ok();
+    let real = format!("topics/{topic}");
+    api.send_json("PATCH", &real, compacted.clone()).await.fails(409, "only the last record of each key");
+    api.send_json("PATCH", &real, json!({"set": {"retention.ms": "6m"}})).await.fails(409, "about 4 of its 4 records");
+    api.send_json("PATCH", &real, json!({"set": compacted["set"], "accept_loss": true})).await.ok();
     assert_eq!(lost(json!({"set": {"cleanup.policy": "compact,delete"}})).await, json!([4]));
 
     let heir = filled_topic(&api, 1, 3).await;

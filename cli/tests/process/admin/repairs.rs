@@ -12,7 +12,7 @@ fn group_is_shifted_over_gaps_and_records_are_sent_again_once() {
     // Of the first 100 records, compaction leaves offsets 0 and 99.
     let records = format!("first:1\n{}", "same:2\n".repeat(99));
     broker.feed(&["produce", "t", "-k", ":"], records.as_bytes()).ok();
-    run("topic alter t -c cleanup.policy=compact -c segment.ms=100 -c max.compaction.lag.ms=100").ok();
+    run("topic alter t -c cleanup.policy=compact -c segment.ms=100 -c max.compaction.lag.ms=100 --yes").ok();
     until("compaction", || {
         broker.feed(&["produce", "t", "-k", ":"], b"last:3\n").ok();
         (run("consume t -e --until 100").text() == "1\n2\n").then_some(())

@@ -1,4 +1,5 @@
-//! Tests that dry runs name the topics that a shorter retention would cost records.
+//! Tests that dry runs name the topics that a shorter retention would cost records, and that such a change needs
+//! a confirmation.
 
 use crate::daemon::Daemon;
 use crate::running::Ended;
@@ -43,4 +44,34 @@ fn dry_run_counts_records_beyond_shorter_retention() {
     }
     let file = b"[topics.own]\nconfig.retention.ms = \"1d\"";
     assert_eq!(losses(broker.feed(&["apply", "-f", "-", "--dry-run"], file)), ["own: 30 of 40"]);
+}
+
+#[test]
+fn change_that_deletes_records_needs_yes_in_a_script() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = Daemon::start(&folder.path().join("data"));
+    let run = |line: &str| broker.run(&line.split(' ').collect::<Vec<_>>());
+    run("topic create empty orders").ok();
+    run("topic create table -c cleanup.policy=compact").ok();
+    broker.feed(&["produce", "orders"], b"a\nb\n").ok();
+    let old = b"{\"key\": \"k\", \"value\": \"v\", \"timestamp\": 1700000000000}\n";
+    broker.feed(&["produce", "table", "--input", "json"], old).ok();
+    let before = run("export").text();
+    for (line, loss) in [
+        ("topic alter empty orders -c retention.ms=6m", "orders would lose about 2 of its 2 records"),
+        ("topic alter orders -r 1 -c retention.bytes=0", "orders would lose about 2 of its 2 records"),
+        ("topic alter orders -c cleanup.policy=compact", "only the last record of each key"),
+        ("topic alter table --unset cleanup.policy", "table would lose about 1 of its 1 records"),
+        ("cluster config set topic.retention.ms=6m", "orders would lose about 2 of its 2 records"),
+    ] {
+        run(line).fails(2, &[loss, "--yes"]);
+    }
+    let prune = ["apply", "-f", "-", "--prune", "settings"];
+    broker.feed(&prune, b"[topics.table]").fails(2, &["table would lose about 1", "--yes"]);
+    assert_eq!(run("export").text(), before);
+
+    run("topic alter empty -c retention.ms=6m").ok();
+    run("topic alter orders -c retention.ms=1d").ok();
+    run("topic alter orders -c retention.ms=6m --yes").ok();
+    broker.feed(&[&prune[..], &["--yes"]].concat(), b"[topics.table]").ok();
 }

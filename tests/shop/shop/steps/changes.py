@@ -70,4 +70,7 @@ def _change_settings(shop: Shop) -> None:
     old = list(settings)
     settings.clear()
     settings |= {"max.message.bytes": "500000"} if "retention.ms" in old else {"retention.ms": "31536000000"}
-    shop.primary.api.call("PATCH", "topics/invoices", {"set": settings, "unset": old})
+    change = {"set": settings, "unset": old}
+    # While a partition does not answer, the cluster cannot tell that the shorter retention costs no record.
+    if shop.primary.api.call("PATCH", "topics/invoices", change, also=(409,)).status == 409:
+        shop.primary.api.call("PATCH", "topics/invoices", {**change, "accept_loss": True})

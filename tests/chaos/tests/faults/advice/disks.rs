@@ -33,7 +33,7 @@ fn full_disk_is_freed_by_lower_retention() {
     operator.is_told("cluster health -o wide", "where possible; free some space");
     operator.is_told("cluster health --without 1", "free some space there first");
     operator.is_told(DOCTOR, "free disk space, or lower retention");
-    operator.ok("topic alter t -c retention.ms=1000");
+    operator.ok("topic alter t -c retention.ms=1000 --yes");
     operator.is_mended();
 }
 

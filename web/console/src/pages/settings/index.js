@@ -28,9 +28,9 @@ export default function settings(page) {
       source: 'cluster',
       refusal: refusal(allowed, { operation: 'alter-configs' }),
       save: (body, dryRun) => api.patch('/cluster/config', { query: { dry_run: dryRun }, body }),
-      command: ({ set = {}, unset }) => (unset
-        ? commandLine('cluster config unset', unset)
-        : commandLine('cluster config set', Object.entries(set).map((pair) => pair.join('=')))),
+      command: ({ set = {}, unset, accept_loss: yes }) => (unset
+        ? commandLine('cluster config unset', unset, { yes })
+        : commandLine('cluster config set', Object.entries(set).map((pair) => pair.join('=')), { yes })),
     };
     const of = (/** @type {boolean} */ topics) => settingsTable(page, configs.filter(({ key }) => key.startsWith('topic.') === topics), owner);
     return [

@@ -15,7 +15,7 @@ import { shown } from '../../kit/text.js';
 /** @import { Page } from '../../kit/page.js' */
 /** @typedef {Schemas['Setting']} Setting */
 /** @typedef {Schemas['RetentionLoss']} Loss */
-/** @typedef {{ set?: Record<string, string>, unset?: string[] }} SettingsChange */
+/** @typedef {{ set?: Record<string, string>, unset?: string[], accept_loss?: boolean }} SettingsChange */
 /**
  * @typedef {object} Owner The cluster, a topic or a queue.
  * @property {'cluster' | 'topic'} source The `source` of the values that it sets itself.
@@ -101,13 +101,16 @@ function reset(setting, owner) {
 /** @param {Setting} setting @param {Owner} owner @param {(values: Record<string, string>) => SettingsChange} changeOf */
 function steps(setting, owner, changeOf) {
   /** @typedef {Record<string, string>} Values */
+  /** @typedef {{ after: Setting, losses: Loss[], told?: string }} Plan */
+  /** Accepts only a loss that the preview has shown. @param {Values} values @param {Plan} [plan] */
+  const confirmed = (values, plan) => (plan?.losses.length ? { ...changeOf(values), accept_loss: true } : changeOf(values));
   return {
-    command: (/** @type {Values} */ values) => owner.command(changeOf(values)),
+    command: (/** @type {Values} */ values, /** @type {Plan | undefined} */ plan) => owner.command(confirmed(values, plan)),
     plan: async (/** @type {Values} */ values) => {
       const { configs, losses = [], warning: told } = await owner.save(changeOf(values), true);
       return { after: configs.find(({ key }) => key === setting.key) ?? { ...setting, value: setting.default }, losses, told };
     },
-    showPlan: (/** @type {{ after: Setting, losses: Loss[], told?: string }} */ { after, losses, told }) => {
+    showPlan: (/** @type {Plan} */ { after, losses, told }) => {
       const danger = told ? prose(told) : warning(setting, after.value);
       return [
         h('p', `From ${readable(setting)} to `, h('b', readable(after)), '.'),
@@ -115,7 +118,7 @@ function steps(setting, owner, changeOf) {
         lossList(losses),
       ];
     },
-    run: (/** @type {Values} */ values) => owner.save(changeOf(values), false),
+    run: (/** @type {Values} */ values, /** @type {Plan} */ plan) => owner.save(confirmed(values, plan), false),
     done: () => `${setting.key} was changed`,
   };
 }

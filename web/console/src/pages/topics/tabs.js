@@ -57,9 +57,9 @@ export function settingsTab(page, topic) {
       refusal: described.internal ? 'The cluster sets up its own topics.' : refusal(described.allowed, { operation: 'alter-configs', topic }),
       remark: (key) => ['flowstone.key.index', PARTITIONER].includes(key) && placementRemark(topic, pollPlacement(page, described)),
       save: (body, dryRun) => api.patch('/topics/{topic}', { path: { topic }, query: { dry_run: dryRun }, body }),
-      command: ({ set = {}, unset }) => {
+      command: ({ set = {}, unset, accept_loss: yes }) => {
         return commandLine('topic alter', [topic],
-          { config: Object.entries(set).map((setting) => setting.join('=')), unset });
+          { config: Object.entries(set).map((setting) => setting.join('=')), unset, yes });
       },
     })),
   ]);
