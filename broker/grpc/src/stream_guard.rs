@@ -103,12 +103,11 @@ impl StreamGuard {
     /// Returns whether the stream's newest request must wait before it writes `load`. If so, the load is charged when
     /// [`Self::poll_line`] is ready, and the request's buffer space in `held` is free for other clients.
     pub(super) fn lines_up(&mut self, load: &Load, is_answered: bool, held: &CallReservations) -> bool {
-        let patience = self.writes.patience(is_answered);
         if !self.writes.must_wait(self.caller.owed(load)) {
             return false;
         }
         held.free_oldest();
-        let turn = self.caller.line_up(load.clone(), patience).unwrap_or_else(|error| Box::pin(ready(Err(error))));
+        let turn = self.caller.line_up(load.clone(), is_answered).unwrap_or_else(|error| Box::pin(ready(Err(error))));
         self.line = Some((turn, Instant::now()));
         true
     }

@@ -480,9 +480,9 @@ impl Connection {
     fn admit_produce(&mut self, produce: Unstarted, reserved: Reserved) -> Result<(), Closed> {
         let Call { node, caller, .. } = &*produce.call;
         let load = produced(node, caller, &produce.request, produce.bytes);
-        let patience = self.writes.patience(produce.request.acks != 0);
+        let is_answered = produce.request.acks != 0;
         if !produce.request.topic_data.is_empty() && self.writes.must_wait(caller.owed(&load)) {
-            let turn = caller.line_up(load, patience).map_err(|error| Closed::OverQuota(error.message))?;
+            let turn = caller.line_up(load, is_answered).map_err(|error| Closed::OverQuota(error.message))?;
             self.in_line = Some(Box::new(InLine { produce, turn }));
         } else {
             self.throttle = self.throttle.max(Throttle::lasting(caller.charge(&load)));

@@ -143,6 +143,27 @@ async fn producer_that_reconnects_waits_for_the_debt_of_its_last_connection() {
 }
 
 #[tokio::test]
+async fn writes_without_an_answer_are_all_stored_although_too_many_wait() {
+    // Together they are larger than a user's part of the waiting room.
+    const WRITES: i64 = 48;
+    let secured = started("producer_byte_rate", 300_000).await;
+    let write = ProduceRequest { acks: 0, ..produce(900_000) };
+    for _ in 0..WRITES {
+        let mut ada = Client::certified(&secured, "ada").await;
+        ada.send(9, &write).await;
+        ada.socket.shutdown().await.expect("closed");
+    }
+    let quotas = vec![pb::Quota { entity: "User:ada".into(), key: "producer_byte_rate".into(), value: None }];
+    secured.security().alter_quotas(pb::AlterQuotasRequest { quotas, validate_only: false }).await.expect("removed");
+    let mut root = Client::certified(&secured, ROOT).await;
+    let request = fetch_request("orders", Default::default());
+    until("all writes", async || {
+        (root.call(12, &request).await.responses[0].partitions[0].high_watermark == WRITES).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn heartbeat_passes_the_pause_of_its_connection() {
     let secured = started("producer_byte_rate", 1_000).await;
     let mut ada = Client::certified(&secured, "ada").await;

@@ -37,7 +37,7 @@ pub use self::caller::Caller;
 pub(crate) use self::caller::CallerWatch;
 pub use self::login::{Login, Step};
 pub use self::oidc::{Oidc, Provider, TOKEN_HEADER_BYTES};
-pub use self::quotas::{Load, Patience, ReadTurn, THROTTLE_MAX, TopicRef, Usage, WriteTurn};
+pub use self::quotas::{Load, ReadTurn, THROTTLE_MAX, TopicRef, Usage, WriteTurn};
 pub use self::reach::permission_reach;
 pub use self::sessions::is_due_for_renewal;
 pub(crate) use self::token_keys::KeySource;

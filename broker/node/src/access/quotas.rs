@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use self::bucket::Bucket;
 pub use self::bucket::THROTTLE_MAX;
 pub use self::load::{Load, TopicRef, Usage};
-pub use self::turns::{Patience, ReadTurn, WriteTurn};
+pub use self::turns::{ReadTurn, WriteTurn};
 use self::waiting_room::WaitingRoom;
 use crate::names::repeated;
 

@@ -10,7 +10,7 @@ use flowstone_protocol::{Error, ErrorCode};
 use futures::future::BoxFuture;
 
 use super::{Caller, Client};
-use crate::access::quotas::{Charged, Load, Patience, Quotas, Slot, TopicRef, Usage};
+use crate::access::quotas::{Charged, Load, Quotas, Slot, THROTTLE_MAX, TopicRef, Usage};
 
 /// The client id of every copier.
 const COPIER_ID: &str = "flowstone-mirror";
@@ -113,19 +113,18 @@ impl Caller {
     /// Lets a request wait until the debt of its quotas is paid, and charges `load`. The future gives the time for
     /// which the caller has to wait after the request has started. The request should hold no buffer space meanwhile.
     ///
+    /// A write that is not answered is never refused, because its client would not send it again. If too many requests
+    /// wait, it is charged and starts at once.
+    ///
     /// # Errors
-    /// `OVERLOADED` if too many requests wait. The future fails likewise if the line is full until `patience` is over.
-    pub fn line_up(
-        &self,
-        load: Load,
-        patience: Patience,
-    ) -> Result<BoxFuture<'static, Result<Duration, Error>>, Error> {
+    /// `OVERLOADED` if too many requests wait. The future fails likewise if the line stays full for [`THROTTLE_MAX`].
+    pub fn line_up(&self, load: Load, is_answered: bool) -> Result<BoxFuture<'static, Result<Duration, Error>>, Error> {
         let place = self.as_client().map(|client| client.policy.quotas.room.enter(self.principal(), load.amount));
         if matches!(place, Some(None)) {
-            return match patience {
-                Patience::NeverRefused => Ok(Box::pin(ready(Ok(self.charge(&load))))),
-                Patience::Retried | Patience::Endless => Err(crowded()),
-            };
+            if is_answered {
+                return Err(crowded());
+            }
+            return Ok(Box::pin(ready(Ok(self.charge(&load)))));
         }
         let (caller, began) = (self.clone(), Instant::now());
         Ok(Box::pin(async move {
@@ -136,7 +135,7 @@ impl Caller {
                         tokio::time::sleep(starts_in).await;
                         return Ok(pause);
                     }
-                    Slot::NoneFor(_) if patience.is_over(began.elapsed()) => return Err(crowded()),
+                    Slot::NoneFor(_) if is_answered && began.elapsed() >= THROTTLE_MAX => return Err(crowded()),
                     Slot::NoneFor(wait) => tokio::time::sleep(wait).await,
                 }
             }

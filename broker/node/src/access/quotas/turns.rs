@@ -21,32 +21,6 @@ impl WriteTurn {
     pub fn must_wait(&mut self, owed: Duration) -> bool {
         if std::mem::replace(&mut self.has_written, true) { owed >= DEBT_HIGH } else { !owed.is_zero() }
     }
-
-    /// Returns how long the connection's next write puts up with a full line or room.
-    pub fn patience(&self, is_answered: bool) -> Patience {
-        match (is_answered, self.has_written) {
-            (true, _) => Patience::Retried,
-            (false, false) => Patience::Endless,
-            (false, true) => Patience::NeverRefused,
-        }
-    }
-}
-
-/// When a write that has to wait is refused. A client that wants no answer would not send it again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Patience {
-    /// If the room is full, or the line stays full for [`THROTTLE_MAX`].
-    Retried,
-    /// Only if the room is full. Serving it would let a client escape its quota by reconnecting.
-    Endless,
-    /// If the room is full, it is served at once, and its connection pauses afterwards.
-    NeverRefused,
-}
-
-impl Patience {
-    pub(in crate::access) fn is_over(self, waited: Duration) -> bool {
-        self == Self::Retried && waited >= THROTTLE_MAX
-    }
 }
 
 /// The standing of a connection that reads. It waits for the debt that it has found, and not for what others add
@@ -86,18 +60,6 @@ mod tests {
         let mut turn = WriteTurn::default();
         assert_eq!([SECOND, SECOND, DEBT_HIGH].map(|owed| turn.must_wait(owed)), [true, false, true]);
         assert!(!WriteTurn::default().must_wait(Duration::ZERO));
-    }
-
-    #[test]
-    fn write_without_an_answer_never_gives_up() {
-        let mut turn = WriteTurn::default();
-        let first = [true, false].map(|is_answered| turn.patience(is_answered));
-        turn.must_wait(SECOND);
-        let later = [true, false].map(|is_answered| turn.patience(is_answered));
-        assert_eq!(first, [Patience::Retried, Patience::Endless]);
-        assert_eq!(later, [Patience::Retried, Patience::NeverRefused]);
-        assert_eq!([first, later].map(|both| both.map(|it| it.is_over(THROTTLE_MAX))), [[true, false]; 2]);
-        assert!(!Patience::Retried.is_over(SECOND));
     }
 
     #[test]
