@@ -166,8 +166,8 @@ async fn list_groups(
     caller: &Caller,
     request: pb::ListGroupsRequest,
 ) -> Result<pb::ListGroupsResponse, Error> {
-    // Taken first, so that it names no partition that was loaded after the list was made.
-    let coverage = Some(coverage(node));
+    // A partition is covered only if it is loaded both before and after the list is made.
+    let before = coverage(node);
     let topic = Some(request.topic.as_str()).filter(|topic| !topic.is_empty());
     let mut progress = if request.with_lag || topic.is_some() { progress(node, caller, topic) } else { HashMap::new() };
     let groups = list(node, caller).into_iter().filter_map(|(name, group)| {
@@ -182,7 +182,9 @@ async fn list_groups(
             offsets: offsets.into_iter().map(|fetched| to_offset(node, fetched)).collect(),
         })
     });
-    Ok(pb::ListGroupsResponse { groups: groups.collect(), coverage })
+    let mut coverage = coverage(node);
+    coverage.listed.retain(|partition| before.listed.contains(partition));
+    Ok(pb::ListGroupsResponse { groups: groups.collect(), coverage: Some(coverage) })
 }
 
 fn to_state(activity: GroupActivity) -> pb::GroupState {

@@ -93,8 +93,9 @@ async fn list(
             .map(Duration::from_millis),
         ..Filter::default()
     };
-    let transactions = calls::list(node, caller, &filter).await;
-    Ok(pb::ListTransactionsResponse { transactions: transactions.into_iter().map(to_listing).collect() })
+    let (transactions, coverage) = calls::list(node, caller, &filter).await?;
+    let transactions = transactions.into_iter().map(to_listing).collect();
+    Ok(pb::ListTransactionsResponse { transactions, coverage: Some(coverage) })
 }
 
 fn to_listing(listed: Listed) -> pb::TransactionListing {

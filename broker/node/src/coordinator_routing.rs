@@ -5,6 +5,7 @@
 //! the partition.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::commands::being_restored;
@@ -16,6 +17,10 @@ use tokio::sync::oneshot;
 use crate::access::{Caller, Operation, Resource};
 use crate::node::Node;
 use crate::partitions::open::{LocalReplica, OpenPartition};
+
+/// How long a list waits for the election of a coordinator before it fails, and how often it looks meanwhile.
+const ELECTION_WAIT_MAX: Duration = Duration::from_secs(2);
+const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 fn no_coordinator(kind: InternalTopic, tp: TopicPartition) -> Error {
     let what = "the coordinator's partition has no leader; try again in a moment";
@@ -49,11 +54,45 @@ pub fn locate(
         InternalTopic::Schemas => caller.must_log_in(),
     };
     let broker = permitted.and_then(|()| {
-        let is_dead = |broker| node.table.with(|table| table.broker(broker).is_none_or(|broker| broker.fenced));
-        let leader = node.leader(tp).alive(is_dead);
+        let leader = live_leader(node, tp);
         leader.and_then(|leader| Some((leader, node.client_address(leader)?))).ok_or_else(|| no_coordinator(kind, tp))
     });
     (tp.partition, broker)
+}
+
+fn live_leader(node: &Node, tp: TopicPartition) -> Option<BrokerId> {
+    let is_dead = |broker| node.table.with(|table| table.broker(broker).is_none_or(|broker| broker.fenced));
+    node.leader(tp).alive(is_dead)
+}
+
+/// Checks that each partition of an internal topic has a coordinator, before this broker lists its own groups or
+/// transactions for a Kafka client.
+///
+/// Such a client joins the lists of all live brokers, and cannot see that a partition is in none of them. One error
+/// tells it so, and it still gets the lists of the other brokers. That error comes from the broker that the metadata
+/// names as the partition's leader, or else from the first live one.
+///
+/// # Errors
+/// `NO_LEADER`.
+pub async fn check_all_coordinated(node: &Node, kind: InternalTopic) -> Result<(), Error> {
+    let first = node.table.with(|table| table.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id).min());
+    let Some((topic, partitions)) = known(node, kind) else { return Ok(()) };
+    let must_report = |tp| match live_leader(node, tp) {
+        // The metadata still names a leader that has lost its majority.
+        Some(leader) => leader == node.id && !is_elected(node, tp),
+        None => first == Some(node.id),
+    };
+    let began = Instant::now();
+    for number in 0..partitions {
+        let tp = TopicPartition { topic, partition: PartitionId::new(number as i32) };
+        while must_report(tp) {
+            if began.elapsed() >= ELECTION_WAIT_MAX {
+                return Err(no_coordinator(kind, tp));
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the partitions of an internal topic that this broker currently leads, each with the Raft term of its
@@ -76,10 +115,14 @@ pub(crate) fn elected_here(node: &Node, kind: InternalTopic) -> impl Iterator<It
     let all = known(node, kind).into_iter().flat_map(|(topic, partitions)| {
         (0..partitions).map(move |number| TopicPartition { topic, partition: PartitionId::new(number as i32) })
     });
-    all.filter(|tp| match node.replicas.get(*tp) {
+    all.filter(|tp| is_elected(node, *tp))
+}
+
+fn is_elected(node: &Node, tp: TopicPartition) -> bool {
+    match node.replicas.get(tp) {
         Some(LocalReplica::Open(partition)) => matches!(partition.replica.status().role, Role::Leader | Role::Elected),
         _ => false,
-    })
+    }
 }
 
 /// Returns the partition that coordinates `key` (a group name or a transactional id), if this broker leads it.
@@ -123,7 +166,7 @@ pub(crate) fn coordinator_broker(node: &Node, kind: InternalTopic, key: &str) ->
     node.leader(tp).by.ok_or_else(|| no_coordinator(kind, tp))
 }
 
-fn begins(kind: InternalTopic, tp: TopicPartition) -> Error {
+pub(crate) fn begins(kind: InternalTopic, tp: TopicPartition) -> Error {
     let what = "the coordinator on this broker is still loading; try again in a moment";
     Error::new(ErrorCode::LeaderNotReady, what).with_topic(kind.name()).with_partition(tp.partition)
 }

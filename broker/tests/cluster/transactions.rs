@@ -130,6 +130,8 @@ async fn invalid_transaction_requests_are_refused() {
         let request = pb::ListTransactionsRequest { states, open_longer_than_ms };
         let listed = coordinator.list_transactions(request).await.expect("listed").into_inner();
         assert_eq!(listed.transactions.len(), wanted);
+        let coverage = listed.coverage.expect("the partitions that it has listed");
+        assert!((1..=coverage.partitions as usize).contains(&coverage.listed.len()), "{coverage:?}");
     }
     // Ending a transaction again returns the same result. Ending it the other way, or when none is open, is refused.
     let first = tx.clone();

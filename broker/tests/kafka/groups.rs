@@ -437,3 +437,44 @@ async fn next_coordinator_keeps_members_generation_and_offsets() {
     let again = JoinGroupRequest { group_instance_id: Some("one".into()), ..join(&member.member_id) };
     assert!(client.call(9, &again).await.generation_id > member.generation_id);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_of_groups_and_transactions_fail_while_a_partition_has_no_coordinator() {
+    let mut world = prepare_cluster(5).await;
+    world.start_all(&[1, 2, 3, 4, 5]).await;
+    let mut client = Client::of_broker(&world, 1).await;
+    for key_type in [0, 1] {
+        let request = FindCoordinatorRequest { key_type, coordinator_keys: vec![GROUP.into()], ..Default::default() };
+        until("a coordinator", async || {
+            (client.call(6, &request).await.coordinators[0].error_code == Code::NONE).then_some(())
+        })
+        .await;
+    }
+    // Broker 1 will lose its majority in the one partition, and has no replica of the other.
+    for (topic, brokers) in [("__consumer_offsets", [1, 4, 5]), ("__transaction_state", [4, 5, 2])] {
+        let request = pb::MovePartitionRequest { topic: topic.into(), brokers: brokers.into(), ..Default::default() };
+        until("the move", async || {
+            let is_placed = world.any().describe(topic).await.ok()?.partitions[0].replicas == brokers;
+            if is_placed && world.any().moves().await.ok()?.is_empty() {
+                return Some(());
+            }
+            // A move that has begun already is refused.
+            drop(world.any().admin.move_partition(request.clone()).await);
+            None
+        })
+        .await;
+        world.hand_over(topic, 0, brokers[0]).await;
+    }
+    let mut lists_get = async |code: Code| {
+        until("the lists' error codes", async || {
+            let groups = client.call(5, &ListGroupsRequest::default()).await.error_code;
+            let transactions = client.call(2, &ListTransactionsRequest::default()).await.error_code;
+            (groups == code && transactions == code).then_some(())
+        })
+        .await;
+    };
+    lists_get(Code::NONE).await;
+    world.kill(4).await;
+    world.kill(5).await;
+    lists_get(Code::COORDINATOR_NOT_AVAILABLE).await;
+}

@@ -1,5 +1,7 @@
 //! Lists that are gathered from all brokers, and that name what is missing if a broker does not answer.
 
+pub(super) mod coverage;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -10,8 +10,9 @@ use serde::Serialize;
 
 use super::Admin;
 use super::groups::{MemberPartition, partitions};
+use super::survey::coverage::{TRANSACTIONS, gap_in};
 use super::survey::{Gathered, answers_of};
-use crate::cluster::coordinator::{Coordinator, ask_all_coordinators};
+use crate::cluster::coordinator::Coordinator;
 use crate::error::{ErrorCode, Result};
 
 /// State of the latest transaction of a transactional id.
@@ -75,7 +76,7 @@ impl Admin {
     /// been open for longer than that.
     ///
     /// # Errors
-    /// `TIMED_OUT` if a coordinator does not answer.
+    /// `TIMED_OUT` if a coordinator does not answer; `NO_LEADER` if one is not elected in time.
     pub async fn list_transactions(&self, open_longer_than: Option<Duration>) -> Result<Vec<TransactionSummary>> {
         self.list_transactions_boxed(open_longer_than).await
     }
@@ -87,8 +88,7 @@ impl Admin {
     ) -> BoxFuture<'_, Result<Vec<TransactionSummary>>> {
         Box::pin(async move {
             let request = list_request(open_longer_than);
-            let answers = ask_all_coordinators(&self.cluster, CoordinatorKind::Transaction, &request).await?;
-            Ok(summaries(answers))
+            Ok(summaries(self.ask_until_covered(TRANSACTIONS, &request, |answer| answer.coverage.as_ref()).await?))
         })
     }
 
@@ -111,7 +111,10 @@ impl Admin {
     ) -> BoxFuture<'_, Result<Gathered<TransactionSummary>>> {
         Box::pin(async move {
             let request = list_request(open_longer_than);
-            let (answers, missing) = answers_of("the transactions", self.ask_each_broker(&request).await?).await?;
+            let (answers, mut missing) = answers_of("the transactions", self.ask_each_broker(&request).await?).await?;
+            if missing.is_empty() {
+                missing.extend(gap_in(TRANSACTIONS, answers.values().map(|answer| answer.coverage.as_ref())));
+            }
             Ok(Gathered { items: summaries(answers.into_values().collect()), missing })
         })
     }

@@ -2,7 +2,9 @@
 
 use std::collections::HashSet;
 
+use flowstone_broker_node::coordinator_routing::check_all_coordinated;
 use flowstone_broker_node::groups::calls::describe::{GroupKind, check_loaded, list};
+use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_kafka::messages::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 
 use super::names::{classic_state, consumer_state, protocol_type};
@@ -13,7 +15,8 @@ use crate::share_groups::coordinator::listed;
 const SHARE: &str = "share";
 
 pub(super) async fn list_groups(call: &Call, request: ListGroupsRequest) -> ListGroupsResponse {
-    if let Err(error) = check_loaded(&call.node) {
+    let coordinated = check_all_coordinated(&call.node, InternalTopic::Groups).await;
+    if let Err(error) = coordinated.and_then(|()| check_loaded(&call.node)) {
         return ListGroupsResponse { error_code: call.code(&error), ..ListGroupsResponse::default() };
     }
     let wants_state = filter(request.states_filter.iter().map(|state| state.trim()));

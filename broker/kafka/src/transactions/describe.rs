@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use bytestring::ByteString;
-use flowstone_broker_node::transactions::calls::{self, Described, Filter, LISTED_MAX};
+use flowstone_broker_node::coordinator_routing::check_all_coordinated;
+use flowstone_broker_node::transactions::calls::{self, Described, Filter};
 use flowstone_coordination::groups::pattern;
+use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::transactions::state::Stage;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::{
@@ -104,10 +106,14 @@ pub(super) async fn list_transactions(call: &Call, request: ListTransactionsRequ
         producers: request.producer_id_filters.into_iter().map(ProducerId::new).collect(),
         pattern,
     };
-    let listed = calls::list(&call.node, &call.caller, &filter).await;
-    if listed.len() == LISTED_MAX {
-        call.log_refusal(&format!("a broker lists at most {LISTED_MAX} transactions; narrow the request's filters"));
-    }
+    let listed = async {
+        check_all_coordinated(&call.node, InternalTopic::Transactions).await?;
+        calls::list_all_led(&call.node, &call.caller, &filter).await
+    };
+    let listed = match listed.await {
+        Ok(listed) => listed,
+        Err(error) => return ListTransactionsResponse { error_code: call.code(&error), ..Default::default() },
+    };
     let listed = listed.into_iter().map(|listed| ListedTransaction {
         transactional_id: (*listed.id).into(),
         producer_id: listed.producer.get(),

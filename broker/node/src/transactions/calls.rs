@@ -13,14 +13,14 @@ use flowstone_coordination::transactions::commands::{TransactionCommand, Transac
 use flowstone_coordination::transactions::open_times::OpenTimes;
 use flowstone_coordination::transactions::state::{Stage, Transaction, TransactionTable, TransactionVersion};
 use flowstone_levels::gates;
-use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, Timestamp, TopicPartition, pb};
 use futures::future::join_all;
 use regex::Regex;
 use tokio::time::Instant;
 
 use super::led::led_tables;
 use crate::access::{Caller, Operation, Resource};
-use crate::coordinator_routing::{confirmed, coordinator, submit};
+use crate::coordinator_routing::{begins, confirmed, coordinator, elected_here, known, submit};
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
 use crate::producer_ids::fresh_producer;
@@ -31,9 +31,8 @@ const INIT_MAX: Duration = Duration::from_secs(10);
 /// Maximum time that [`end_in_turn`] waits for the markers of the producer's previous transaction. They usually take
 /// two flushes. After that, the client has to try again.
 const END_WAIT_MAX: Duration = Duration::from_millis(100);
-/// Maximum number of transactions in a listing. The rest are omitted, so that the response fits the usual message size
-/// limit.
-pub const LISTED_MAX: usize = 20_000;
+/// Maximum number of transactions in a listing, so that clients can take the response. A longer listing fails.
+const LISTED_MAX: usize = 250_000;
 
 /// Identifies a producer's open transaction: its transactional id, producer id and producer epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -217,17 +216,35 @@ pub struct Listed {
     pub partitions: usize,
 }
 
-/// Returns the transactions that this broker coordinates and the caller may see, sorted by transactional id.
-pub async fn list(node: &Node, caller: &Caller, filter: &Filter) -> Vec<Listed> {
+/// Like [`list`], for a client that cannot be told which partitions the list covers.
+///
+/// # Errors
+/// Also `LEADER_NOT_READY` if this broker leads a partition whose transactions it cannot list yet.
+pub async fn list_all_led(node: &Node, caller: &Caller, filter: &Filter) -> Result<Vec<Listed>, Error> {
+    let (transactions, coverage) = list(node, caller, filter).await?;
+    match elected_here(node, InternalTopic::Transactions).find(|tp| !coverage.listed.contains(&tp.partition.get())) {
+        Some(tp) => Err(begins(InternalTopic::Transactions, tp)),
+        None => Ok(transactions),
+    }
+}
+
+/// Returns the transactions that this broker coordinates and the caller may see, sorted by transactional id, and the
+/// partitions of `__transaction_state` that they are from.
+///
+/// # Errors
+/// `INVALID_REQUEST` if there are too many.
+pub async fn list(node: &Node, caller: &Caller, filter: &Filter) -> Result<(Vec<Listed>, pb::GroupCoverage), Error> {
     let led = led_tables(node);
     // Skips partitions that other brokers lead by now. Those brokers return their transactions.
     let asked = led.iter().map(|(partition, _)| confirmed(node, InternalTopic::Transactions, partition));
     let confirmed = join_all(asked).await;
-    let mut transactions = Vec::new();
+    let partitions = known(node, InternalTopic::Transactions).map_or(0, |(_, partitions)| partitions as i32);
+    let (mut transactions, mut coverage) = (Vec::new(), pb::GroupCoverage { partitions, listed: Vec::new() });
     for ((partition, view), confirmed) in led.iter().zip(confirmed) {
         if confirmed.is_err() {
             continue;
         }
+        coverage.listed.push(partition.tp.partition.get());
         measured(node, partition, view, |table, clocks| {
             let wanted = table.iter().filter(|(id, it)| {
                 let is_old = filter.open_longer_than.is_none_or(|least| {
@@ -243,9 +260,17 @@ pub async fn list(node: &Node, caller: &Caller, filter: &Filter) -> Vec<Listed> 
     }
     // A pattern may be slow, so it is matched without the lock of a table.
     transactions.retain(|it| filter.pattern.as_ref().is_none_or(|pattern| pattern.is_match(&it.id)));
+    if transactions.len() > LISTED_MAX {
+        let message = format!(
+            "broker {} has {} such transactional ids, and lists at most {LISTED_MAX}; ask only for open transactions, or \
+             remove unused ids with `flowstone txn forget`",
+            node.id,
+            transactions.len()
+        );
+        return Err(Error::new(ErrorCode::InvalidRequest, message));
+    }
     transactions.sort_by(|a, b| a.id.cmp(&b.id));
-    transactions.truncate(LISTED_MAX);
-    transactions
+    Ok((transactions, coverage))
 }
 
 /// Returns the number of open transactions that this broker coordinates, and for how long the oldest has been open.

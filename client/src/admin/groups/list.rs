@@ -1,22 +1,17 @@
 //! Lists the consumer groups of all coordinators, with their lag.
 
-use std::collections::{BTreeMap, HashSet};
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
 
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::CoordinatorKind;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
 use super::{CommittedOffset, GroupState, committed, state};
 use crate::admin::Admin;
+use crate::admin::survey::coverage::{Coverage, GROUPS};
 use crate::admin::survey::{Gathered, missing};
-use crate::cluster::coordinator::ask_all_coordinators;
-use crate::error::{Error, ErrorCode, Result};
-
-/// Pause before the coordinators are asked again, if one of them has not loaded its groups yet.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+use crate::error::Result;
 
 /// A consumer group in the result of [`Admin::list_groups`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -69,16 +64,7 @@ impl Admin {
     fn list_groups_boxed(&self) -> BoxFuture<'_, Result<Vec<GroupSummary>>> {
         Box::pin(async move {
             let request = pb::ListGroupsRequest { with_lag: true, topic: String::new() };
-            let deadline = Instant::now() + self.cluster.request_timeout();
-            loop {
-                let answers = ask_all_coordinators(&self.cluster, CoordinatorKind::Group, &request).await?;
-                let Some(gap) = gap_in(&answers) else { return Ok(summaries(answers)) };
-                if Instant::now() + ASK_EVERY >= deadline {
-                    return Err(Error::new(ErrorCode::NoLeader, format!("{gap}; try again")));
-                }
-                self.cluster.mark_stale("__consumer_offsets");
-                tokio::time::sleep(ASK_EVERY).await;
-            }
+            Ok(summaries(self.ask_until_covered(GROUPS, &request, |answer| answer.coverage.as_ref()).await?))
         })
     }
 
@@ -121,7 +107,7 @@ impl Admin {
                 older.sort_unstable();
                 missing.extend(older.iter().map(|id| format!("broker {id} is too old to list the lag of its groups")));
             } else if coverage.partitions > 0 {
-                missing.insert(0, coverage.gap());
+                missing.insert(0, coverage.gap(GROUPS));
             }
             let mut items = summaries(answers);
             // COMPAT(level-2): Its brokers ignore the request's topic.
@@ -129,38 +115,6 @@ impl Admin {
             Ok(Gathered { items, missing })
         })
     }
-}
-
-/// The partitions of `__consumer_offsets` whose groups the brokers have listed so far.
-#[derive(Default)]
-struct Coverage {
-    partitions: usize,
-    listed: HashSet<i32>,
-}
-
-impl Coverage {
-    fn add(&mut self, of_broker: &pb::GroupCoverage) {
-        self.partitions = self.partitions.max(usize::try_from(of_broker.partitions).unwrap_or(0));
-        self.listed.extend(&of_broker.listed);
-    }
-
-    fn is_complete(&self) -> bool {
-        self.partitions > 0 && self.listed.len() >= self.partitions
-    }
-
-    fn gap(&self) -> String {
-        let (lacking, all) = (self.partitions - self.listed.len(), self.partitions);
-        format!("groups may be missing: no coordinator answers for {lacking} of {all} partitions of __consumer_offsets")
-    }
-}
-
-/// Describes which groups `answers` lack. Returns `None` if they are complete, or if a broker is too old to tell.
-fn gap_in(answers: &[pb::ListGroupsResponse]) -> Option<String> {
-    let mut coverage = Coverage::default();
-    for answer in answers {
-        coverage.add(answer.coverage.as_ref()?);
-    }
-    (coverage.partitions > 0 && !coverage.is_complete()).then(|| coverage.gap())
 }
 
 /// Returns the groups in `answers`, sorted by name. Two brokers may list a group while its coordinator moves.
@@ -188,21 +142,5 @@ fn summary(listing: pb::GroupListing) -> GroupSummary {
         lag_seconds: total(|topic| topic.lag_seconds, u64::max),
         offsets: listing.offsets.into_iter().filter(|offset| offset.offset >= 0).map(committed).collect(),
         topics,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn partition_that_no_coordinator_has_loaded_is_a_gap() {
-        let answer = |listed: &[i32]| pb::ListGroupsResponse {
-            coverage: Some(pb::GroupCoverage { partitions: 3, listed: listed.to_vec() }),
-            ..pb::ListGroupsResponse::default()
-        };
-        assert_eq!(gap_in(&[answer(&[0, 2]), answer(&[1])]), None);
-        assert!(gap_in(&[answer(&[0, 2]), answer(&[])]).is_some_and(|gap| gap.contains("1 of 3")));
-        assert_eq!(gap_in(&[answer(&[0, 2]), pb::ListGroupsResponse::default()]), None, "an older release");
     }
 }
