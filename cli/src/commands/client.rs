@@ -2,7 +2,7 @@
 
 use crate::command_line::args::Common;
 use crate::connect::connect;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::output::stdio::say;
 use crate::output::usage::{chosen, user};
 use crate::output::{self, List, Row};
@@ -60,9 +60,11 @@ impl Row for Connection {
 pub(crate) async fn run(ClientCommand::List(args): ClientCommand, common: &Common) -> Outcome {
     let listed = connect(common).await?.admin().list_connections(args.principal.as_deref()).await?;
     output::print(common.output, &List(listed.connections))?;
-    listed.doubts.iter().for_each(|doubt| say(format_args!("warning: {doubt}")));
     if listed.is_only_own {
         say(format_args!("note: these are your own connections; those of others need `describe` on the cluster"));
+    }
+    if !listed.doubts.is_empty() {
+        return Err(Failure::failed(listed.doubts.join("; ")).context("the list is incomplete"));
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use super::selection::flag;
 use super::warn_of_reach;
 use crate::command_line::args::Common;
 use crate::connect::connect;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::output::stdio::say;
 use crate::output::{self, Shown, shell};
 use crate::values::moment;
@@ -65,10 +65,6 @@ impl Shown for Script {
 pub(super) async fn run(only: Option<&str>, common: &Common) -> Outcome {
     let security = connect(common).await?.security();
     let listed = security.list_denials().await?;
-    if !listed.silent_brokers.is_empty() {
-        let silent = output::numbers(&listed.silent_brokers);
-        say(format_args!("warning: the denials of brokers that did not answer are missing: {silent}"));
-    }
     let denials = listed.denials.into_iter().filter(|denial| only.is_none_or(|only| denial.principal == only));
     let denials = stream::iter(denials).map(|denial| lacking_permission(&security, denial)).buffered(AT_A_TIME);
     let denials: Vec<Option<Denial>> = denials.try_collect().await?;
@@ -107,7 +103,13 @@ pub(super) async fn run(only: Option<&str>, common: &Common) -> Outcome {
     if suggestions.iter().any(|suggestion| suggestion.is_comment) {
         say(format_args!("the lines with `#` would allow everyone who has not logged in; give those clients users"));
     }
-    output::print(common.output, &Script(suggestions))
+    output::print(common.output, &Script(suggestions))?;
+    if !listed.silent_brokers.is_empty() {
+        let silent = output::numbers(&listed.silent_brokers);
+        let why = format!("it lacks the denials of broker(s) {silent}, which did not answer; try again");
+        return Err(Failure::failed(why).context("the list is incomplete"));
+    }
+    Ok(())
 }
 
 /// Tests a previously denied request, `denial`, against the current ACLs. Returns `Some(denial)` if the request is

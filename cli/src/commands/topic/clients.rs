@@ -74,6 +74,12 @@ pub(super) async fn list(admin: &Admin, args: &ClientsArgs, format: Format) -> O
     let listed = admin.list_topic_clients(&[args.name.as_str()], args.since).await?;
     output::print(format, &listed)?;
     warn_of_doubts(&listed.coverage);
+    let lacking = [&listed.coverage.silent_brokers[..], &listed.coverage.old_brokers[..]].concat();
+    if !lacking.is_empty() {
+        let lacking = output::numbers(&lacking);
+        let why = format!("it lacks the clients of broker(s) {lacking}; start, upgrade or decommission them");
+        return Err(Failure::failed(why).context("the list is incomplete"));
+    }
     Ok(())
 }
 

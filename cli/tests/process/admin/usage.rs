@@ -1,7 +1,10 @@
 //! Tests the commands that say who uses a topic.
 
 use crate::daemon::Daemon;
+use crate::dev_cluster::DevCluster;
+use crate::running::flowstone;
 use flowstone_test_support::blocking::until;
+use rustix::process::Signal;
 
 #[test]
 fn clients_of_a_topic_are_named_and_an_unknown_topic_is_never_called_unused() {
@@ -31,4 +34,17 @@ fn clients_of_a_topic_are_named_and_an_unknown_topic_is_never_called_unused() {
 
     run("topic list --unused 30").fails(2, &["has no unit"]);
     run("topic clients missing").fails(3, &["missing"]);
+}
+
+#[test]
+fn list_that_lacks_a_silent_broker_fails() {
+    let cluster = DevCluster::with_flags(3, None, &[]);
+    cluster.run(&["topic", "create", "orders"]).ok();
+    cluster.signal(3, Signal::KILL);
+    for command in ["client list", "topic clients orders", "acl suggest"] {
+        let line = format!("{command} --server {}", cluster.broker(1).client);
+        let run = || flowstone(&Vec::from_iter(line.split(' ')));
+        // The killed broker may have been the controller.
+        until(command, || Some(run()).filter(|ended| ended.stderr.contains("the list is incomplete"))).fails(1, &[]);
+    }
 }
