@@ -25,7 +25,8 @@ const MAX_CACHED: usize = 16_384;
 /// client address and user name.
 const FREE_FAILURES: u32 = 3;
 const FIRST_DELAY: Duration = Duration::from_millis(200);
-const MAX_DELAY: Duration = Duration::from_secs(10);
+/// Well below the timeouts of clients. A right password waits too, and resets the count only if its client stays.
+const MAX_DELAY: Duration = Duration::from_secs(3);
 /// Time without a failed login after which the count of failed logins is reset. Each pair of client address and user
 /// has its own count.
 const FORGET_AFTER: Duration = Duration::from_secs(15 * 60);
@@ -117,7 +118,7 @@ impl FailureCount {
 
 impl Failures {
     /// Returns how long to delay the response to a login by `user` from `address`. The delay is 0.2 s after three
-    /// failed logins, and doubles with each further failure up to 10 s.
+    /// failed logins, and doubles with each further failure up to 3 s.
     pub(super) fn delay(&self, address: Option<IpAddr>, user: &str, now: Instant) -> Duration {
         let count = self.counts.lock().get(&self.key(address, user)).map_or(0, |failures| failures.at(now));
         delay_after(count.saturating_sub(FREE_FAILURES - 1), FIRST_DELAY..=MAX_DELAY)
@@ -204,7 +205,7 @@ mod tests {
     #[test]
     fn delay_starts_after_three_failures_and_doubles_to_ten_seconds() {
         let (failures, now) = (Failures::default(), Instant::now());
-        for expected_ms in [0, 0, 0, 200, 400, 800, 1600, 3200, 6400].into_iter().chain([10_000; 100]) {
+        for expected_ms in [0, 0, 0, 200, 400, 800, 1600].into_iter().chain([3_000; 100]) {
             assert_eq!(failures.delay(ip("10.0.0.7"), "billing", now).as_millis(), expected_ms);
             failures.failed(ip("10.0.0.7"), "billing", now);
         }
