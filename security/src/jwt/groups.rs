@@ -23,13 +23,14 @@ impl Groups {
     }
 }
 
-/// Returns whether the provider has left the claim `name` out of the token.
+/// Returns whether the provider has left the claim `name` out of the token, or a part of it. A missing claim may mean
+/// that the user has no groups, but also that `name` is wrong.
 fn is_left_out(claims: &Value, name: &str) -> bool {
     // `_claim_names` lists the claims that have to be fetched elsewhere (OpenID Connect Core, section 5.6.2).
     let is_elsewhere = |name: &str| claims["_claim_names"].get(name).is_some();
-    // Entra ID marks a long list in one of these two ways, also if it sends groups in the claim `roles`.
-    let has_too_many = is_elsewhere("groups") || claims.get("hasgroups").is_some_and(|flag| *flag != false);
-    is_elsewhere(name)
+    find(claims, name).is_none()
+        || is_elsewhere(name)
         || name.match_indices('.').any(|(dot, _)| is_elsewhere(&name[..dot]))
-        || (has_too_many && (name == "groups" || find(claims, name).is_none()))
+        // Entra ID also marks a long list in this way.
+        || (name == "groups" && claims.get("hasgroups").is_some_and(|flag| *flag != false))
 }

@@ -134,6 +134,10 @@ fn token_of_each_provider_is_accepted_for_its_audience_only() {
 #[test]
 fn groups_that_entra_id_sends_as_roles_can_be_left_out_too() {
     assert!(Groups::read(&json!({"_claim_names": {"groups": "src1"}}), "roles").is_partial);
-    assert!(Groups::read(&json!({"_claim_names": {"access": "src1"}}), "access.roles").is_partial);
-    assert!(!Groups::read(&json!({"_claim_names": {"acc": "src1"}}), "access.roles").is_partial);
+    assert!(
+        Groups::read(&json!({"_claim_names": {"access": "src1"}, "access": {"roles": []}}), "access.roles").is_partial
+    );
+    assert!(
+        !Groups::read(&json!({"_claim_names": {"acc": "src1"}, "access": {"roles": []}}), "access.roles").is_partial
+    );
 }

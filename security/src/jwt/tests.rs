@@ -122,7 +122,8 @@ fn tokens_of_all_algorithms_are_accepted_only_with_their_signature() {
     };
     for algorithm in "EdDSA Ed25519 ES256 ES384 ES512 RS256 RS384 RS512 PS256 PS384 PS512".split(' ') {
         let header = json!({"alg": algorithm, "kid": "a"});
-        let identity = Identity { user: "billing".into(), groups: Groups::default(), expires_ms: (NOW + 1) * 1000 };
+        let groups = Groups { names: Vec::new(), is_partial: true };
+        let identity = Identity { user: "billing".into(), groups, expires_ms: (NOW + 1) * 1000 };
         let signed = token(&header, &claims(), |message| sign(algorithm, message));
         assert_eq!(check(&signed, &keys), Ok(identity), "{algorithm}");
         for signature in [sign(algorithm, b"another message"), Vec::new()] {
@@ -206,7 +207,9 @@ fn groups_audience_lists_and_a_clock_that_is_ahead_are_accepted() {
 fn groups_that_are_left_out_or_unreadable_make_the_list_partial() {
     let provider = Provider::new();
     for (changes, names, is_partial) in [
-        (json!({}), vec![], false),
+        (json!({}), vec![], true),
+        (json!({"group": ["a"]}), vec![], true),
+        (json!({"groups": []}), vec![], false),
         (json!({"groups": ["a"], "hasgroups": false, "_claim_names": {"address": "src1"}}), vec!["a"], false),
         (json!({"_claim_names": {"groups": "src1"}}), vec![], true),
         (json!({"hasgroups": true}), vec![], true),

@@ -200,6 +200,7 @@ async fn denial_of_a_group_holds_for_a_jwt_that_leaves_its_groups_out() {
     for (token, other_topic) in [
         (key.token_with("_claim_names", json!({"groups": "src1"})), "a"),
         (key.token_with("groups", json!([{"name": "temps"}])), "b"),
+        (key.token_with("groups", json!(null)), "without-the-claim"),
     ] {
         let denied = create(&token, "salaries").await.expect_err("the user may be in the group");
         assert_eq!(denied.code(), tonic::Code::PermissionDenied);
