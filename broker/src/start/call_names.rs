@@ -18,7 +18,7 @@ const PINNED: &str = "
     Rebalance RecoverMetadata RecoverPartition ReleaseHold ReplaceBroker ReportMirror ResolveSchemas RestoreCluster
     RestoreOffsets RestoreSchemas RestoreTopic SettleWriters StopWaiting SurveyReplica TrimPartition UnpinPartitions
     GiveWay KeptReplicas OweMarkers PurgeTopic StoreCopiedEnds UndeleteTopic
-    AlterOwnAcls AlterSpace CopySpaces CountSpaces CreateSpace DeleteSpace
+    AddLogouts AlterOwnAcls AlterSpace CopySpaces CountSpaces CreateSpace DeleteSpace
     VerifyBackup queues.abort queues.change queues.copy queues.job queues.letters queues.name queues.offsets
     queues.progress queues.reopen queues.stalls queues.states
     copies.forget copies.missed copies.order copies.register copies.replicas

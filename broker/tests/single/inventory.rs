@@ -24,6 +24,8 @@ const _: fn(&Record) -> &[Kind] = |record| match record {
     Record::PrincipalChanged(_) | Record::PrincipalRemoved(_) | Record::DecoyKeyCreated(_) => {
         &[Kind::Users, Kind::Roles]
     }
+    // No other cluster accepts this one's cookies.
+    Record::LogoutsChanged(_) => &[],
     Record::AclsChanged(_) => &[Kind::Acls],
     Record::QuotaChanged(_) => &[Kind::Quotas],
     Record::SpaceChanged(_) | Record::SpaceRemoved(_) => &[Kind::Spaces],

@@ -29,6 +29,8 @@ Examples:
   flowstone user create billing --new-password-file /run/secrets/billing
   flowstone user create shipping --no-password          logs in with a certificate or an OIDC token";
 
+const UNTIL_FREED: &str = "until `flowstone user create` or `flowstone user enable`";
+
 /// Manage users and their passwords
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
@@ -55,10 +57,10 @@ pub(crate) enum UserCommand {
     /// Refuse all logins of a user, and disconnect its clients
     #[command(after_help = "Example:\n  flowstone user disable billing")]
     Disable(Named),
-    /// Let a disabled user log in again
+    /// Let a disabled user log in again, or free the revoked name of a deleted one
     #[command(after_help = "Example:\n  flowstone user enable billing")]
     Enable(Named),
-    /// Delete a user with its password and roles; its ACLs and quotas stay
+    /// Delete a user with its password, roles, ACLs and quotas
     #[command(after_help = "Example:\n  flowstone user delete billing")]
     Delete {
         #[command(flatten)]
@@ -192,15 +194,11 @@ pub(crate) async fn run(command: UserCommand, common: &Common) -> Outcome {
             (principal, "enabled")
         }
         UserCommand::Delete { named: Named { principal }, yes } => {
-            confirm(&format!("Delete user {} with its password and roles?", bare(&principal)), yes)?;
+            confirm(&format!("Delete user {} with its password, roles, ACLs and quotas?", bare(&principal)), yes)?;
             security.delete_user(&principal).await?;
-            // The user is deleted, so a failure to list the ACLs is not reported.
-            if security.list_acls().await.is_ok_and(|acls| acls.iter().any(|acl| acl.principal == principal)) {
-                say(format_args!(
-                    "warning: the user's ACLs stay, and apply to a certificate or a new user with its name; \
-                     `flowstone acl delete {} --all` deletes them",
-                    shell::quoted(&principal)
-                ));
+            // The user is deleted, so a failure to list the names is not reported.
+            if security.list_revoked_names().await.is_ok_and(|names| names.contains(&principal)) {
+                say(format_args!("note: no certificate or token logs in with this name {UNTIL_FREED}"));
             }
             (principal, "deleted")
         }
@@ -255,5 +253,11 @@ async fn list(security: &Security, common: &Common) -> Outcome {
         roles: described.roles,
         disabled: described.is_disabled,
     });
-    output::print(common.output, &List(users.collect()))
+    output::print(common.output, &List(users.collect()))?;
+    let revoked = security.list_revoked_names().await?;
+    if !revoked.is_empty() {
+        let names = Vec::from_iter(revoked.iter().map(|name| bare(name))).join(", ");
+        say(format_args!("note: the names of these deleted users stay revoked {UNTIL_FREED}: {names}"));
+    }
+    Ok(())
 }

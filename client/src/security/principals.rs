@@ -39,8 +39,8 @@ impl PrincipalChange {
         Self::new(name.as_ref(), pb::Existence::Any)
     }
 
-    /// Builds a change that deletes the principal (user or group) `name`, with its password and roles. The principal's
-    /// ACLs and quotas stay. Applying the change fails if the principal does not exist.
+    /// Builds a change that deletes the principal (user or group) `name`, with its password and roles. See
+    /// [`Security::delete_user`] for what else a user loses. Applying the change fails if the principal does not exist.
     pub fn delete(name: impl AsRef<str>) -> Self {
         let mut deletion = Self::existing(name);
         deletion.change.delete = true;
@@ -189,8 +189,9 @@ impl Security {
         self.apply(vec![PrincipalChange::existing(name).disabled(false)]).await
     }
 
-    /// Deletes a user, but not the user's ACLs and quotas. Returns the cluster's access mode, which says whether
-    /// permissions are enforced.
+    /// Deletes a user with its ACLs and quotas, and leaves its spaces without an owner. Its name may
+    /// [stay revoked](Self::list_revoked_names). Returns the cluster's access mode, which says whether permissions are
+    /// enforced.
     ///
     /// # Errors
     /// As [`alter_principals`](Self::alter_principals).
@@ -217,6 +218,17 @@ impl Security {
     /// As [`alter_principals`](Self::alter_principals).
     pub async fn revoke_role(&self, role: &str, from: &str) -> Result<AccessMode> {
         self.apply(vec![PrincipalChange::existing(from).revoke_role(role)]).await
+    }
+
+    /// Returns the deleted users under whose names no certificate or JWT logs in, such as `User:billing`, sorted. They
+    /// had no password, or were disabled, or had a denial or a quota. Creating or enabling such a user frees its name.
+    ///
+    /// # Errors
+    /// Only errors that every call may return, such as `PERMISSION_DENIED`.
+    pub async fn list_revoked_names(&self) -> Result<Vec<String>> {
+        let request = pb::ListPrincipalsRequest {};
+        let answer = self.cluster.call_admin(&request);
+        Ok(answer.await?.revoked_names)
     }
 
     /// Returns all users and groups that the cluster stores, sorted by name.

@@ -39,7 +39,7 @@ impl AclIndex {
 
     /// Returns all ACLs in sorted order, except that the ACLs of roles come after those of users and user groups.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Acl> {
-        self.named.values().chain(self.roles.values()).flat_map(|acls| acls.sorted.iter().map(Arc::as_ref))
+        self.named.values().chain(self.roles.values()).flat_map(|acls| acls.iter())
     }
 
     pub(super) fn of(&self, principal: &str) -> Option<&PrincipalAcls> {
@@ -103,6 +103,10 @@ impl AclIndex {
 }
 
 impl PrincipalAcls {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Acl> {
+        self.sorted.iter().map(Arc::as_ref)
+    }
+
     pub(super) fn allows_something(&self) -> bool {
         self.allowing > 0
     }

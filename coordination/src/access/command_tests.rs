@@ -13,7 +13,7 @@ use crate::coordinator::StateMachine;
 use crate::metadata::commands::{AlterClusterConfig, MetadataCommand};
 
 /// Returns valid SCRAM-SHA-256 credentials whose salt and keys are filled with `byte`.
-fn key(byte: u8) -> pb::ScramKey {
+pub(super) fn key(byte: u8) -> pb::ScramKey {
     pb::ScramKey {
         hash: pb::ScramHash::Sha256.into(),
         salt: vec![byte; 16].into(),
@@ -23,15 +23,15 @@ fn key(byte: u8) -> pb::ScramKey {
     }
 }
 
-fn with_key(principal: &str, key: pb::ScramKey) -> PrincipalChange {
+pub(super) fn with_key(principal: &str, key: pb::ScramKey) -> PrincipalChange {
     PrincipalChange { set_keys: vec![key], ..change(principal) }
 }
 
-fn delete(principal: &str) -> PrincipalChange {
+pub(super) fn delete(principal: &str) -> PrincipalChange {
     PrincipalChange { delete: true, ..change(principal) }
 }
 
-fn disable(principal: &str, disabled: bool) -> PrincipalChange {
+pub(super) fn disable(principal: &str, disabled: bool) -> PrincipalChange {
     PrincipalChange { disabled: Some(disabled), ..change(principal) }
 }
 
@@ -116,6 +116,28 @@ fn credential_version_changes_with_keys_and_disabling_only() {
         let Some(version) = cluster.rules().principal("User:ann").map(|ann| ann.credential_version) else { continue };
         assert!(if is_new { !seen.contains(&version) } else { seen.last() == Some(&version) }, "{version} {seen:?}");
         seen.push(version);
+    }
+}
+
+#[test]
+fn changed_key_ends_the_other_mechanism_and_an_added_key_does_not() {
+    let long = |byte: u8| pb::ScramKey {
+        hash: pb::ScramHash::Sha512.into(),
+        stored_key: vec![byte; 64].into(),
+        server_key: vec![byte; 64].into(),
+        ..key(byte)
+    };
+    let mut cluster = Cluster::new();
+    for (set_keys, expected) in [
+        (vec![key(1)], vec![key(1)]),
+        (vec![long(1)], vec![key(1), long(1)]),
+        (vec![key(1)], vec![key(1), long(1)]),
+        (vec![long(2)], vec![long(2)]),
+        (vec![key(2)], vec![key(2), long(2)]),
+        (vec![key(3), long(3)], vec![key(3), long(3)]),
+    ] {
+        cluster.principals(Operator, [PrincipalChange { set_keys, ..change("User:ann") }]).expect("valid");
+        assert_eq!(cluster.rules().principal("User:ann").expect("stored").keys, expected);
     }
 }
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use flowstone_levels::gates;
-use flowstone_protocol::internal::PrincipalRemoved;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
+use flowstone_protocol::internal::{LogoutsChanged, PrincipalRemoved};
 use flowstone_protocol::quota_entity::split_client_id;
-use flowstone_protocol::{Error, ErrorCode, Offset, pb};
+use flowstone_protocol::{Error, ErrorCode, Offset, Timestamp, pb};
 
 use super::acl::Acl;
 use super::copies::OWN;
@@ -58,9 +58,20 @@ pub enum AccessCommand {
         /// As in [`Self::Principals`].
         random: [u8; 32],
     },
+    /// Ends logins to the console. Does nothing below the feature level that stores logouts.
+    LogOut {
+        logouts: LogoutsChanged,
+        now: Timestamp,
+    },
 }
 
 impl AccessCommand {
+    /// Returns the users that the command deletes.
+    pub(crate) fn deleted_users(&self) -> BTreeSet<&str> {
+        let Self::Principals { changes, .. } = self else { return BTreeSet::new() };
+        changes.iter().filter(|change| deletes_user(change)).map(|change| change.principal.as_str()).collect()
+    }
+
     /// Returns whether the command sets a quota on changes of partitions, or on time.
     pub(crate) fn limits_work(&self) -> bool {
         let Self::Quotas(request) = self else { return false };
@@ -87,6 +98,7 @@ impl fmt::Debug for AccessCommand {
             }
             Self::Acls(request) | Self::OwnAcls { request, .. } => request.fmt(f),
             Self::Quotas(request) => request.fmt(f),
+            Self::LogOut { logouts, .. } => logouts.fmt(f),
             Self::Copy { request, .. } => {
                 f.debug_struct("Copy").field("mirror", &request.mirror).finish_non_exhaustive()
             }
@@ -107,7 +119,11 @@ pub(crate) fn decide(
     let new_version = applied.next().get().unsigned_abs();
     match command {
         AccessCommand::Principals { changes, authority, random } => {
-            alter_principals(rules, changes, *authority, random, new_version)
+            let mut records = alter_principals(rules, changes, *authority, random, new_version, feature_level)?;
+            for user in command.deleted_users() {
+                records.extend(rules.remove_rules_of(user));
+            }
+            Ok(records)
         }
         AccessCommand::Copy { request, login, random } => {
             Ok(CopyPlan::new(rules, request, login, feature_level).records(random, new_version))
@@ -115,6 +131,10 @@ pub(crate) fn decide(
         AccessCommand::Acls(request) => alter_acls(rules, request, None),
         AccessCommand::OwnAcls { request, login } => alter_acls(rules, request, Some(login.as_slice())),
         AccessCommand::Quotas(request) => alter_quotas(rules, request),
+        AccessCommand::LogOut { logouts, now } if gates::ENDED_SESSIONS.is_open_at(feature_level) => {
+            rules.logouts.add(logouts, *now)
+        }
+        AccessCommand::LogOut { .. } => Ok(Vec::new()),
     }
 }
 
@@ -170,29 +190,37 @@ impl Administrators {
 /// after the command.
 type Changed<'a> = BTreeMap<&'a str, Option<Principal>>;
 
+fn deletes_user(change: &pb::PrincipalChange) -> bool {
+    change.delete && change.principal.starts_with(USER)
+}
+
 fn alter_principals(
     rules: &AccessRules,
     changes: &[pb::PrincipalChange],
     authority: Authority,
     random: &[u8],
     new_version: u64,
+    feature_level: i32,
 ) -> Result<Vec<Kind>, Error> {
     let mut changed = Changed::new();
     for change in changes {
         let name = change.principal.as_str();
         let before = changed.remove(name).unwrap_or_else(|| rules.principal(name).cloned());
         let was_admin = before.as_ref().is_some_and(Principal::has_admin_role);
-        let after = Principal::changed(before, change)?;
+        let mut after = Principal::changed(before.clone(), change)?;
         if authority < Authority::Admin && (was_admin || after.as_ref().is_some_and(Principal::has_admin_role)) {
             let message = format!(
                 "`{name}` has or would get the role `admin`, and only administrators may change administrators; ask one"
             );
             return Err(Error::new(ErrorCode::PermissionDenied, message));
         }
+        if deletes_user(change) {
+            after = rules.left_after_deleting(name, before.as_ref(), feature_level)?;
+        }
         changed.insert(name, after);
     }
     let afterwards = || {
-        let kept = rules.principals().filter(|(name, _)| !changed.contains_key(name));
+        let kept = rules.stored_principals().filter(|(name, _)| !changed.contains_key(name));
         kept.map(|(_, principal)| principal).chain(changed.values().flatten())
     };
     check_count("users and groups", rules.principals.len(), afterwards().count(), PRINCIPALS_MAX)?;

@@ -35,7 +35,7 @@ impl<'a> CopyPlan<'a> {
             acls::compare(&mut plan, &listed.acls, request.lacks_subjects);
         }
         match principals {
-            Some(listed) => principals::compare(&mut plan, &listed.principals),
+            Some(listed) => principals::compare(&mut plan, &listed.principals, feature_level),
             None => {
                 let acls = acls.as_ref().map(|listed| &listed.acls[..]).unwrap_or_default();
                 principals::name_missing(&mut plan, &request.password_users, acls);

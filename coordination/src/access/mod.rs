@@ -16,6 +16,8 @@ mod commands;
 mod copies;
 mod copy;
 mod decision;
+mod deletion;
+mod logouts;
 mod mode;
 mod names;
 mod owners;
@@ -30,6 +32,8 @@ mod rules;
 mod command_tests;
 #[cfg(test)]
 mod decision_tests;
+#[cfg(test)]
+mod deletion_tests;
 #[cfg(test)]
 mod owner_tests;
 #[cfg(test)]

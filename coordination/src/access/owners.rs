@@ -23,6 +23,15 @@ impl AccessRules {
         self.owners.values().any(|owner| self.is_owner(principals, owner))
     }
 
+    /// Returns whether an administrator has made `user` known: it is stored, owns a space, or has an ACL that no owner
+    /// of a space could have added.
+    pub fn knows_user(&self, user: &str) -> bool {
+        let is_of_administrator = |acl: &Acl| self.owner_of_acl(acl).is_none_or(|owner| owner.principal.is_empty());
+        self.principal(user).is_some()
+            || self.owners.values().any(|owner| owner.principal == user)
+            || self.acls.of(user).is_some_and(|acls| acls.iter().any(is_of_administrator))
+    }
+
     /// Returns whether all that `acl` can match lies in one space, which `principals` own.
     pub fn owns_acl(&self, principals: &[String], acl: &Acl) -> bool {
         self.owner_of_acl(acl).is_some_and(|owner| self.is_owner(principals, owner))

@@ -24,6 +24,8 @@ pub struct Principal {
     /// Sorted names of the roles granted to this principal, without the prefix `Role:`.
     pub roles: Vec<String>,
     pub disabled: bool,
+    /// Whether this is only the revoked name of a deleted user. It is then disabled, and has neither keys nor roles.
+    pub is_deleted: bool,
     /// Version of the user's credentials: 0 at first, and a new number whenever `keys` or `disabled` change. A user
     /// that is deleted and created again does not reuse its earlier version numbers.
     pub credential_version: u64,
@@ -34,12 +36,17 @@ impl fmt::Debug for Principal {
         f.debug_struct("Principal")
             .field("roles", &self.roles)
             .field("disabled", &self.disabled)
+            .field("is_deleted", &self.is_deleted)
             .field("credential_version", &self.credential_version)
             .finish_non_exhaustive()
     }
 }
 
 impl Principal {
+    pub(super) fn revoked_name() -> Self {
+        Self { disabled: true, is_deleted: true, ..Self::default() }
+    }
+
     pub(super) fn has_admin_role(&self) -> bool {
         self.roles.iter().any(|role| role == ADMIN)
     }
@@ -55,6 +62,25 @@ impl Principal {
     /// Applies `change` to the principal `before`, and returns the result. `before` is `None` if the principal does not
     /// exist yet. The result is `None` if the change deletes the principal.
     pub(super) fn changed(before: Option<Self>, change: &pb::PrincipalChange) -> Result<Option<Self>, Error> {
+        match before {
+            Some(revoked) if revoked.is_deleted => Self::changed_revoked(revoked, change),
+            before => Self::changed_existing(before, change),
+        }
+    }
+
+    /// A revoked name counts as a user that does not exist. Only a change that creates or enables the user, or gives it
+    /// a password, lets the name log in again.
+    fn changed_revoked(revoked: Self, change: &pb::PrincipalChange) -> Result<Option<Self>, Error> {
+        let enables = change.disabled == Some(false) && !change.delete;
+        let existence = if enables { pb::Existence::Any.into() } else { change.existence };
+        let after = Self::changed_existing(None, &pb::PrincipalChange { existence, ..change.clone() })?;
+        if enables || change.existence() == pb::Existence::New || !change.set_keys.is_empty() {
+            return Ok(after);
+        }
+        Ok(Some(after.map_or(revoked, |user| Self { disabled: true, ..user })))
+    }
+
+    fn changed_existing(before: Option<Self>, change: &pb::PrincipalChange) -> Result<Option<Self>, Error> {
         let name = &change.principal;
         check_storable(name)?;
         let existence = pb::Existence::try_from(change.existence)
@@ -90,7 +116,11 @@ impl Principal {
     }
 
     fn change_keys(&mut self, change: &pb::PrincipalChange) -> Result<(), Error> {
-        self.keys.retain(|key| !change.remove_keys.contains(&key.hash));
+        // A replaced key means a new password, and the other mechanism's key is of the old one. An added key replaces
+        // nothing: Kafka's tools set one password with a request for each mechanism.
+        let replaces = |new: &pb::ScramKey| self.keys.iter().any(|old| old.hash == new.hash && old != new);
+        let has_new_password = change.set_keys.iter().any(replaces);
+        self.keys.retain(|key| !has_new_password && !change.remove_keys.contains(&key.hash));
         for key in &change.set_keys {
             check_key(key)?;
             self.keys.retain(|known| known.hash != key.hash);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{
-    AclValue, AclsChanged, ConfigValue, DecoyKeyCreated, PasswordKey, PrincipalChanged, QuotaChanged,
+    AclValue, AclsChanged, ConfigValue, DecoyKeyCreated, LogoutsChanged, PasswordKey, PrincipalChanged, QuotaChanged,
 };
 use flowstone_protocol::pb;
 
@@ -20,15 +20,17 @@ use super::rules::AccessRules;
 type Malformed = &'static str;
 
 impl AccessRules {
-    /// Returns the metadata records from which these users, groups, ACLs and quotas can be rebuilt. The enforcement
-    /// mode (`security.access`) is left out, because it is stored as a cluster setting.
+    /// Returns the metadata records from which these users, groups, ACLs, quotas and logouts can be rebuilt. The
+    /// enforcement mode (`security.access`) is left out, because it is stored as a cluster setting.
     pub(crate) fn checkpoint_records(&self) -> impl Iterator<Item = Kind> {
         let copies = &self.copies;
-        let principals =
-            self.principals().map(|(name, it)| show_principal(name, it, copies.principals.mirror(&name.to_owned())));
+        let principals = self
+            .stored_principals()
+            .map(|(name, it)| show_principal(name, it, copies.principals.mirror(&name.to_owned())));
         let acls = self.show_acls_as_marked(self.acls());
         let quotas = self.quotas.iter().map(|(entity, it)| show_quota(&entity, it, copies.quotas.mirror(&entity)));
-        self.decoy_key().map(show_decoy_key).into_iter().chain(principals).chain(acls).chain(quotas)
+        let decoy = self.decoy_key().map(show_decoy_key);
+        decoy.into_iter().chain(principals).chain(acls).chain(quotas).chain(self.logouts.checkpoint_records())
     }
 
     /// Returns the records that add some of these rules' ACLs: one for the cluster's own, one for the denials of
@@ -55,6 +57,7 @@ impl AccessRules {
             keys: keys.collect(),
             roles: record.roles,
             disabled: record.disabled,
+            is_deleted: record.is_deleted,
             credential_version: record.credential_version,
         };
         Arc::make_mut(&mut self.copies).principals.set(&record.name, &record.mirror);
@@ -96,6 +99,10 @@ impl AccessRules {
         Ok(())
     }
 
+    pub(crate) fn change_logouts(&mut self, record: LogoutsChanged) {
+        Arc::make_mut(&mut self.logouts).apply(record);
+    }
+
     pub(crate) fn set_decoy_key(&mut self, key: &[u8]) {
         self.decoy_key = Some(key.into());
     }
@@ -111,6 +118,7 @@ pub(super) fn show_principal(name: &str, principal: &Principal, mirror: &str) ->
         keys: keys.collect(),
         roles: principal.roles.clone(),
         disabled: principal.disabled,
+        is_deleted: principal.is_deleted,
         credential_version: principal.credential_version,
         mirror: mirror.to_owned(),
     })

@@ -18,11 +18,11 @@ impl AccessRules {
     pub(crate) fn missing_from(&self, old: &Self, applied: Offset) -> Vec<Kind> {
         let decoy = old.decoy_key().filter(|_| self.decoy_key().is_none()).map(show_decoy_key);
         let marks = &old.copies;
-        let principals = old.principals().filter_map(|(name, old)| {
+        let principals = old.stored_principals().filter_map(|(name, old)| {
             let merged = match self.principal(name) {
                 // A version of the old cluster could be given out again here.
                 None => Principal { credential_version: applied.next().get().unsigned_abs(), ..old.clone() },
-                Some(own) if old.roles.iter().all(|role| own.roles.contains(role)) => return None,
+                Some(own) if own.is_deleted || old.roles.iter().all(|role| own.roles.contains(role)) => return None,
                 Some(own) => {
                     let mut roles = [&own.roles[..], &old.roles[..]].concat();
                     roles.sort_unstable();

@@ -11,6 +11,7 @@ use super::acl::Acl;
 use super::acl_index::{AclIndex, PrincipalAcls, groups_in};
 use super::copies::Copies;
 use super::decision::Decision;
+use super::logouts::Logouts;
 use super::mode::Mode;
 use super::names::{ADMIN, ANONYMOUS, EVERY_USER, ROLE, UNKNOWN_GROUPS, VIEWER};
 use super::principal::Principal;
@@ -19,7 +20,7 @@ use super::resource::{Operation, Resource};
 use crate::internal_topics::{InternalTopic, METADATA_TOPIC};
 use crate::prefixes::Prefixes;
 
-/// Maximum number of principals in the cluster: users and user groups together.
+/// Maximum number of principals in the cluster: users, user groups and revoked names together.
 pub const PRINCIPALS_MAX: usize = 10_000;
 /// Maximum number of ACLs.
 pub const ACLS_MAX: usize = 50_000;
@@ -46,6 +47,7 @@ pub struct AccessRules {
     pub(super) quotas: Arc<QuotaTable>,
     pub(super) decoy_key: Option<Arc<[u8]>>,
     pub(super) copies: Arc<Copies>,
+    pub(super) logouts: Arc<Logouts>,
     /// It follows from the metadata's spaces.
     pub(super) owners: Arc<Prefixes<Owner>>,
     /// The denials that the owner of a space has added, and may remove. All others are an administrator's.
@@ -238,14 +240,24 @@ impl AccessRules {
         self.acls.of(ANONYMOUS).is_some_and(|acls| acls.allows_something())
     }
 
-    /// Returns the principal with this name, such as `User:billing`.
+    /// Returns the principal with this name, such as `User:billing`. A revoked name is returned too.
     pub fn principal(&self, name: &str) -> Option<&Principal> {
         self.principals.get(name).map(Arc::as_ref)
     }
 
     /// Returns all users and groups with their names, sorted by name.
     pub fn principals(&self) -> impl Iterator<Item = (&str, &Principal)> {
+        self.stored_principals().filter(|(_, principal)| !principal.is_deleted)
+    }
+
+    /// Like [`Self::principals`], but with the revoked names of deleted users.
+    pub fn stored_principals(&self) -> impl Iterator<Item = (&str, &Principal)> {
         self.principals.iter().map(|(name, principal)| (name.as_ref(), principal.as_ref()))
+    }
+
+    /// Returns whether `user` has logged out from its login to the console that would end at `ends_ms`.
+    pub fn has_logged_out(&self, user: &str, ends_ms: i64) -> bool {
+        self.logouts.covers(user, ends_ms)
     }
 
     /// Returns all ACLs, grouped by principal.

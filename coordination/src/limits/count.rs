@@ -70,7 +70,12 @@ pub fn queues(table: &MetadataTable, detail: Detail) -> [LimitUse; 3] {
 
 pub fn access(rules: &AccessRules, detail: Detail) -> [LimitUse; 3] {
     [
-        LimitUse::of_parts(Limit::Principals, PRINCIPALS_MAX, detail, rules.principals().map(|(name, _)| (name, 1))),
+        LimitUse::of_parts(
+            Limit::Principals,
+            PRINCIPALS_MAX,
+            detail,
+            rules.stored_principals().map(|(name, _)| (name, 1)),
+        ),
         LimitUse::of_parts(Limit::Acls, ACLS_MAX, detail, rules.acls().map(|acl| (acl.principal.as_str(), 1))),
         LimitUse::of_parts(Limit::Quotas, QUOTA_ENTITIES_MAX, detail, rules.quota_entities().map(|name| (name, 1))),
     ]

@@ -2,6 +2,7 @@
 
 use axum::body::Body;
 use flowstone_broker_node::access::{Caller, Mode, Operation, Resource};
+use flowstone_broker_node::admin::security::end_login;
 use flowstone_broker_node::schemas_routing;
 use flowstone_coordination::internal_topics::AUDIT_TOPIC;
 use flowstone_protocol::ErrorCode;
@@ -26,12 +27,7 @@ pub(super) async fn answer(port: &Port, visit: &Visit<'_>, body: &mut Incoming) 
     match visit.head.method {
         Method::GET | Method::HEAD => tell(port, visit).await,
         Method::POST => log_in(port, visit, body).await,
-        Method::DELETE => {
-            check_change_by_cookie(visit.website, &visit.head.method)?;
-            let mut response = empty_response(StatusCode::NO_CONTENT);
-            visit.cookie().remove(response.headers_mut());
-            Ok(response)
-        }
+        Method::DELETE => log_out(visit).await,
         _ => Ok(wrong_method("GET, HEAD, POST, DELETE")),
     }
 }
@@ -69,6 +65,20 @@ async fn log_in(port: &Port, visit: &Visit<'_>, body: &mut Incoming) -> Result<R
     let (access, origin) = (&visit.node.access, &visit.sender.origin);
     let session = access.session_by_password(origin, user, &Secret::new(password)).await?;
     Ok(with_cookie(port, visit, &access.caller_of(origin, &session)?, &session))
+}
+
+/// Ends the login of the request's cookie on all brokers, and removes the cookie. The browser keeps it if that fails,
+/// so that the user can try again.
+async fn log_out(visit: &Visit<'_>) -> Result<Response<Body>, Refusal> {
+    check_change_by_cookie(visit.website, &visit.head.method)?;
+    if let Some(token) = visit.cookie().read(&visit.head.headers)
+        && let Ok((caller, session)) = visit.node.access.with_session(&visit.sender.origin, token).await
+    {
+        end_login(visit.node, &caller, session.ends_ms).await?;
+    }
+    let mut response = empty_response(StatusCode::NO_CONTENT);
+    visit.cookie().remove(response.headers_mut());
+    Ok(response)
 }
 
 /// Describes a login by cookie, and gives the browser a new token for it.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use flowstone_broker_net::sockets::origin::Origin;
 use flowstone_coordination::access::{ANONYMOUS, AccessRules, UNKNOWN_GROUPS};
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_security::jwt;
@@ -134,10 +135,14 @@ impl Identity {
     /// Checks that the credentials with which the client logged in are still valid.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED` if the user is disabled, its password has changed, or its JWT or cookie has expired.
+    /// `UNAUTHENTICATED` if the user is disabled or deleted, has a new password or has logged out, or if its JWT or
+    /// cookie has expired.
     pub(super) fn check_valid(&self, rules: &AccessRules) -> Result<(), Error> {
         let user = self.principal();
         let stored = rules.principal(user);
+        if stored.is_some_and(|stored| stored.is_deleted) {
+            return Err(unauthenticated(format!("{user} was deleted; ask an administrator to create it again")));
+        }
         if stored.is_some_and(|stored| stored.disabled) {
             return Err(unauthenticated(format!("{user} is disabled; ask an administrator to enable it")));
         }
@@ -147,6 +152,11 @@ impl Identity {
         {
             return Err(unauthenticated(format!("{user} has a new password or was deleted; log in again")));
         }
+        if let Proof::Cookie { ends_ms, .. } = self.proof
+            && rules.has_logged_out(user, ends_ms)
+        {
+            return Err(unauthenticated(format!("{user} has logged out; log in again")));
+        }
         if self.expires_in() == Some(Duration::ZERO) {
             return Err(unauthenticated(match self.proof {
                 Proof::Cookie { .. } => format!("the login of {user} has expired; log in again"),
@@ -154,6 +164,19 @@ impl Identity {
             }));
         }
         Ok(())
+    }
+}
+
+/// Checks that no user has issued the certificate of the connection `origin`.
+///
+/// # Errors
+/// `UNAUTHENTICATED`.
+pub(super) fn check_issuers(origin: &Origin, rules: &AccessRules) -> Result<(), Error> {
+    match origin.certificate_issuers.iter().find(|issuer| rules.knows_user(&format!("User:{issuer}"))) {
+        Some(issuer) => Err(unauthenticated(format!(
+            "the certificate is issued by `{issuer}`, which is the name of a user; have a CA with another name issue it"
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -78,7 +78,7 @@ impl Access {
     /// Returns the caller for a session that this broker has begun or verified.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED` if the user is disabled, or has a new password.
+    /// `UNAUTHENTICATED` if the user is disabled, has a new password, or has logged out.
     pub fn caller_of(&self, origin: &Origin, session: &Session) -> Result<Caller, Error> {
         self.resume(origin, "cookie", Identity::of_session(session)?)
     }

@@ -29,7 +29,7 @@ pub fn read<'a>(
         let rules = node.table.with(|table| Arc::clone(table.access()));
         let principals = described_principals(&rules);
         let lists = pb::AccessLists {
-            principals: Some(pb::ListPrincipalsResponse { principals, copied: Vec::new() }),
+            principals: Some(pb::ListPrincipalsResponse { principals, ..Default::default() }),
             acls: Some(pb::ListAclsResponse { acls: rules.acls().map(Acl::to_pb).collect(), copied: Vec::new() }),
             quotas: Some(pb::ListQuotasResponse { quotas: rules.quotas(), copied: Vec::new() }),
         };

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use flowstone_coordination::access::{AccessCommand, AccessRules, Acl, Copies, Decision, QuotaKey, check_principal};
 use flowstone_coordination::metadata::commands::{MetadataCommand, may_copy_access};
+use flowstone_levels::gates;
+use flowstone_protocol::internal::LogoutsChanged;
 use flowstone_protocol::murmur2::murmur2;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_security::random;
@@ -16,6 +18,7 @@ use futures::future::join_all;
 use super::ownership::Ownership;
 use super::spread::{ANSWER_MAX, other_brokers, spread_rules};
 use crate::access::{Caller, Operation, Resource};
+use crate::clock::now;
 use crate::cluster::broker_calls::{self as calls, Runs, send};
 use crate::names::repeated;
 use crate::node::Node;
@@ -50,6 +53,34 @@ impl Runs<calls::AlterPrincipals> for Node {
     }
 }
 
+/// Ends the caller's login to the console, which would last until `ends_ms`, so that no broker accepts its cookies.
+///
+/// # Errors
+/// The cluster has no controller, or cannot store the logout.
+#[inline(never)]
+pub fn end_login<'a>(node: &'a Node, caller: &'a Caller, ends_ms: i64) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        if !node.table.with(|table| gates::ENDED_SESSIONS.is_open_at(table.feature_level())) {
+            return Ok(());
+        }
+        let logouts = LogoutsChanged { user: caller.principal().to_owned(), ends_ms: vec![ends_ms] };
+        // A user needs no permission for this, so the broker asks in its own name.
+        node.control.run(node, &Caller::broker(node.id), calls::AddLogouts(logouts)).await?;
+        spread_rules(node).await;
+        Ok(())
+    })
+}
+
+impl Runs<calls::AddLogouts> for Node {
+    fn run<'a>(
+        &'a self,
+        _caller: &'a Caller,
+        calls::AddLogouts(logouts): calls::AddLogouts,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(decide(self, AccessCommand::LogOut { logouts, now: now() }))
+    }
+}
+
 /// Describes a change of a principal for the audit log. Leaves out the SCRAM keys that are derived from a password.
 fn describe_change(change: &pb::PrincipalChange) -> String {
     let principal = &change.principal;
@@ -72,20 +103,25 @@ pub async fn list_principals(
     _request: pb::ListPrincipalsRequest,
 ) -> Result<pb::ListPrincipalsResponse, Error> {
     caller.check(Operation::Describe, Resource::Cluster)?;
-    let mut principals = described_principals(&node.access.rules());
+    let (deleted, mut principals): (Vec<_>, Vec<_>) =
+        described_principals(&node.access.rules()).into_iter().partition(|principal| principal.deleted);
     for key in principals.iter_mut().flat_map(|principal| &mut principal.keys) {
         *key = pb::ScramKey { hash: key.hash, iterations: key.iterations, ..Default::default() };
     }
-    Ok(pb::ListPrincipalsResponse { principals, copied: copied(node, Copies::principals_of) })
+    let revoked_names = Vec::from_iter(deleted.into_iter().map(|deleted| deleted.principal));
+    let mut copied = copied(node, Copies::principals_of);
+    copied.retain(|name| revoked_names.binary_search(name).is_err());
+    Ok(pb::ListPrincipalsResponse { principals, copied, revoked_names })
 }
 
-/// Returns all principals with their secret keys.
+/// Returns all principals with their secret keys, and the revoked names, sorted by name.
 pub(super) fn described_principals(rules: &AccessRules) -> Vec<pb::PrincipalDescription> {
-    let principals = rules.principals().map(|(name, principal)| pb::PrincipalDescription {
+    let principals = rules.stored_principals().map(|(name, principal)| pb::PrincipalDescription {
         principal: name.to_owned(),
         keys: principal.keys.clone(),
         roles: principal.roles.clone(),
         disabled: principal.disabled,
+        deleted: principal.is_deleted,
         password_mark: Some(principal.keys.iter().map(|key| murmur2(&key.salt)).fold(0, u32::wrapping_add)),
     });
     principals.collect()

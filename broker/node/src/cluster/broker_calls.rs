@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_broker_net::peer::PeerClient;
-use flowstone_protocol::internal::{LostRangesChanged, OwedMarkersChanged};
+use flowstone_protocol::internal::{LogoutsChanged, LostRangesChanged, OwedMarkersChanged};
 use flowstone_protocol::peer::{
     AddTopicPartitionsRequest, AuditEvents, BrokerHeartbeatRequest, BrokerHeartbeatResponse, CountSpacesRequest,
     CountSpacesResponse, CreateAssignedTopicRequest, DeleteTopicByIdRequest, ForwardRequest, FurthestGroupRequest,
@@ -321,6 +321,8 @@ broker_calls! {
     CopySpaces(pb::CopySpacesRequest) -> (), Harmless, "CopySpaces";
     /// Asks a broker what the spaces use in the partitions that it leads.
     CountSpaces(CountSpacesRequest) -> CountSpacesResponse, Harmless, "CountSpaces";
+    /// Asks the controller to add these to the logins from which a user has logged out.
+    AddLogouts(LogoutsChanged) -> (), Harmless, "AddLogouts";
     /// Waits until the called broker has applied the newest users, ACLs and quotas.
     ApplyRules(()) -> (), Harmless, "ApplyRules";
     /// Asks a broker to list the client requests that failed its permission checks.

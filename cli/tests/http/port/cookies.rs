@@ -8,7 +8,7 @@ use super::{as_console, cookies_of};
 use crate::support::{Cluster, unique};
 
 #[tokio::test]
-async fn cookie_of_one_broker_works_and_is_renewed_at_another() {
+async fn cookie_of_one_broker_works_is_renewed_and_ends_at_another() {
     let cluster = Cluster::secure();
     let (first, second) = (as_console(&cluster.anonymous(1)), as_console(&cluster.anonymous(2)));
     let before = first.get("session").await.ok();
@@ -36,6 +36,9 @@ async fn cookie_of_one_broker_works_and_is_renewed_at_another() {
 
     let logout = renewed.delete("session").await;
     assert!(logout.status == 204 && logout.header("set-cookie").expect("a cookie").contains("=; Path=/; Max-Age=0;"));
+    for (api, copy) in [(&first, &renewal), (&second, &login)] {
+        api.header("cookie", &cookies_of(copy)).get("users").await.fails(401, "has logged out");
+    }
 }
 
 #[tokio::test]

@@ -140,6 +140,14 @@ fn users_get_only_what_acls_and_roles_allow() {
     let piped = "cat new | flowstone whoami -o name --profile tls --user billing --password-file /dev/stdin";
     assert_eq!(home.run(piped).text(), "User:billing\n");
     assert_eq!(home.run("flowstone user delete billing; flowstone user list -o name").text(), "ann\nshipping\n");
+    for list in ["acl", "quota"] {
+        assert!(!home.run(&format!("flowstone {list} list")).text().contains("billing"), "{list}");
+    }
+    home.run("flowstone user disable shipping; flowstone user delete shipping").fails(0, &["no certificate or token"]);
+    home.run("flowstone whoami --profile tls").fails(5, &["was deleted"]);
+    home.run("flowstone user list").fails(0, &["stay revoked", "billing, shipping"]);
+    home.run("flowstone user enable shipping").ok();
+    home.run("flowstone whoami --profile tls").ok();
 }
 
 #[test]

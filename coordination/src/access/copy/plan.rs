@@ -119,8 +119,9 @@ impl<'a> CopyPlan<'a> {
             Change::AddAcl(acl) => format!("add ACL: {acl}"),
             Change::RemoveAcl(acl) => format!("remove ACL: {acl}"),
             Change::DeletePrincipal(name) => format!("{name}: delete"),
+            Change::SetPrincipal(name, new) if new.is_deleted => format!("{name}: delete, and revoke the name"),
             Change::SetPrincipal(name, new) => {
-                let (old, empty) = (self.rules.principal(name), Principal::default());
+                let (old, empty) = (self.rules.principal(name).filter(|old| !old.is_deleted), Principal::default());
                 let mut parts = Vec::from_iter(old.is_none().then(|| "create".to_owned()));
                 let old = old.unwrap_or(&empty);
                 let password = if new.keys.is_empty() { "remove password" } else { "set password" };

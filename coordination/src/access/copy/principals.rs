@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flowstone_levels::gates;
 use flowstone_protocol::pb;
 
 use super::plan::{Change, CopyPlan};
@@ -9,18 +10,21 @@ use crate::access::names::{ADMIN, ANONYMOUS, EVERY_USER, ROLE, USER, excerpt};
 use crate::access::principal::Principal;
 use crate::access::rules::PRINCIPALS_MAX;
 
-pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::PrincipalDescription]) {
-    let (rules, mirror, login, wanted) = (plan.rules, plan.mirror, plan.login, wanted(plan, source));
+pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::PrincipalDescription], feature_level: i32) {
+    let (rules, mirror, login, wanted) = (plan.rules, plan.mirror, plan.login, wanted(plan, source, feature_level));
     let is_governed = |name: &String, user: &Principal| {
         rules.copies.principals.mirror(name) == mirror
             || (plan.replaces_own && !user.roles.iter().any(|it| it == ADMIN))
     };
-    let copies = rules.principals().filter_map(|(name, user)| Some(name.to_owned()).filter(|it| is_governed(it, user)));
+    let copies =
+        rules.stored_principals().filter_map(|(name, user)| Some(name.to_owned()).filter(|it| is_governed(it, user)));
     let deleted = Vec::from_iter(copies.filter(|name| !wanted.contains_key(name) && !login.contains(name)));
     let mut free = (PRINCIPALS_MAX + deleted.len()).saturating_sub(rules.principals.len());
     plan.changes.extend(deleted.into_iter().map(Change::DeletePrincipal));
     for (name, new) in wanted {
-        let is_alike = |old: &Principal| old.roles == new.roles && old.disabled == new.disabled;
+        let is_alike = |old: &Principal| {
+            old.roles == new.roles && old.disabled == new.disabled && old.is_deleted == new.is_deleted
+        };
         match rules.principal(name) {
             _ if login.contains(name) => plan.note("users not copied, since the copier logs in as them", name),
             None => {
@@ -35,6 +39,13 @@ pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::PrincipalDescriptio
             }
             Some(old) if plan.replaces_own || (plan.is_whole && is_alike(old) && old.keys == new.keys) => {
                 plan.changes.push(Change::SetPrincipal(name.clone(), new));
+            }
+            Some(old) if old.is_deleted => {
+                if !new.disabled {
+                    let reason = "users not copied, since the destination has deleted them and revoked their names; \
+                                  enable them there to have them copied";
+                    plan.problem(reason, name);
+                }
             }
             Some(old) if is_alike(old) && old.keys == new.keys => {
                 let reason = "these users are the destination's own, and stay as they are if the source changes them; \
@@ -51,7 +62,11 @@ pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::PrincipalDescriptio
     }
 }
 
-fn wanted<'s>(plan: &mut CopyPlan<'_>, source: &'s [pb::PrincipalDescription]) -> BTreeMap<&'s String, Principal> {
+fn wanted<'s>(
+    plan: &mut CopyPlan<'_>,
+    source: &'s [pb::PrincipalDescription],
+    feature_level: i32,
+) -> BTreeMap<&'s String, Principal> {
     let mut wanted = BTreeMap::new();
     for listed in source {
         let creation = pb::PrincipalChange {
@@ -63,6 +78,10 @@ fn wanted<'s>(plan: &mut CopyPlan<'_>, source: &'s [pb::PrincipalDescription]) -
             ..pb::PrincipalChange::default()
         };
         match Principal::changed(None, &creation) {
+            // Below that level, a revoked name is stored as the disabled user as which it is listed.
+            Ok(Some(_)) if listed.deleted && gates::REVOKED_NAMES.is_open_at(feature_level) => {
+                wanted.insert(&listed.principal, Principal::revoked_name());
+            }
             Ok(principal) => wanted.extend(principal.map(|principal| (&listed.principal, principal))),
             Err(error) => plan.problem(
                 "users not copied, since the destination cannot store them",

@@ -1,5 +1,6 @@
 //! Tests how copies of users, ACLs and quotas follow a source.
 
+use flowstone_levels::gates;
 use flowstone_protocol::internal::MetadataRecord;
 use flowstone_protocol::pb::AclOperation::{All, Create, Read, Write};
 use flowstone_protocol::{ErrorCode, pb};
@@ -25,8 +26,9 @@ fn users(users: &[(&str, u8, &[&str])]) -> pb::AccessLists {
         roles: roles.iter().map(ToString::to_string).collect(),
         disabled: false,
         password_mark: None,
+        deleted: false,
     });
-    let principals = Some(pb::ListPrincipalsResponse { principals: described.collect(), copied: Vec::new() });
+    let principals = Some(pb::ListPrincipalsResponse { principals: described.collect(), ..Default::default() });
     pb::AccessLists { principals, ..Default::default() }
 }
 
@@ -211,6 +213,29 @@ fn quotas_on_work_are_set_and_copied_from_their_level_on() {
     copy(&mut cluster, quotas(&source));
     cluster.quotas(&[("User:b", "controller_mutation_rate", Some(1))]).unwrap();
     assert_eq!(cluster.restored().access().quotas().len(), 3);
+}
+
+#[test]
+fn revoked_name_is_copied_and_the_destinations_own_is_not_replaced() {
+    let ann =
+        pb::PrincipalDescription { principal: "User:ann".into(), disabled: true, deleted: true, ..Default::default() };
+    let principals = Some(pb::ListPrincipalsResponse { principals: vec![ann], ..Default::default() });
+    let revoked = pb::AccessLists { principals, ..Default::default() };
+    let level = gates::REVOKED_NAMES.level().cast_signed();
+    for (level, is_deleted) in [(level - 1, false), (level, true)] {
+        let mut cluster = Cluster::at_level(level);
+        copy_as(&mut cluster, "m", users(&[("ann", 1, &[])]));
+        copy_as(&mut cluster, "m", revoked.clone());
+        let ann = cluster.rules().principal("User:ann").unwrap();
+        assert_eq!((ann.disabled, ann.is_deleted, ann.keys.len()), (true, is_deleted, 0));
+        assert_eq!(copy_as(&mut cluster, "m", revoked.clone()).changes, [""; 0]);
+    }
+
+    let (mut cluster, deletion) =
+        (Cluster::at_level(level), pb::PrincipalChange { delete: true, ..change("User:ann") });
+    cluster.principals(Authority::Local, [change("User:ann"), deletion]).unwrap();
+    let step = copy_as(&mut cluster, "m", users(&[("ann", 1, &[])]));
+    assert!(step.changes.is_empty() && step.problems[0].contains("enable them there"), "{step:?}");
 }
 
 #[test]

@@ -475,6 +475,10 @@ impl MetadataTable {
                 Arc::make_mut(&mut self.access).remove_principal(&record.name);
                 Ok(())
             }
+            Kind::LogoutsChanged(record) => {
+                Arc::make_mut(&mut self.access).change_logouts(record);
+                Ok(())
+            }
             Kind::AclsChanged(record) => {
                 Arc::make_mut(&mut self.access).change_acls(record).map_err(|field| malformed(at, field))
             }

@@ -81,7 +81,7 @@ async function deleteUser({ user, principal }) {
     title: `Delete user ${user}`,
     verb: 'Delete user',
     danger: true,
-    intro: ['Its password and roles are deleted. Its ACLs and quotas stay, and apply to a certificate or a new user with this name.', ownLogin(principal)],
+    intro: ['Its password, roles, ACLs and quotas are deleted, and its spaces are left without an owner.', ownLogin(principal)],
     confirm: user,
     command: () => commandLine('user delete', [shortPrincipal(principal)]),
     run: () => api.delete('/users/{user}', { path: { user: principal } }),
