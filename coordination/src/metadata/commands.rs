@@ -67,7 +67,7 @@ pub use queues::{check_queue_level, planned_queue, unknown_deleted_queue, unknow
 pub use replica_count::{REPLICATION_FACTOR_DEFAULT, automatic_replicas, default_replicas};
 pub use restore::{LostMajority, RestoreCommand, RestorePartition, RestoreTopic, RestoredWriters};
 pub use schemas::{RestoreSchemas, RestoredRegistry, check_registry};
-pub use spaces::{SpaceCommand, altered_space, copied_spaces, created_space};
+pub use spaces::{SpaceCommand, altered_space, copied_spaces, created_space, deleted_space};
 
 /// A requested change of the cluster metadata. A command draws no random numbers itself: the caller passes either the
 /// random values or a seed for them.
@@ -466,7 +466,9 @@ fn decide_knowing(
             if let AccessCommand::Copy { request, .. } = &command {
                 check_access_copy(table, request)?;
             }
-            Ok((access::decide(table.access(), &command, table.applied(), table.feature_level())?, MetadataReply::Done))
+            let mut records = access::decide(table.access(), &command, table.applied(), table.feature_level())?;
+            records.extend(spaces::disown(table, &command.deleted_users()));
+            Ok((records, MetadataReply::Done))
         }
         MetadataCommand::Space(command) => Ok((spaces::decide(table, *command)?, MetadataReply::Done)),
         MetadataCommand::CreateTopic(create) => topics::create(table, usage, create, None),

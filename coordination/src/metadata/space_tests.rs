@@ -68,6 +68,33 @@ fn configure(cluster: &mut Cluster, key: &str, value: &str) -> Option<ErrorCode>
     code(cluster.run(MetadataCommand::AlterClusterConfig(change)))
 }
 
+#[test]
+fn no_topic_falls_to_the_owner_of_the_empty_prefix_unless_a_change_names_that_owner() {
+    let change = |name: &str, prefix: Option<&str>, owner: Option<&str>| {
+        let (name, prefix, owner) = (name.to_owned(), prefix.map(str::to_owned), owner.map(str::to_owned));
+        SpaceCommand::Alter(pb::AlterSpaceRequest { name, prefix, owner, ..Default::default() })
+    };
+    let rest = |owner: &str| {
+        SpaceCommand::Create(pb::Space { name: "rest".into(), owner: owner.into(), ..Default::default() })
+    };
+    let mut cluster = with_ads(&[]);
+    assert_eq!(["ads.clicks", "salaries"].map(|name| create(&mut cluster, name, 1, 1)), [None; 2]);
+    for (command, refused_for) in [
+        (rest("User:oli"), Some("salaries")),
+        (change("ads", Some(""), Some("User:ada")), Some("salaries")),
+        (rest(""), None),
+        (change("rest", None, Some("User:oli")), None),
+        (SpaceCommand::Delete("ads".into()), Some("ads.clicks")),
+        (change("ads", Some("ads.new."), None), Some("ads.clicks")),
+        (change("ads", Some("ads"), None), None),
+        (change("ads", None, Some("User:oli")), None),
+        (SpaceCommand::Delete("ads".into()), None),
+    ] {
+        let error = cluster.run(MetadataCommand::Space(Box::new(command.clone()))).err();
+        assert_eq!(error.as_ref().and_then(|error| error.message.split('`').nth(1)), refused_for, "{command:?}");
+    }
+}
+
 fn restoration(create: CreateTopic, hold: Option<HoldId>, beyond_limits: bool) -> MetadataCommand {
     MetadataCommand::Restore(RestoreCommand::Topic(Box::new(RestoreTopic {
         create,

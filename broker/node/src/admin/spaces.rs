@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use flowstone_coordination::access::Mode;
 use flowstone_coordination::metadata::commands::{
-    MetadataCommand, SpaceCommand, altered_space, copied_spaces, created_space,
+    MetadataCommand, SpaceCommand, altered_space, copied_spaces, created_space, deleted_space,
 };
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::spaces::{Space, show_size, unknown_space};
@@ -73,7 +73,7 @@ pub fn delete<'a>(
 ) -> Answer<'a, pb::DeleteSpaceResponse> {
     Box::pin(async move {
         let table = begin_change(node, caller, &request, request.validate_only).await?;
-        let space = table.spaces().named(&request.name).ok_or_else(|| unknown_space(&request.name))?.to_pb();
+        let space = deleted_space(&table, &request.name)?.to_pb();
         if !request.validate_only {
             node.control.run(node, caller, calls::DeleteSpace(request)).await?;
             spread_rules(node).await;

@@ -1,4 +1,6 @@
-//! Commands about spaces. None of them reads or changes a topic.
+//! Commands about spaces. None of them changes a topic.
+
+use std::collections::BTreeSet;
 
 use flowstone_levels::gates;
 use flowstone_protocol::internal::SpaceRemoved;
@@ -40,6 +42,7 @@ pub fn created_space(table: &MetadataTable, wanted: &pb::Space) -> Result<Space,
         return Err(Error::new(ErrorCode::SpaceAlreadyExists, text));
     }
     table.spaces().check_fits(&space)?;
+    check_gives_nothing_away(table, |spaces| spaces.put(space.clone()))?;
     Ok(space)
 }
 
@@ -50,7 +53,52 @@ pub fn created_space(table: &MetadataTable, wanted: &pb::Space) -> Result<Space,
 pub fn altered_space(table: &MetadataTable, request: &pb::AlterSpaceRequest) -> Result<Space, Error> {
     let space = table.spaces().named(&request.name).ok_or_else(|| unknown_space(&request.name))?.altered(request)?;
     table.spaces().check_fits(&space)?;
+    check_gives_nothing_away(table, |spaces| spaces.put(space.clone()))?;
     Ok(space)
+}
+
+/// Returns the space that [`SpaceCommand::Delete`] would remove.
+///
+/// # Errors
+/// Why the controller would refuse the command.
+pub fn deleted_space<'a>(table: &'a MetadataTable, name: &str) -> Result<&'a Space, Error> {
+    let space: &Space = table.spaces().named(name).ok_or_else(|| unknown_space(name))?;
+    check_gives_nothing_away(table, |spaces| spaces.remove(name))?;
+    Ok(space)
+}
+
+/// Refuses a `change` by which a topic or queue of others would fall to the owner of the empty prefix. Such a change
+/// does not name what it hands over, and an empty variable in a script is enough to ask for it.
+fn check_gives_nothing_away(table: &MetadataTable, change: impl FnOnce(&mut Spaces)) -> Result<(), Error> {
+    let (before, mut after) = (table.spaces(), Spaces::clone(table.spaces()));
+    change(&mut after);
+    let Some(rest) = after.of("").filter(|rest| !rest.owner.is_empty()) else { return Ok(()) };
+    let falls_to_rest = |name: &&str| {
+        after.of(name).is_some_and(|space| space.prefix.is_empty())
+            && before.of(name).is_none_or(|space| space.name != rest.name && space.owner != rest.owner)
+    };
+    let topics = table.topics().chain(table.deleted_topics().all().map(|deleted| &deleted.topic));
+    let topics = topics.map(|topic| topic.name.as_str()).filter(|name| !table.access().is_internal_topic(name));
+    let mut names = topics.chain(table.queues().map(|queue| queue.name.as_str()));
+    let Some(name) = names.find(falls_to_rest) else { return Ok(()) };
+    let (space, owner) = (&rest.name, &rest.owner);
+    let remedy = match before.of(name) {
+        Some(left) => format!("run `flowstone space alter {} --owner {owner}` first", left.name),
+        None => {
+            format!("make the change without an owner, and then run `flowstone space alter {space} --owner {owner}`")
+        }
+    };
+    let text = format!(
+        "this would give `{name}` and all other names outside the spaces to {owner}, since its space `{space}` has the \
+         empty prefix; if that is meant, {remedy}"
+    );
+    Err(Error::new(ErrorCode::InvalidRequest, text))
+}
+
+/// Returns the records that leave the spaces of deleted `users` without an owner.
+pub(super) fn disown(table: &MetadataTable, users: &BTreeSet<&str>) -> Vec<Kind> {
+    let owned = table.spaces().all().filter(|space| users.contains(space.owner.as_str()));
+    owned.map(|space| show(&Space { owner: String::new(), ..Space::clone(space) })).collect()
 }
 
 /// Returns what [`SpaceCommand::Copy`] would do.
@@ -79,7 +127,7 @@ pub(super) fn decide(table: &MetadataTable, command: SpaceCommand) -> Result<Vec
         SpaceCommand::Create(wanted) => Some(created_space(table, &wanted)?),
         SpaceCommand::Alter(request) => Some(altered_space(table, &request)?),
         SpaceCommand::Delete(name) => {
-            spaces.named(&name).ok_or_else(|| unknown_space(&name))?;
+            deleted_space(table, &name)?;
             return Ok(vec![Kind::SpaceRemoved(SpaceRemoved { name })]);
         }
         SpaceCommand::Copy(request) => {
