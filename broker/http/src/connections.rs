@@ -100,7 +100,13 @@ async fn answer(
             None => (ByteStream::Plain(socket), Remote::default()),
         };
         let channel = if remote.is_tls { Channel::Tls } else { Channel::Plain };
-        let origin = Origin { address: Some(address), channel, certificate_user: remote.user, is_exposed };
+        let origin = Origin {
+            address: Some(address),
+            channel,
+            certificate_user: remote.user,
+            certificate_issuers: remote.issuers,
+            is_exposed,
+        };
         let service = service_fn(|mut request: http::Request<hyper::body::Incoming>| {
             has_request.store(true, Ordering::Relaxed);
             request.extensions_mut().insert(origin.clone());

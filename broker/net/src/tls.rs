@@ -1,6 +1,6 @@
 //! The broker's certificate and trusted CAs. Reloads them while the broker runs.
 //!
-//! A reload affects only new connections. Open connections continue with the certificates of their handshake.
+//! Open connections keep the broker's certificate of their handshake. Clients' certificates are verified again.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -9,11 +9,15 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use flowstone_broker_config::{Config, ConfigError, TlsFiles, TlsMaterial, now, split_address};
 use flowstone_security::certificate::{Certificate, PrincipalField, format_time};
+use flowstone_security::rustls::pki_types::CertificateDer;
 use flowstone_security::rustls::{ClientConfig, ServerConfig};
-use flowstone_security::tls::{ALPN_H2, ALPN_HTTP1, ClientCertificates, Roots, peer_config, server_config};
+use flowstone_security::tls::{
+    ALPN_H2, ALPN_HTTP1, ClientCertificates, Roots, TrustedClients, peer_config, server_config,
+};
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use tokio::sync::watch;
 
 /// Interval at which the broker checks whether its certificate, key and CA files have changed.
 const RELOAD_EVERY: Duration = Duration::from_secs(10);
@@ -50,6 +54,8 @@ pub struct Certificates {
     config: Config,
     principal: PrincipalField,
     loaded: ArcSwap<Loaded>,
+    /// Notifies its subscribers after `loaded` was replaced.
+    reloads: watch::Sender<()>,
     /// Error of the last reload of the TLS files; `None` if it succeeded. Locked during a reload, so that reloads do
     /// not overlap.
     failure: Mutex<Option<String>>,
@@ -71,6 +77,8 @@ struct Loaded {
     peer: Arc<ServerConfig>,
     /// TLS settings for connections to other brokers; `None` if `tls.ca` is not configured.
     to_peers: Option<Arc<ClientConfig>>,
+    /// `None` if `tls.client_ca` is not configured.
+    clients: Option<TrustedClients>,
 }
 
 impl Loaded {
@@ -97,6 +105,7 @@ impl Loaded {
             admin: server(client_ca.as_ref(), &[ALPN_HTTP1]),
             peer: server(ca.as_ref(), &[ALPN_H2]),
             to_peers: ca.as_ref().map(|ca| peer_config(ca, &identity, &[ALPN_H2])),
+            clients: client_ca.as_ref().map(TrustedClients::new),
             files,
             certificate,
             chain_ends_ms,
@@ -120,6 +129,7 @@ impl Certificates {
             config: config.clone(),
             principal,
             loaded: ArcSwap::from_pointee(Loaded::new(config, TlsFiles::read(config)?)?),
+            reloads: watch::Sender::new(()),
             failure: Mutex::default(),
             days_left: Gauge::default(),
         };
@@ -153,6 +163,18 @@ impl Certificates {
     /// Returns the user name in a client's certificate, or the reason why it has none.
     pub(crate) fn user_of(&self, certificate: &Certificate) -> Result<String, String> {
         certificate.principal(self.principal)
+    }
+
+    /// Verifies a client's `chain` by the present `tls.client_ca`. Returns the user names in those of its issuers that
+    /// may be a user's own certificate.
+    pub(crate) fn verify_client(&self, chain: &[CertificateDer<'_>], now_ms: i64) -> Result<Vec<String>, String> {
+        let loaded = self.loaded.load();
+        let issuers = loaded.clients.as_ref().ok_or("the broker has no tls.client_ca")?.verify(chain, now_ms)?;
+        Ok(issuers.into_iter().filter_map(|der| self.user_of(&Certificate::parse(der).ok()?).ok()).collect())
+    }
+
+    pub(crate) fn reloads(&self) -> watch::Receiver<()> {
+        self.reloads.subscribe()
     }
 
     /// Returns whether clients accept the broker's own certificate for `host`.
@@ -210,6 +232,7 @@ impl Certificates {
         }
         let (serial, expires) = (new.certificate.serial.clone(), format_time(new.certificate.not_after_ms));
         self.loaded.store(Arc::new(new));
+        self.reloads.send_replace(());
         tracing::info!(serial, expires, "reloaded the certificates");
         Ok(())
     }

@@ -104,6 +104,6 @@ impl fmt::Debug for Identity {
     }
 }
 
-fn unix_time(ms: i64) -> UnixTime {
+pub(super) fn unix_time(ms: i64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_millis(ms.try_into().unwrap_or(0)))
 }

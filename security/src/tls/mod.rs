@@ -3,6 +3,7 @@
 //! All configurations allow TLS 1.2 and 1.3. None allows early data or resumes sessions, so each connection verifies
 //! the certificates again.
 
+mod clients;
 mod config;
 mod error;
 mod exceptions;
@@ -16,6 +17,7 @@ mod tests;
 mod trust;
 mod verifier;
 
+pub use clients::TrustedClients;
 pub use config::{
     ALPN_H2, ALPN_HTTP1, ClientCertificates, client_config, common_name_config, peer_config, server_config, server_name,
 };

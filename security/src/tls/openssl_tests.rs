@@ -219,6 +219,27 @@ fn self_signed_certificate_is_accepted_only_if_it_is_the_trusted_one() {
 }
 
 #[test]
+fn users_certificate_in_the_file_is_named_as_an_issuer_or_issues_nothing() {
+    let Some(folder) = Folder::new() else { return };
+    folder.self_signed("ca", "ca", "-addext keyUsage=keyCertSign");
+    folder.self_signed("ann", "ann", "");
+    folder.self_signed("bob", "bob", "-config /dev/null -addext basicConstraints=CA:FALSE");
+    folder.run("cat ca.crt ann.crt bob.crt >all.crt");
+    let trusted = TrustedClients::new(&folder.roots("all"));
+    let issuers = |name: &str| {
+        let issuers = trusted.verify(folder.identity(name).chain(), Validity::days(1).until_ms)?;
+        Ok::<_, String>(Vec::from_iter(issuers.into_iter().map(|der| Certificate::parse(der).unwrap().subject)))
+    };
+    for (issuer, extensions) in [("ca", ""), ("ann", ""), ("ann", "extendedKeyUsage=clientAuth")] {
+        folder.issue("leaf", "admin", (issuer, P256), extensions);
+        assert_eq!(issuers("leaf"), Ok(Vec::from_iter((issuer == "ann").then(|| "CN=ann".to_owned()))));
+    }
+    folder.issue("leaf", "admin", ("bob", P256), "extendedKeyUsage=clientAuth");
+    assert_fails(issuers("leaf"), "is no CA");
+    assert_eq!([issuers("ann"), issuers("bob")], [Ok(Vec::new()), Ok(Vec::new())]);
+}
+
+#[test]
 fn common_name_is_a_host_only_in_the_two_exceptions_and_never_between_brokers() {
     let Some(folder) = Folder::new() else { return };
     folder.self_signed("ca", "ca", "");

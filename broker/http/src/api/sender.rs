@@ -77,7 +77,7 @@ mod tests {
 
     fn sender(peer: &str, forwarded: &[&[u8]], scheme: Option<&'static str>) -> Result<Sender, Refusal> {
         let (address, certificate_user) = (parse_address(peer), Some("proxy".to_owned()));
-        let connection = Origin { address, channel: Channel::Plain, certificate_user, is_exposed: false };
+        let connection = Origin { certificate_user, ..Origin::new(address, Channel::Plain, false) };
         let mut headers = HeaderMap::new();
         for value in forwarded {
             headers.append("x-forwarded-for", HeaderValue::from_bytes(value).expect("a header"));

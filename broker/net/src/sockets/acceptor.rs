@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use super::client_chain::ClientChain;
 use super::stream::{ByteStream, ReadAhead};
 use crate::tls::{Certificates, Service};
 
@@ -55,6 +56,10 @@ pub struct Remote {
     pub certificate: Option<Certificate>,
     /// User name from the TLS certificate that the connecting client presented, if any.
     pub user: Option<String>,
+    /// See [`Origin::certificate_issuers`](super::origin::Origin::certificate_issuers).
+    pub issuers: Vec<String>,
+    /// The chain of a client's certificate, until the connection's socket takes it to watch it.
+    pub(super) chain: Option<ClientChain>,
 }
 
 impl Acceptor {
@@ -104,7 +109,15 @@ impl Acceptor {
                 }
                 None
             });
-        Ok((ByteStream::tls(stream), Remote { is_tls: true, certificate, user }))
+        let chain = of_client.and(stream.get_ref().1.peer_certificates());
+        let chain = chain.map(|chain| ClientChain::verify(chain, self.certificates())).transpose().map_err(|why| {
+            if self.may_warn() {
+                tracing::warn!(%address, why, "a client's certificate is refused");
+            }
+            io::Error::other(why)
+        })?;
+        let issuers = chain.as_ref().map(|chain| chain.issuers.clone()).unwrap_or_default();
+        Ok((ByteStream::tls(stream), Remote { is_tls: true, certificate, user, issuers, chain }))
     }
 
     /// Runs the TLS handshake step by step. The handshake counts against the limit on concurrent handshakes only while

@@ -19,8 +19,8 @@ use flowstone_broker_config::{Config, ConnectionLimit, LimitsConfig, ListenerLim
 use flowstone_protocol::peer::ForwardedClient;
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_security::certificate::Certificate;
-use futures::Stream;
 use futures::future::BoxFuture;
+use futures::{FutureExt, Stream};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -298,7 +298,7 @@ impl Stream for Incoming {
             match ready!(self.listener.poll_accept(cx)) {
                 Ok((stream, address)) => {
                     let channel = if address.is_some() { Channel::Plain } else { Channel::Local };
-                    let origin = Origin { address, channel, certificate_user: None, is_exposed: self.is_exposed };
+                    let origin = Origin::new(address, channel, self.is_exposed);
                     if let Some(permit) = self.connections.admit(&origin) {
                         let guarded =
                             GuardedSocket::new(stream, origin, None, permit, self.handshake, self.cut.clone());
@@ -358,7 +358,12 @@ impl ConnectionCalls {
     pub fn origin(&self) -> Origin {
         let accepted = self.state.accepted.clone();
         match self.tls() {
-            Some(remote) => Origin { channel: Channel::Tls, certificate_user: remote.user.clone(), ..accepted },
+            Some(remote) => Origin {
+                channel: Channel::Tls,
+                certificate_user: remote.user.clone(),
+                certificate_issuers: remote.issuers.clone(),
+                ..accepted
+            },
             None => accepted,
         }
     }
@@ -460,7 +465,7 @@ enum Phase {
     /// The connection waits for its first byte, or for the end of its TLS handshake.
     Opening(BoxFuture<'static, io::Result<(ByteStream, Remote)>>),
     Open(ByteStream),
-    /// The TLS handshake has failed.
+    /// The TLS handshake has failed, or the client's certificate is no longer valid.
     Failed,
 }
 
@@ -482,6 +487,8 @@ pub struct GuardedSocket {
     /// Timer that closes the connection: first the handshake timeout, and after the handshake the idle timeout.
     deadline: Rare<Pin<Box<Sleep>>>,
     cut: Rare<BoxFuture<'static, ()>>,
+    /// Gives the reason once the client's certificate is no longer valid. `None` without a certificate.
+    refused: Option<Rare<BoxFuture<'static, String>>>,
 }
 
 impl GuardedSocket {
@@ -494,7 +501,7 @@ impl GuardedSocket {
         cut: watch::Receiver<bool>,
     ) -> Option<Self> {
         let (address, is_exposed) = (client.address.parse().ok(), client.is_exposed);
-        let origin = Origin { address, channel: Channel::Plain, certificate_user: None, is_exposed };
+        let origin = Origin::new(address, Channel::Plain, is_exposed);
         let permit = connections.admit(&origin)?;
         Some(Self::new(ByteStream::Pipe(pipe), origin, Some(client), permit, handshake, cut))
     }
@@ -538,11 +545,12 @@ impl GuardedSocket {
             peeked: None,
             deadline,
             cut: Rare::new(cut),
+            refused: None,
         }
     }
 
     /// Returns the connection's byte stream once any TLS handshake is complete. Fails if this connection must be closed
-    /// so that the listener can accept a newer one.
+    /// so that the listener can accept a newer one, or because its certificate is no longer valid.
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut ByteStream>>> {
         if !self.calls.is_authenticated() {
             self.place.check(cx)?;
@@ -553,14 +561,22 @@ impl GuardedSocket {
                 return Poll::Pending;
             };
             self.phase = Phase::Failed;
-            let (stream, remote) = opened?;
+            let (stream, mut remote) = opened?;
+            self.refused = remote.chain.take().map(|chain| Rare::new(chain.refused().boxed()));
             self.phase = Phase::Open(stream);
             // A certificate does not mark the connection as authenticated yet, because its user may be disabled.
             self.calls.state.remote.get_or_init(|| remote);
         }
+        if let Some(Poll::Ready(why)) = self.refused.as_mut().map(|refused| Pin::new(refused).poll(cx)) {
+            tracing::info!(peer = %self.calls.peer(), why, "closed a connection whose certificate is no longer valid");
+            (self.phase, self.refused) = (Phase::Failed, None);
+        }
         Poll::Ready(match &mut self.phase {
             Phase::Open(stream) => Ok(Pin::new(stream)),
-            _ => Err(io::Error::new(io::ErrorKind::NotConnected, "the TLS handshake has failed")),
+            _ => Err(io::Error::new(
+                io::ErrorKind::NotConnected,
+                "the TLS handshake has failed, or its certificate is no longer valid",
+            )),
         })
     }
 

@@ -6,6 +6,7 @@ pub mod acceptor;
 pub mod admission;
 pub mod buffer_space;
 pub mod busy_poll;
+mod client_chain;
 pub mod connections;
 pub mod cpu_quota;
 pub mod guarded_calls;

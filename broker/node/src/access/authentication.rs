@@ -16,7 +16,7 @@ use flowstone_security::{Secret, random};
 
 use super::audit::Audit;
 use super::caller::Caller;
-use super::identity::{Identity, Proof, unauthenticated};
+use super::identity::{Identity, Proof, check_issuers, unauthenticated};
 use super::oidc::Oidc;
 use super::passwords::{Failures, Passwords};
 use super::policy::Policy;
@@ -141,11 +141,14 @@ impl Access {
     /// user named in the client's certificate, or an anonymous client.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED` if the certificate's user is disabled or has an invalid name.
+    /// `UNAUTHENTICATED` if the certificate's user is disabled or has an invalid name, or if a user has issued it.
     pub fn caller(&self, origin: &Origin) -> Result<Caller, Error> {
         match (origin.channel, &origin.certificate_user) {
             (Channel::Local, _) => Ok(Caller::client(&self.policy, origin, Identity::local())),
-            (_, Some(user)) => self.admit(origin, "certificate", Identity::user(user, &[], Proof::Certificate)),
+            (_, Some(user)) => {
+                let checked = check_issuers(origin, &self.policy.rules());
+                self.admit(origin, "certificate", checked.and_then(|()| Identity::user(user, &[], Proof::Certificate)))
+            }
             (_, None) => Ok(Caller::client(&self.policy, origin, Identity::anonymous())),
         }
     }
@@ -155,7 +158,7 @@ impl Access {
     pub(crate) fn forwarded(&self, client: ForwardedClient) -> Caller {
         let ForwardedClient { principals, address, is_exposed, is_local } = client;
         let channel = if is_local { Channel::Local } else { Channel::Plain };
-        let origin = Origin { address: address.parse().ok(), channel, certificate_user: None, is_exposed };
+        let origin = Origin::new(address.parse().ok(), channel, is_exposed);
         let identity = if principals.is_empty() {
             Identity::anonymous()
         } else {
@@ -237,6 +240,7 @@ impl Access {
         let keys = stored_keys(&rules, user, hash);
         let version = match rules.principal(&format!("User:{user}")) {
             None => Err("unknown user"),
+            Some(stored) if stored.is_deleted => Err("deleted user"),
             Some(stored) if stored.disabled => Err("disabled user"),
             Some(_) if keys.is_none() => Err("the user has no password for this mechanism"),
             Some(stored) => Ok(stored.credential_version),

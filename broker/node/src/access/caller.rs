@@ -17,7 +17,7 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode, pb};
 use tokio::sync::watch;
 
 use super::denial::{denied, login_needed};
-use super::identity::{Identity, Proof};
+use super::identity::{Identity, Proof, check_issuers};
 use super::policy::Policy;
 use super::quotas::ConnectionQuota;
 use super::user_counters::UserCounters;
@@ -327,7 +327,11 @@ impl Caller {
     /// caller for being anonymous.
     pub fn still_valid(&self) -> Result<(), Error> {
         let Some(client) = self.as_client() else { return Ok(()) };
-        client.identity.check_valid(&client.policy.rules())?;
+        let rules = client.policy.rules();
+        client.identity.check_valid(&rules)?;
+        if client.identity.proof == Proof::Certificate {
+            check_issuers(&client.origin, &rules)?;
+        }
         self.must_log_in()
     }
 
@@ -458,7 +462,7 @@ impl Caller {
     /// Creates an anonymous client of a cluster without access rules, for tests.
     pub fn anonymous(address: Option<SocketAddr>) -> Self {
         let policy = Policy::new(Arc::new(super::audit::Audit::new(BrokerId::new(1))), false);
-        let origin = Origin { address, channel: Channel::Plain, certificate_user: None, is_exposed: false };
+        let origin = Origin::new(address, Channel::Plain, false);
         Self::client(&Arc::new(policy), &origin, Identity::anonymous())
     }
 }

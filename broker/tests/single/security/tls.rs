@@ -1,6 +1,7 @@
 //! Tests of connection security: TLS on the client listeners, limits on connections that have not logged in, the Unix
 //! socket, and access to the admin listener.
 
+use std::process::Command;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -8,15 +9,16 @@ use base64::engine::general_purpose::STANDARD;
 use flowstone_broker::{Broker, StartError};
 use flowstone_protocol::pb::auth_client::AuthClient;
 use flowstone_protocol::{Error, ErrorCode, pb};
-use flowstone_security::authority::{Issued, Validity};
+use flowstone_security::authority::{Authority, Issued, Validity};
 use flowstone_security::certificate::Certificate;
 use flowstone_security::rustls::ClientConnection;
-use flowstone_security::tls::{ALPN_H2, ALPN_HTTP1, server_name};
+use flowstone_security::tls::{self, ALPN_H2, ALPN_HTTP1, server_name};
+use flowstone_test_channels::tls_channel;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::Channel;
 
-use crate::single::secured::{PASSWORD, Secured, connect_tls, local_channel};
+use crate::single::secured::{PASSWORD, Secured, allow, connect_tls, local_channel};
 use crate::single::world::{World, assert_refused, channel, config, error_of, soon, until};
 
 async fn who(channel: &Channel) -> Result<pb::WhoAmIResponse, Error> {
@@ -199,6 +201,67 @@ async fn reload_takes_a_valid_certificate_and_ignores_invalid_ones() {
     who(&open).await.expect("an open connection continues");
     drop(open);
     secured.stop().await;
+}
+
+/// Connects to the gRPC listener with a certificate and its key, both as PEM.
+async fn connect_with(secured: &Secured, certificate: &[u8], key: &[u8]) -> Channel {
+    let identity = tls::Identity::from_pem(certificate, key).expect("a pair");
+    let roots = tls::Roots::from_pem(secured.authority.certificate().as_bytes()).expect("a CA");
+    tls_channel(tls::client_config(&roots, Some(&identity), &[ALPN_H2]), secured.broker.client_addr).await
+}
+
+/// Makes `tls.client_ca` the broker's own CA and the certificates in `further`.
+async fn trust_clients_of(secured: &Secured, further: &str) {
+    let file = format!("{}{further}", secured.authority.certificate());
+    std::fs::write(secured.dir.path().join("tls.client_ca"), file).expect("written");
+    secured.broker.reload_certificates().await;
+}
+
+#[tokio::test]
+async fn open_connection_ends_when_its_certificate_expires_or_its_ca_is_removed() {
+    let secured = Secured::start(&[]).await;
+    let other = Authority::create("Other CA", Validity::days(2)).expect("a CA");
+    trust_clients_of(&secured, other.certificate()).await;
+    let connect = async |authority: &Authority, validity: Validity| {
+        let issued = authority.client("billing", validity).expect("issued");
+        let channel = connect_with(&secured, issued.certificate.as_bytes(), issued.key.expose().as_bytes()).await;
+        who(&channel).await.expect("a valid certificate");
+        channel
+    };
+    let ends = async |channel: &Channel| until("the connection's end", async || who(channel).await.err()).await;
+    let (lasting, of_other) =
+        (connect(&secured.authority, Validity::days(1)).await, connect(&other, Validity::days(1)).await);
+    trust_clients_of(&secured, "").await;
+    ends(&of_other).await;
+
+    let now = Validity::days(0);
+    ends(&connect(&secured.authority, Validity { until_ms: now.until_ms + 4_000, ..now }).await).await;
+    who(&lasting).await.expect("its certificate is still valid");
+}
+
+#[tokio::test]
+async fn self_signed_certificate_of_a_user_logs_in_but_issues_no_login() {
+    if Command::new("openssl").arg("version").output().is_err() {
+        return eprintln!("SKIPPED: `openssl` is not installed");
+    }
+    let secured = Secured::start(&[]).await;
+    let script = "key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
+        openssl req -x509 $key -subj /CN=ann -keyout ann.key -out ann.crt
+        openssl req -new $key -subj /CN=ops -keyout ops.key | openssl x509 -req -CA ann.crt -CAkey ann.key -out ops.crt";
+    let made = Command::new("sh").args(["-ec", script]).current_dir(secured.dir.path()).output().expect("a shell");
+    assert!(made.status.success(), "{made:?}");
+    let read = |file: String| std::fs::read_to_string(secured.dir.path().join(file)).expect("made");
+    trust_clients_of(&secured, &read("ann.crt".to_owned())).await;
+    let log_in = async |name: &str| {
+        let (certificate, key) = (read(format!("{name}.crt")), read(format!("{name}.key")));
+        who(&connect_with(&secured, certificate.as_bytes(), key.as_bytes()).await).await.map(|me| me.principal)
+    };
+    assert_eq!(log_in("ops").await.expect("nothing tells the issuer from a CA"), "User:ops");
+
+    secured.add_acls(vec![allow("ann", pb::AclOperation::Read, pb::ResourceType::Topic, "orders")]).await;
+    assert_eq!(log_in("ann").await.expect("her own certificate"), "User:ann");
+    let error = log_in("ops").await.expect_err("issued by a user");
+    assert!(error.code == ErrorCode::Unauthenticated && error.message.contains("issued by `ann`"), "{error}");
 }
 
 #[tokio::test]
