@@ -64,9 +64,13 @@ impl<M: Machine> ReplicaHandle<M> {
     }
 
     /// Returns the lowest and the highest offset at which a read or the scrubber has found damage that is not repaired.
-    /// Opening the replica forgets them.
     pub fn unreadable(&self) -> Option<RangeInclusive<Offset>> {
         self.status.unreadable()
+    }
+
+    /// Returns when the last complete scan for damage began; `None` if there was none since the replica was opened.
+    pub fn checked_at(&self) -> Option<Instant> {
+        self.status.checked_at()
     }
 
     /// Returns whether the log start is too high, because the first segments were missing when the log was opened.

@@ -6,6 +6,7 @@ mod new_records;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
 use flowstone_protocol::{BrokerId, Offset, RaftIndex, ReplicaId, Term};
 use flowstone_storage::Erasures;
@@ -51,6 +52,8 @@ pub(crate) struct StatusCell {
     reads_erased_to: AtomicU64,
     // Lowest and highest offset at which damage was found and not repaired. Locked only for a copy.
     damage: Mutex<Option<(Offset, Offset)>>,
+    // Start of the last complete scan for damage since the replica was opened. Locked only for a copy.
+    checked_at: Mutex<Option<Instant>>,
     lacks_first_segments: AtomicBool,
     pub(crate) new_records: NewRecords,
 }
@@ -106,6 +109,7 @@ impl StatusCell {
             erased: Notify::new(),
             reads_erased_to: AtomicU64::new(0),
             damage: Mutex::new(None),
+            checked_at: Mutex::new(None),
             lacks_first_segments: AtomicBool::new(false),
             new_records: NewRecords::default(),
         }
@@ -210,6 +214,14 @@ impl StatusCell {
 
     pub(crate) fn forget_damage(&self) {
         *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    pub(crate) fn checked_at(&self) -> Option<Instant> {
+        *self.checked_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_checked_at(&self, at: Option<Instant>) {
+        *self.checked_at.lock().unwrap_or_else(PoisonError::into_inner) = at;
     }
 
     pub(crate) fn lacks_first_segments(&self) -> bool {

@@ -189,6 +189,12 @@ pub trait DiskFile: Send + Sync + Debug {
         None
     }
 
+    /// Reads like [`DiskFile::read_exact_yielding`], but past the page cache if the disk has direct reads. So it sees
+    /// damage and read errors that cached pages hide. A write to the file may have to wait for it.
+    fn read_from_device(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {
+        self.read_exact_yielding(buffer, position)
+    }
+
     /// Returns whether a read of `bytes` belongs on a thread pool even if they are cached, because small writes need
     /// the caller's thread.
     fn must_yield(&self, bytes: usize) -> bool {
@@ -333,6 +339,14 @@ impl DiskFile for RealFile {
 
     fn read_directly(&self, position: u64, len: usize) -> Option<Bytes> {
         self.try_direct_read(position, len)
+    }
+
+    fn read_from_device(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {
+        match self.read_past_cache(position, buffer.len())? {
+            Some(bytes) => buffer.copy_from_slice(&bytes),
+            None => self.read_exact_yielding(buffer, position)?,
+        }
+        Ok(())
     }
 
     fn must_yield(&self, bytes: usize) -> bool {

@@ -9,6 +9,7 @@
 //! The bytes of an entry are the same on every replica, so every batch keeps its position in the file, and the
 //! segment's index stays valid. A crash leaves either the old file or the new one.
 
+pub(crate) mod damage;
 pub(crate) mod incoming;
 pub mod install;
 pub mod salvage;
@@ -90,6 +91,12 @@ enum Outcome {
 }
 
 impl Log {
+    /// Returns whether the damage cannot be repaired yet, because its segment is active or has uncommitted entries.
+    pub fn repair_must_wait(&self, rotten: &DamagedRange) -> bool {
+        let mut uncommitted = self.sealed.iter().rev().take_while(|segment| segment.end_index > self.committed.next());
+        rotten.segment == self.active.name || uncommitted.any(|segment| segment.name == rotten.segment)
+    }
+
     /// Begins to repair the damage that a [`ScrubJob`](crate::scrub::ScrubJob) found. Fails with [`NoRepair::Gone`] if
     /// the segment does not exist any more, is not sealed or is not fully committed. Fails with [`NoRepair::Busy`]
     /// while another repair is in progress.

@@ -1048,7 +1048,7 @@ pub const KEYS: &[Key] = &[
         limits.scrub_bytes_per_second,
         parse_bytes,
         size_u64,
-        "Rate at which old segments are read in the background to detect corruption. 0 turns this off."
+        "Rate at which logs are read in the background to detect corruption. 0 turns this off."
     ),
     key!(
         "limits.compaction_bytes_per_second",

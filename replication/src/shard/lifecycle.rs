@@ -255,6 +255,7 @@ impl<M: Machine> Shard<M> {
                     self.slots[key.index as usize].events.push(Event::Campaign);
                 }
                 self.touch(key.index);
+                self.recall_damage(key.index);
             }
             Opened::Failed { machine, message } => {
                 tracing::error!(tp = %slot.spec.tp, reason = %message, "cannot open a replica; trying again");

@@ -11,8 +11,8 @@
 //!   archive are left to it here too.
 //! - An archived segment of a topic with a local limit: it is deleted, together with all segments before it.
 //!
-//! Each replica repairs one range at a time. Reads of the damaged range fail with a retriable error until it is
-//! repaired.
+//! A damaged active segment is sealed first. Each replica repairs one range at a time. Reads of the damaged range fail
+//! with a retriable error until it is repaired.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -91,7 +91,27 @@ impl<M: Machine> Shard<M> {
         }
     }
 
+    /// Pauses a repair until its segment is sealed and committed, and seals the segment. Returns whether it has paused.
+    fn wait_for_sealing(&mut self, index: u32) -> bool {
+        let slot = &mut self.slots[index as usize];
+        let (State::Running(replica), Some(repairing)) = (&mut slot.state, &mut slot.repair) else { return false };
+        let is_ending = slot.closing.is_some() || self.stopping.is_some();
+        if is_ending || repairing.step != Step::Ask || !replica.log().repair_must_wait(&repairing.rotten) {
+            return false;
+        }
+        if let Err(error) = replica.seal_at(repairing.rotten.first_offset) {
+            tracing::warn!(tp = %slot.spec.tp, %error, "cannot repair damaged records: the log accepts no writes");
+        }
+        repairing.step = Step::Until(self.now + PAUSE_MIN);
+        // The step flushes the segment that was closed.
+        self.touch(index);
+        true
+    }
+
     fn drive_repair(&mut self, index: u32) {
+        if self.wait_for_sealing(index) {
+            return;
+        }
         // The other replicas may have left the segment to the archive too. This is tried before each new attempt.
         let repairing = self.slots[index as usize].repair.as_deref();
         let unstarted = repairing.filter(|repairing| repairing.step == Step::Ask && repairing.work.is_none());

@@ -1,5 +1,4 @@
-//! Scrubbing: sealed segments are read again in the background to find damaged data, which [`super::repair`]
-//! replaces.
+//! Scrubbing: logs are read again in the background to find damaged data, which [`super::repair`] replaces.
 //!
 //! Each shard reads one piece of a segment at a time, at a limited rate. If a client's read runs into damage, that part
 //! of the log is examined at once. A replica with a damaged log keeps running: reads of the damaged range fail with a
@@ -9,8 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flowstone_levels::gates;
 use flowstone_protocol::Offset;
-use flowstone_storage::{DamagedRange, ReadError, ScrubJob, ScrubPosition, Scrubbed};
+use flowstone_storage::{DamagedRange, ReadError, ScrubJob, Scrubbed};
 
 use super::Shard;
 use super::state::slot::State;
@@ -26,49 +26,81 @@ const NEXT_REPLICAS_AFTER: Duration = Duration::from_millis(10);
 const REPLICAS_AT_ONCE: usize = 1_024;
 
 impl<M: Machine> Shard<M> {
-    /// Starts to check the next chunk of a sealed segment for damage, once the scrub timer has expired.
+    /// Starts to check the next chunk of a segment for damage, once the scrub timer has expired.
     pub(super) fn scrub_if_due(&mut self) {
         if self.stopping.is_some() || self.scrubbing.at.is_none_or(|at| at > self.now) {
             return;
         }
         for _ in 0..REPLICAS_AT_ONCE {
             let index = self.scrubbing.slot;
-            let Some(slot) = self.slots.get(index as usize) else {
-                // All replicas are checked. The first one is checked again later.
-                let again = (self.scrubbing.round_began + self.scrubbing.every).max(self.now + Duration::from_secs(1));
-                self.scrubbing.at = Some(again);
-                self.scrubbing.round_began = again;
-                self.scrubbing.slot = 0;
-                self.scrubbing.position = ScrubPosition::START;
-                return;
-            };
-            let job = match &slot.state {
-                State::Running(replica) if slot.closing.is_none() => {
-                    replica.log().scrub_job(self.scrubbing.position, self.scrubbing.piece_bytes())
-                }
-                _ => None,
-            };
-            if let Some(job) = job {
+            if index as usize >= self.slots.len() {
+                return self.scrubbing.end_round(self.now);
+            }
+            if let Some(job) = self.next_scrub_job(index) {
                 self.scrubbing.at = None;
                 return self.scrub(index, job, false);
             }
-            self.scrubbing.slot += 1;
-            self.scrubbing.position = ScrubPosition::START;
+            self.scrubbing.next_replica();
         }
         self.scrubbing.at = Some(self.now + NEXT_REPLICAS_AFTER);
+    }
+
+    /// Returns the job that begins or continues the pass over the replica at `index`; `None` if there is nothing to
+    /// check now.
+    fn next_scrub_job(&mut self, index: u32) -> Option<ScrubJob> {
+        let slot = &self.slots[index as usize];
+        let State::Running(replica) = &slot.state else { return None };
+        if slot.closing.is_some() {
+            return None;
+        }
+        let pass = match self.scrubbing.pass {
+            // After an opening, the slot may have other files, or another replica.
+            Some(pass) if pass.began >= slot.running_since => pass,
+            _ if slot.repair.is_some() => return None,
+            _ => self.scrubbing.pass_if_due(slot.status.checked_at(), self.now)?,
+        };
+        self.scrubbing.pass = Some(pass);
+        let job = replica.log().scrub_job(pass.position, self.scrubbing.piece_bytes());
+        if job.is_none() && !replica.log().scrub_must_wait() {
+            self.complete_pass(index);
+        }
+        job
+    }
+
+    /// Records that the current pass has read the whole log of the replica at `index`.
+    fn complete_pass(&self, index: u32) {
+        let slot = &self.slots[index as usize];
+        if let Some(pass) = self.scrubbing.pass.filter(|pass| !pass.is_void && pass.began >= slot.running_since) {
+            slot.status.set_checked_at(Some(pass.began));
+        }
     }
 
     /// Makes the background scan for damaged data check the replica at `index` next, without delay. A log that is
     /// damaged in one place may also be damaged in others.
     pub(super) fn scrub_at_once(&mut self, index: u32) {
+        self.slots[index as usize].status.set_checked_at(None);
         if self.scrubbing.at.is_some() {
             self.scrubbing.slot = index;
-            self.scrubbing.position = ScrubPosition::START;
+            self.scrubbing.pass = None;
             self.scrubbing.at = Some(self.now);
         }
     }
 
+    /// Begins the checks of the replica at `index`, which has just been opened. Reports the damage that was known before,
+    /// and repairs it.
+    pub(super) fn recall_damage(&mut self, index: u32) {
+        let slot = &self.slots[index as usize];
+        let State::Running(replica) = &slot.state else { return };
+        slot.status.set_checked_at(None);
+        let recalled = replica.log().recalled_damage().to_vec();
+        for rotten in recalled {
+            self.on_damage_found(index, rotten);
+        }
+    }
+
     fn scrub(&mut self, index: u32, job: ScrubJob, by_read: bool) {
+        let level = self.shared.feature_level.load(Ordering::Relaxed);
+        let job = if gates::LOG_DIGESTS.is_open_at(level) { job.leaving_notes() } else { job };
         let slot = self.key(index);
         self.slots[index as usize].jobs += 1;
         let port = Arc::clone(&self.port);
@@ -95,15 +127,8 @@ impl<M: Machine> Shard<M> {
         if by_read {
             self.scrubbing.looking.remove(&index);
         } else {
-            match scrubbed.as_ref().ok().and_then(|scrubbed| scrubbed.next) {
-                Some(next) => self.scrubbing.position = next,
-                None => {
-                    self.scrubbing.slot += 1;
-                    self.scrubbing.position = ScrubPosition::START;
-                }
-            }
-            let pause = Duration::from_secs_f64(bytes as f64 / self.scrubbing.bytes_per_second.max(1) as f64);
-            self.scrubbing.at = Some(self.now + pause);
+            self.advance_pass(index, scrubbed.as_ref().ok());
+            self.scrubbing.pause_after(bytes, self.now);
         }
         match scrubbed {
             Ok(Scrubbed { rotten: Some(rotten), .. }) => self.on_damage_found(index, rotten),
@@ -117,36 +142,56 @@ impl<M: Machine> Shard<M> {
         self.drive_transfer(index);
     }
 
+    /// Moves the background scan on, after one of its jobs. `scrubbed` is `None` if the job has failed. The next round
+    /// then begins the pass again.
+    fn advance_pass(&mut self, index: u32, scrubbed: Option<&Scrubbed>) {
+        if let (Some(pass), Some(scrubbed)) = (&mut self.scrubbing.pass, scrubbed) {
+            pass.is_void |= scrubbed.rotten.is_some() && self.slots[index as usize].spec.has_peers();
+            if let Some(next) = scrubbed.next {
+                pass.position = next;
+                return;
+            }
+            self.complete_pass(index);
+        }
+        self.scrubbing.next_replica();
+    }
+
     /// Handles damage that a read found at `offset`: determines which range is damaged, and repairs it.
     pub(super) fn on_corrupt(&mut self, key: SlotKey, offset: Offset) {
         let index = key.index;
         let Some(slot) = self.slots.get_mut(index as usize).filter(|slot| slot.life == key.life) else { return };
         let State::Running(replica) = &mut slot.state else { return };
         if !slot.spec.has_peers() {
-            // The scrub below does not reach the active segment.
+            // The scrub below may have no job, or find the bytes on the device intact.
             slot.status.note_damage(offset);
         }
         if slot.closing.is_some() || self.stopping.is_some() || slot.repair.is_some() {
             return;
-        }
-        // The system may have dropped a page that it could not write. A flush reveals that, and the journal has the bytes.
-        let (journal, tp) = (Arc::clone(self.shared.data_dir.journal()), slot.spec.tp);
-        if replica.log().depends_on_journal() {
-            // If this fails, so does the log's next flush, and the replica is reopened.
-            self.shared.workers.submit(JobKind::Work, Box::new(move || drop(journal.settle(tp))));
         }
         if slot.spec.has_peers()
             && let Err(error) = replica.seal_at(offset)
         {
             tracing::warn!(tp = %slot.spec.tp, %error, "cannot repair damaged records: the log accepts no writes");
         }
-        let job = replica.log().scrub_job_at(offset);
+        let job = replica.log().scrub_job_at(offset).or_else(|| replica.log().scrub_job_in_active(offset));
+        self.settle_journal(index);
         // The step flushes the segment that was closed.
         self.touch(index);
         if let Some(job) = job
             && self.scrubbing.looking.insert(index)
         {
             self.scrub(index, job, true);
+        }
+    }
+
+    /// Flushes the bytes of a damaged log that are durable only in the journal. The system may have dropped a page that
+    /// it could not write. A flush reveals that, and the journal has the bytes.
+    fn settle_journal(&self, index: u32) {
+        let slot = &self.slots[index as usize];
+        if matches!(&slot.state, State::Running(replica) if replica.log().depends_on_journal()) {
+            let (journal, tp) = (Arc::clone(self.shared.data_dir.journal()), slot.spec.tp);
+            // If this fails, so does the log's next flush, and the replica is reopened.
+            self.shared.workers.submit(JobKind::Work, Box::new(move || drop(journal.settle(tp))));
         }
     }
 
@@ -161,7 +206,8 @@ impl<M: Machine> Shard<M> {
         if self.offload_damaged(index, rotten.segment) {
             return;
         }
-        let slot = &mut self.slots[index as usize];
+        self.settle_journal(index);
+        let slot = &self.slots[index as usize];
         slot.status.note_damage(rotten.first_offset);
         let (tp, offset, detail) = (slot.spec.tp, rotten.first_offset, &rotten.detail);
         let segment = rotten.segment.log_file();

@@ -3,8 +3,8 @@
 //! A read through the page cache makes the system read ahead, as much as it likes, and a small flush waits behind all of
 //! that. A direct read puts only its own [pieces](super::priority) into the device's queue.
 //!
-//! A direct read is only ever an attempt. After any trouble the caller reads through the page cache, and that read
-//! reports the errors.
+//! Such a read is only ever an attempt. After any trouble the caller reads through the page cache, and that read
+//! reports the errors. The scan for damage also reads directly, but it wants the device's errors.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -76,6 +76,20 @@ impl DirectReads {
         }
         let read = open_again(target.path, &metadata).and_then(|file| read_pieces(&file, target.priority, &range));
         read.inspect_err(|error| self.note_failure(target.path, error)).ok()
+    }
+
+    /// Reads `len` bytes from `position` on, even if they are cached or the file is being written. Returns `None` if
+    /// direct reads are off or refused, or if the file has lost its name.
+    pub(super) fn read_past_cache(&self, target: &Target<'_>, position: u64, len: usize) -> io::Result<Option<Bytes>> {
+        if !self.are_on() {
+            return Ok(None);
+        }
+        let (range, metadata) = (position..position + len as u64, target.file.metadata()?);
+        let read = open_again(target.path, &metadata).and_then(|file| read_pieces(&file, target.priority, &range));
+        match read.inspect_err(|error| self.note_failure(target.path, error)) {
+            Err(error) if !self.are_on() || error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.map(Some),
+        }
     }
 
     fn note_failure(&self, path: &Path, error: &io::Error) {

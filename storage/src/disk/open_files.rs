@@ -246,6 +246,13 @@ impl RealFile {
         reads.read(&target, position, len)
     }
 
+    /// Reads `len` bytes from the device. Returns `None` if direct reads of this file are off or impossible.
+    pub(super) fn read_past_cache(&self, position: u64, len: usize) -> io::Result<Option<Bytes>> {
+        let file = self.file()?;
+        let target = Target { file: &file, path: &self.path, front: &self.front, priority: &self.priority };
+        self.open_files.direct_reads.read_past_cache(&target, position, len)
+    }
+
     /// Returns whether small flushes come first at any device of the file's disk.
     pub(super) fn has_small_writers(&self) -> bool {
         lock(&self.open_files.priorities).values().any(|priority| priority.is_in_force())
@@ -363,6 +370,19 @@ mod tests {
         let file = disk.open_files.open(|| File::create(dir.path().join("segment"))).expect("created");
         let flags = rustix::fs::fcntl_getfl(&file).expect("open");
         assert_eq!(flags.contains(rustix::fs::OFlags::NOATIME), !flowstone_platform::IS_PORTABLE);
+    }
+
+    #[test]
+    fn read_from_device_gets_unflushed_bytes_and_fails_beyond_the_end() {
+        let (disk, dir) = (RealDisk::new(OPEN_MAX), tempfile::tempdir().expect("a folder"));
+        let file = disk.open(&dir.path().join("segment"), OpenMode::CreateNew).expect("created");
+        let written: Vec<u8> = (0..10_000_u32).map(|number| (number % 251) as u8).collect();
+        file.write_at(&written, 0).expect("written");
+        let mut read = vec![0; 5_001];
+        file.read_from_device(&mut read, 4_999).expect("read");
+        assert_eq!(read, written[4_999..]);
+        let error = file.read_from_device(&mut read, 5_000).expect_err("too short");
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[test]

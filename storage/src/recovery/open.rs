@@ -34,6 +34,7 @@ use crate::recovery::{
     Answered, CheckpointDecision, CheckpointFact, IndexFacts, SegmentDecision, SegmentFacts, WalkEnd,
     decide_checkpoint, decide_log_start, decide_no_segments, decide_segment, first_needed, keeps_spare, trusted_slots,
 };
+use crate::repair::damage::index_of_note;
 use crate::repair::incoming::{self, PROGRESS_NAME};
 use crate::segment::batch_index::{BLOCK_BYTES, BLOCK_SLOTS, Slot, blocks_of, valid_prefix, write_blocks};
 use crate::segment::segment_name::SegmentName;
@@ -106,9 +107,24 @@ impl Log {
         let mut useless = found.checkpoints.clone();
         useless.retain(|applied| *applied != checkpoint.applied && Some(*applied) != spare);
         let answered = Answered { flushed: durable, written };
+        let noted_damage = std::mem::take(&mut found.noted_damage);
         let mut log = Self::open_from(disk, dir, config, identity, found, checkpoint, answered, now)?;
+        log.recall_damage(&noted_damage);
         log.spare_checkpoint = spare;
         Ok(UnflushedLog { log, useless })
+    }
+
+    /// Returns whether the segments in `dir` begin later than its newest checkpoint allows. Returns false if there is no
+    /// segment, or if that checkpoint is missing or damaged. Changes no file.
+    pub fn begins_late(disk: &Arc<dyn Disk>, dir: &Path) -> Result<bool, OpenError> {
+        let names = match disk.read_dir(dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            names => names.map_err(OpenError::io("read", dir))?,
+        };
+        let first = names.iter().filter_map(|name| SegmentName::of_log_file(name)).map(|name| name.base_offset).min();
+        let newest = names.iter().filter_map(|name| Checkpoint::index_of_name(name)).max();
+        let Some((first, newest)) = first.zip(newest) else { return Ok(false) };
+        Ok(matches!(checkpoint::read(disk, dir, newest)?, Found::Valid(it) if first > it.offloadable_to()))
     }
 
     /// Opens the log that [`Log::create`] or [`Log::create_many`] has just created in `dir`. That call has flushed all
@@ -167,7 +183,7 @@ impl Log {
                 format!("the segments from offset {from} up to {log_first} are missing"),
             ));
         };
-        // This is reported instead of refused, because crashes and one damaged checkpoint can leave the same files:
+        // The caller decides about such a log, because crashes and one damaged checkpoint can leave the same files:
         // 1. Retention deletes segments under a checkpoint that gets damaged.
         // 2. The log is opened from the older checkpoint, and the damaged one is removed.
         // 3. The process is killed before it writes the next checkpoint.
@@ -177,7 +193,7 @@ impl Log {
             tracing::error!(
                 dir = %dir.display(), from = %checkpoint.log_start, to = %log_start,
                 "the first segments of a log are missing, although its checkpoint does not say that they were deleted: \
-                 this replica has lost their records, and begins after them; see `flowstone cluster health`"
+                 this replica has lost their records; see `flowstone cluster health`"
             );
         }
 
@@ -265,6 +281,7 @@ impl Log {
             spare_checkpoint: None,
             may_have_checkpoint_without_catalog: true,
             lacks_first_segments,
+            recalled_damage: Box::default(),
             disk,
         };
         log.sealed.extend(cleaned.iter().map(|segment| segment.sealed(&log.disk, &log.dir)));
@@ -298,6 +315,8 @@ pub(crate) struct FoundFiles {
     /// The key of the log's entries in the journal.
     key: Option<Key>,
     temporary: Vec<String>,
+    /// Entries that were found damaged before.
+    noted_damage: Vec<RaftIndex>,
     /// Whether the directory contains the file that records the progress of installing a snapshot from another replica.
     was_installed: bool,
     /// Whether the caller makes the files durable: it has just created them, or flushes their file system next.
@@ -329,6 +348,8 @@ impl FoundFiles {
                 if *found.key.get_or_insert(key) != key {
                     found.temporary.push(name);
                 }
+            } else if let Some(index) = index_of_note(&name) {
+                found.noted_damage.push(index);
             } else if name.ends_with(TEMPORARY_SUFFIX) {
                 found.temporary.push(name);
             } else if name == PROGRESS_NAME {
@@ -337,6 +358,7 @@ impl FoundFiles {
         }
         found.segments.sort_unstable_by_key(|segment| (segment.first_index, segment.base_offset));
         found.checkpoints.sort_unstable_by(|left, right| right.cmp(left));
+        found.noted_damage.sort_unstable();
         Ok(found)
     }
 

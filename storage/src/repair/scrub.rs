@@ -1,22 +1,25 @@
-//! Scrubbing: reads and checks the batches of sealed segments, so that damage is found while other replicas still have
-//! the data. It also determines which batches are damaged, so that `repair.rs` can replace them.
+//! Scrubbing: reads and checks a log's committed batches, so that damage is found while other replicas still have the
+//! data. It also determines which batches are damaged, so that `repair.rs` can replace them.
 //!
 //! ```text
-//! a sealed segment:  | good | good | damaged | damaged | good | good |
+//! a segment:         | good | good | damaged | damaged | good | good |
 //!                                  ^ position          ^ position + bytes
 //!                                  first_index ..= last_index
 //! ```
 //! Each cell is a batch. The labels are fields of the `DamagedRange` that scrubbing reports.
 //!
-//! If the segment's index is damaged as well, the start of the next good batch is unknown. Then everything up to the
-//! segment's end counts as damaged.
+//! If a sealed segment's index is damaged as well, the start of the next good batch is unknown. Then everything up to
+//! the segment's end counts as damaged.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flowstone_protocol::{BatchHeader, ControlFormat, LeaderEpoch, Offset, RaftIndex};
 
-use crate::disk::DiskFile;
+pub use super::damage::DamagedRange;
+use super::damage::{remove_note, write_note};
+use crate::disk::{Disk, DiskFile};
 use crate::error::{ReadError, StorageError};
 use crate::log::Log;
 use crate::read::lookup::Which;
@@ -24,38 +27,23 @@ use crate::segment::batch_index::Slot;
 use crate::segment::segment_name::SegmentName;
 use crate::segment::slots::{NoSlot, SealedFiles, Slots, View, WaitingSlots};
 use crate::segment::walk::{Step, check_placed};
+use crate::testing::injected_bugs::{Bug, is_injected};
 
 /// Number of bytes that scrubbing reads at once, unless a batch is larger.
 const WINDOW_BYTES: u64 = 256 << 10;
 
-/// Position in a log at which scrubbing continues.
+/// Progress of one pass over a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScrubPosition(RaftIndex);
+pub struct ScrubPosition {
+    next: RaftIndex,
+    /// Index at which the pass ends. Its first job sets it, so that the pass ends even if the log grows faster than it
+    /// is read.
+    end: Option<RaftIndex>,
+}
 
 impl ScrubPosition {
     /// Position at the start of the oldest segment.
-    pub const START: Self = Self(RaftIndex::new(0));
-}
-
-/// Consecutive damaged batches in a sealed segment.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DamagedRange {
-    /// Name of the segment that contains the damaged batches.
-    pub segment: SegmentName,
-    /// Raft index of the first damaged entry.
-    pub first_index: RaftIndex,
-    /// Raft index of the last damaged entry.
-    pub last_index: RaftIndex,
-    /// Byte position of the first damaged batch in the segment's file.
-    pub position: u64,
-    /// Total size of the damaged batches in bytes.
-    pub bytes: u64,
-    /// Offset of the first damaged batch.
-    pub first_offset: Offset,
-    /// Description of what is wrong with the first batch of the damaged range.
-    pub detail: String,
-    /// Leader epoch of the entry before the damaged ones, if known.
-    pub(crate) epoch_before: Option<LeaderEpoch>,
+    pub const START: Self = Self { next: RaftIndex::new(0), end: None };
 }
 
 /// Result of checking part of a segment for damage with a [`ScrubJob`].
@@ -64,48 +52,84 @@ pub struct Scrubbed {
     /// Number of bytes read and checked.
     pub bytes: u64,
     /// Position at which the next job should continue to check the log for corruption; `None` if this job reached the
-    /// end of the sealed segments.
+    /// end of the pass.
     pub next: Option<ScrubPosition>,
     /// The first damaged batches that the job found, if any. The next job begins after them.
     pub rotten: Option<DamagedRange>,
 }
 
-/// A job that checks part of a sealed segment for corruption. Run it on a thread pool.
+/// A job that checks part of a segment for corruption. Run it on a thread pool.
 #[derive(Debug)]
 pub struct ScrubJob {
-    files: Arc<SealedFiles>,
+    disk: Arc<dyn Disk>,
+    dir: Arc<Path>,
+    name: SegmentName,
+    source: Source,
+    /// The segment, or the part of the active segment that ends with this job's last batch.
     view: View,
+    /// Leader epoch of the entry before the segment, if known.
+    epoch_before: Option<LeaderEpoch>,
     from: From,
     bytes_max: u64,
-    /// Raft index at which the next segment begins. The search for damage continues there after this job's segment.
-    /// `None` if the next segment cannot be checked yet.
-    behind: Option<RaftIndex>,
+    /// Raft index at which the pass continues after the last batch of `view`.
+    behind: RaftIndex,
+    /// Raft index at which the pass ends.
+    end: RaftIndex,
+    leaves_notes: bool,
     /// Follow-up job that checks the next segment, and runs only if this job finds no damage. Set if a read reported
     /// damage at an offset on the boundary between the two segments.
     then: Option<Box<ScrubJob>>,
 }
 
+#[derive(Debug)]
+enum Source {
+    Sealed(Arc<SealedFiles>),
+    Active { file: Arc<dyn DiskFile>, slots: CopiedSlots },
+}
+
+/// A copy of the active segment's index entries from the one with the number `first` on.
+#[derive(Debug)]
+struct CopiedSlots {
+    first: usize,
+    slots: Vec<Slot>,
+}
+
+impl Slots for &CopiedSlots {
+    fn slot(&mut self, number: usize) -> Result<Slot, NoSlot> {
+        Ok(self.slots[number - self.first])
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 enum From {
-    /// Start checking for damage at the segment's nth batch, counted from 0.
+    /// Start checking for damage at the segment's nth batch, counted from 0. The bytes are read from the device, because
+    /// the page cache may hide their damage.
     Batch(usize),
     /// Start scrubbing at the batch that contains this offset. If control batches that occupy no offset directly
-    /// precede that batch, start at the first of them.
+    /// precede that batch, start at the first of them. The bytes are read through the page cache, as by the read that
+    /// has found them corrupt.
     Offset(Offset),
 }
 
 impl Log {
-    /// Returns a job that checks a part of one sealed, committed segment for corruption. The job starts at `from` and
-    /// checks about `max_bytes`, but at least one batch. Returns `None` if no such segment is left to check.
+    /// Returns a job that checks a part of one segment for corruption. The job starts at `from` and checks about
+    /// `max_bytes`, but at least one batch. A pass covers the entries that were committed and flushed when it began.
+    ///
+    /// Returns `None` if the pass is complete, or if it [must wait](Self::scrub_must_wait).
     pub fn scrub_job(&self, from: ScrubPosition, max_bytes: u64) -> Option<ScrubJob> {
-        let at = self.sealed.partition_point(|segment| segment.end_index <= from.0);
-        let first = self.sealed.get(at)?.name.first_index;
-        self.scrub(at, From::Batch(from.0.get().saturating_sub(first.get()) as usize), max_bytes)
+        let end = from.end.unwrap_or(self.settled_end());
+        let job = self.scrub_from(from.next, max_bytes)?;
+        let is_ready = matches!(job.source, Source::Active { .. }) || self.is_scrubbable(job.behind);
+        is_ready.then_some(ScrubJob { end, ..job })
+    }
+
+    /// Returns whether a pass cannot be completed now, because a sealed segment has uncommitted entries.
+    pub fn scrub_must_wait(&self) -> bool {
+        self.sealed.back().is_some_and(|segment| !self.is_scrubbable(segment.end_index))
     }
 
     /// Returns a job that checks the batch at `offset` and determines which batches around it are damaged. Used after a
-    /// read found corrupt bytes. Returns `None` if the offset is not in a sealed segment with committed entries. To
-    /// check an offset in the active segment, call [`Self::seal`] first.
+    /// read found corrupt bytes. Returns `None` if the offset is not in a sealed segment with committed entries.
     pub fn scrub_job_at(&self, offset: Offset) -> Option<ScrubJob> {
         // A segment may end with control batches that take no offset. They lie at the offset at which the next segment
         // begins.
@@ -115,13 +139,38 @@ impl Log {
             .partition_point(|segment| segment.end_offset < offset || (segment.end_offset == offset && !shares_ends));
         let end = self.sealed.partition_point(|segment| segment.name.base_offset <= offset);
         let mut next = None;
-        for at in (first..end).rev() {
-            if let Some(mut job) = self.scrub(at, From::Offset(offset), 0) {
-                job.then = next.take().map(Box::new);
-                next = Some(job);
-            }
+        for at in (first..end).rev().filter(|at| self.is_scrubbable(self.sealed[*at].end_index)) {
+            next = Some(ScrubJob { then: next.map(Box::new), ..self.scrub_sealed(at, From::Offset(offset), 0) });
         }
         next
+    }
+
+    /// Returns a job that checks the active segment's batch at `offset`. Returns `None` if there is no such batch, or
+    /// if it is not committed and flushed.
+    pub fn scrub_job_in_active(&self, offset: Offset) -> Option<ScrubJob> {
+        let base = self.active.name.base_offset;
+        let after = self.active.slots.partition_point(|slot| slot.base_offset(base) <= offset);
+        self.scrub_active(after.checked_sub(1)?, 0)
+    }
+
+    /// Returns the damage that was noted before this log was opened, and that was still there at the opening.
+    pub fn recalled_damage(&self) -> &[DamagedRange] {
+        &self.recalled_damage
+    }
+
+    /// Checks the entries that the directory's [notes](super::damage) name, and removes the notes of intact ones. Part
+    /// of opening, which has itself checked all entries after the checkpoint.
+    pub(crate) fn recall_damage(&mut self, noted: &[RaftIndex]) {
+        let mut recalled = Vec::new();
+        for &index in noted {
+            let job = self.scrub_from(index, 0).filter(|_| index <= self.committed);
+            match job.map_or(Ok(None), |job| job.run().map(|scrubbed| scrubbed.rotten)) {
+                Ok(Some(rotten)) => recalled.push(rotten),
+                Ok(None) => remove_note(&*self.disk, &self.dir, index),
+                Err(error) => tracing::warn!(dir = %self.dir.display(), %error, "cannot check a log for damage"),
+            }
+        }
+        self.recalled_damage = recalled.into();
     }
 
     /// Returns whether `offset` is in or after the active segment. Damage in the active segment can be repaired once
@@ -130,46 +179,110 @@ impl Log {
         matches!(self.segment_of_offset(offset), Which::Active)
     }
 
-    fn scrub(&self, at: usize, from: From, bytes_max: u64) -> Option<ScrubJob> {
-        let segment = self.sealed.get(at).filter(|segment| self.is_scrubbable(segment.end_index))?;
-        let behind = self.sealed.get(at + 1).filter(|next| self.is_scrubbable(next.end_index));
-        Some(ScrubJob {
-            files: Arc::clone(&segment.files),
+    /// Returns a job that begins at the entry `index`, or at the oldest entry if that one is deleted.
+    fn scrub_from(&self, index: RaftIndex, bytes_max: u64) -> Option<ScrubJob> {
+        let number_in = |name: SegmentName| index.get().saturating_sub(name.first_index.get()) as usize;
+        let at = self.sealed.partition_point(|segment| segment.end_index <= index);
+        match self.sealed.get(at) {
+            Some(segment) => Some(self.scrub_sealed(at, From::Batch(number_in(segment.name)), bytes_max)),
+            None if is_injected(Bug::ScrubOnlySealed) => None,
+            None => self.scrub_active(number_in(self.active.name), bytes_max),
+        }
+    }
+
+    fn scrub_sealed(&self, at: usize, from: From, bytes_max: u64) -> ScrubJob {
+        let files = &self.sealed[at].files;
+        ScrubJob {
+            disk: Arc::clone(&self.disk),
+            dir: Arc::clone(&self.dir),
+            name: files.name,
+            source: Source::Sealed(Arc::clone(files)),
             view: self.view(Which::Sealed(at)),
+            epoch_before: files.epoch_before(),
             from,
             bytes_max,
-            behind: behind.map(|next| next.name.first_index),
+            behind: self.sealed.get(at + 1).map_or(self.active.name, |next| next.name).first_index,
+            end: self.settled_end(),
+            leaves_notes: false,
+            then: None,
+        }
+    }
+
+    /// Returns a job that begins at the active segment's batch `number`; `None` unless that is committed and flushed.
+    /// The log never changes the bytes of such batches, so the job can read them while the segment grows.
+    fn scrub_active(&self, number: usize, bytes_max: u64) -> Option<ScrubJob> {
+        let (name, end) = (self.active.name, self.settled_end());
+        let settled = &self.active.slots[..end.get().saturating_sub(name.first_index.get()) as usize];
+        let limit = u64::from(settled.get(number)?.position).saturating_add(bytes_max);
+        let batches = settled.partition_point(|slot| slot.end_position() <= limit).max(number + 1);
+        // The entry before the first batch has the epoch with which that batch is compared.
+        let first = number.saturating_sub(1);
+        let slots = CopiedSlots { first, slots: settled[first..batches].to_vec() };
+        let end_offset = self.active.slots.get(batches).map_or(self.end_offset, |it| it.base_offset(name.base_offset));
+        let bytes = settled[batches - 1].end_position();
+        Some(ScrubJob {
+            disk: Arc::clone(&self.disk),
+            dir: Arc::clone(&self.dir),
+            name,
+            source: Source::Active { file: Arc::clone(&self.active.log), slots },
+            view: View { base_offset: name.base_offset, batches, readable: batches, end_offset, end: bytes },
+            epoch_before: self.epochs.before(name.first_index),
+            from: From::Batch(number),
+            bytes_max,
+            behind: name.first_index.plus(batches as u64),
+            end,
+            leaves_notes: false,
             then: None,
         })
     }
 
-    /// Returns whether a segment may be checked for damage, which requires all its entries to be committed. `end_index`
-    /// is the Raft index after its last entry. Uncommitted entries may still be truncated, and other replicas may not
-    /// have them.
+    /// Returns the index after the last entry that is both committed and flushed.
+    fn settled_end(&self) -> RaftIndex {
+        self.committed.min(self.flushed_index()).next()
+    }
+
+    /// Returns whether a sealed segment may be checked for damage, which requires all its entries to be committed.
+    /// `end_index` is the Raft index after its last entry. Uncommitted entries may still be truncated, and other
+    /// replicas may not have them.
     fn is_scrubbable(&self, end_index: RaftIndex) -> bool {
         end_index <= self.committed.next()
     }
 }
 
 impl ScrubJob {
+    /// Makes the job leave a note of the damage that it finds, so that the next opening of the log
+    /// [recalls](Log::recalled_damage) it.
+    #[must_use]
+    pub fn leaving_notes(self) -> Self {
+        Self { leaves_notes: true, ..self }
+    }
+
     /// Reads and checks the batches. Blocks on disk I/O. Damage and unreadable bytes are part of the result; other
     /// failures of the file system are errors.
-    pub fn run(mut self) -> Result<Scrubbed, ReadError> {
-        let then = self.then.take();
-        let scrubbed = self.run_alone()?;
-        match then {
-            Some(next) if scrubbed.rotten.is_none() => next.run(),
+    pub fn run(self) -> Result<Scrubbed, ReadError> {
+        let scrubbed = self.find_damage()?;
+        if let Some(rotten) = scrubbed.rotten.as_ref().filter(|_| self.leaves_notes) {
+            write_note(&*self.disk, &self.dir, rotten.first_index);
+        }
+        Ok(scrubbed)
+    }
+
+    fn find_damage(&self) -> Result<Scrubbed, ReadError> {
+        let scrubbed = match &self.source {
+            Source::Sealed(files) => self.check_sealed(files)?,
+            Source::Active { file, slots } => self.by_index(Arc::clone(file), &mut &*slots)?,
+        };
+        match &self.then {
+            Some(next) if scrubbed.rotten.is_none() => next.find_damage(),
             _ => Ok(scrubbed),
         }
     }
 
-    fn run_alone(self) -> Result<Scrubbed, ReadError> {
-        let name = self.files.name;
-        let file = match self.files.log() {
+    fn check_sealed(&self, files: &SealedFiles) -> Result<Scrubbed, ReadError> {
+        let name = self.name;
+        let file = match files.log() {
             Ok(file) => file,
-            Err(StorageError::Io { source, .. })
-                if source.kind() == io::ErrorKind::NotFound && !self.files.is_retired() =>
-            {
+            Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound && !files.is_retired() => {
                 let run = DamagedRange {
                     segment: name,
                     first_index: name.first_index,
@@ -178,24 +291,24 @@ impl ScrubJob {
                     bytes: self.view.end,
                     first_offset: name.base_offset,
                     detail: "the file is missing".to_owned(),
-                    epoch_before: self.files.epoch_before(),
+                    epoch_before: self.epoch_before,
                 };
-                return Ok(Scrubbed { bytes: 0, next: self.behind.map(ScrubPosition), rotten: Some(run) });
+                return Ok(Scrubbed { bytes: 0, next: self.position_of(self.view.batches), rotten: Some(run) });
             }
             Err(error) => return Err(error.into()),
         };
-        let mut reader = BatchReader { file, end: self.view.end, window: Vec::new(), window_at: 0 };
-        match self.by_index(&mut reader) {
+        match self.by_index(file, &mut WaitingSlots::of(files)) {
             Ok(scrubbed) => Ok(scrubbed),
-            Err(NoSlot::Failed(StorageError::Corrupt { .. })) => self.without_index(),
-            Err(NoSlot::Failed(StorageError::Io { source, .. })) if is_unreadable(&source) => self.without_index(),
+            Err(NoSlot::Failed(StorageError::Corrupt { .. })) => self.without_index(files),
+            Err(NoSlot::Failed(StorageError::Io { source, .. })) if is_unreadable(&source) => self.without_index(files),
             Err(error) => Err(error.into()),
         }
     }
 
     /// Checks the segment's batches for damage one by one, using the segment's index to locate them.
-    fn by_index(&self, reader: &mut BatchReader) -> Result<Scrubbed, NoSlot> {
-        let slots = &mut WaitingSlots::of(&self.files);
+    fn by_index(&self, file: Arc<dyn DiskFile>, slots: &mut dyn Slots) -> Result<Scrubbed, NoSlot> {
+        let reads_device = matches!(self.from, From::Batch(_));
+        let reader = &mut BatchReader { file, reads_device, end: self.view.end, window: Vec::new(), window_at: 0 };
         let mut number = match self.from {
             From::Batch(number) => number,
             From::Offset(offset) => self.view.first_at(slots, offset)?,
@@ -241,7 +354,7 @@ impl ScrubJob {
             }
         }
         let (from, to) = (slots.slot(first)?, slots.slot(number - 1)?);
-        let name = self.files.name;
+        let name = self.name;
         let rotten = DamagedRange {
             segment: name,
             first_index: name.first_index.plus(first as u64),
@@ -264,12 +377,12 @@ impl ScrubJob {
         number: usize,
         slot: &Slot,
     ) -> Result<Result<(), String>, NoSlot> {
-        let name = self.files.name;
+        let name = self.name;
         let epoch = self.epoch_before(slots, number)?;
         let batch = match reader.batch(slot) {
             Ok(batch) => batch,
             Err(error) if is_unreadable(&error) => return Ok(Err(error.to_string())),
-            Err(error) => return Err(StorageError::io("read", &self.files.log_path())(error).into()),
+            Err(error) => return Err(StorageError::io("read", &self.path())(error).into()),
         };
         let offset = slot.base_offset(name.base_offset);
         let index = (!name.is_cleaned()).then(|| name.first_index.plus(number as u64));
@@ -285,17 +398,17 @@ impl ScrubJob {
     fn epoch_before(&self, slots: &mut dyn Slots, number: usize) -> Result<Option<LeaderEpoch>, NoSlot> {
         match number.checked_sub(1) {
             Some(before) => Ok(Some(slots.slot(before)?.epoch)),
-            None => Ok(self.files.epoch_before()),
+            None => Ok(self.epoch_before),
         }
     }
 
     /// Checks a segment for damage without using the segment's index. Used when the index cannot be rebuilt because the
     /// segment's batches are damaged. This check finds where the damage starts, but not where it ends.
-    fn without_index(&self) -> Result<Scrubbed, ReadError> {
-        let name = self.files.name;
-        let mut walker = self.files.walker(0, name.base_offset, self.files.epoch_before())?;
+    fn without_index(&self, files: &SealedFiles) -> Result<Scrubbed, ReadError> {
+        let name = self.name;
+        let mut walker = files.walker(0, name.base_offset, self.epoch_before)?;
         let behind = name.first_index.plus(self.view.batches as u64);
-        let next = self.behind.map(ScrubPosition);
+        let next = self.position_of(self.view.batches);
         while walker.index < behind {
             let detail = match walker.step() {
                 Ok(Step::Batch { .. }) => continue,
@@ -303,7 +416,7 @@ impl ScrubJob {
                 Ok(Step::Bad { detail }) => detail,
                 Ok(Step::Newer { ctype }) => format!("a control batch of unknown type {ctype}"),
                 Err(error) if is_unreadable(&error) => error.to_string(),
-                Err(source) => return Err(ReadError::Io { path: self.files.log_path(), source }),
+                Err(source) => return Err(ReadError::Io { path: self.path(), source }),
             };
             let rotten = DamagedRange {
                 segment: name,
@@ -321,12 +434,14 @@ impl ScrubJob {
     }
 
     /// Returns the log position at which the scan for damage continues after checking this segment's first `number`
-    /// batches. Returns `None` if the segment has no more batches and the next segment cannot be checked yet.
+    /// batches. Returns `None` if the pass ends there.
     fn position_of(&self, number: usize) -> Option<ScrubPosition> {
-        if number < self.view.batches {
-            return Some(ScrubPosition(self.files.name.first_index.plus(number as u64)));
-        }
-        self.behind.map(ScrubPosition)
+        let next = if number < self.view.batches { self.name.first_index.plus(number as u64) } else { self.behind };
+        (next < self.end).then_some(ScrubPosition { next, end: Some(self.end) })
+    }
+
+    fn path(&self) -> PathBuf {
+        self.name.log_path(&self.dir)
     }
 }
 
@@ -340,6 +455,8 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
 #[derive(Debug)]
 struct BatchReader {
     file: Arc<dyn DiskFile>,
+    /// Whether reads go past the page cache.
+    reads_device: bool,
     /// Position after the segment's last batch in the file.
     end: u64,
     window: Vec<u8>,
@@ -364,7 +481,10 @@ impl BatchReader {
     fn read(&mut self, at: u64, count: u64) -> io::Result<()> {
         self.window.resize(usize::try_from(count).map_err(io::Error::other)?, 0);
         self.window_at = at;
-        let read = self.file.read_exact_yielding(&mut self.window, at);
+        let read = match self.reads_device {
+            true => self.file.read_from_device(&mut self.window, at),
+            false => self.file.read_exact_yielding(&mut self.window, at),
+        };
         if read.is_err() {
             self.window.clear();
         }

@@ -318,6 +318,8 @@ pub enum Bug {
     WriteToNamelessFiles,
     /// Injected bug: a broker that stops closes its deleted files without saving them.
     CloseNamelessFiles,
+    /// Injected bug: the scan for damage leaves out the active segment.
+    ScrubOnlySealed,
     /// Injected bug: an election has the same timeout however slow the disks and links are.
     FixedElectionTimeout,
     /// Injected bug: the answer to a heartbeat with a pending read waits for the follower's flush.

@@ -1,4 +1,4 @@
-//! Tests that a read or a scrub (integrity check) finds damage in sealed segments, and that data from another replica
+//! Tests that a read or a scrub (integrity check) finds damage in segments, and that data from another replica
 //! repairs the damage.
 
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ fn large_segment(sim: &SimDisk) -> PathBuf {
     files.into_iter().find(|path| sim.bytes(path).is_some_and(|bytes| bytes.len() > 1_700)).expect("a large one")
 }
 
-/// Checks all sealed segments of the log for damage, in steps of about `max_bytes`. Returns the number of bytes
+/// Checks all segments of the log for damage, in steps of about `max_bytes`. Returns the number of bytes
 /// checked, and the damaged ranges.
 fn scrub(log: &Log, max_bytes: u64) -> (u64, Vec<DamagedRange>) {
     let (mut bytes, mut rotten) = (0, Vec::new());
@@ -104,24 +104,93 @@ fn check_same(log: &mut Log, peer: &mut Log) {
 }
 
 #[test]
-fn scrub_round_reads_every_sealed_byte_once() {
+fn scrub_round_reads_every_byte_once() {
     for max_bytes in [1, 1_000, 1 << 20] {
         let (sim, log) = filled(1, 20_000, 1, 400);
-        let files = segments(&sim, ".log");
-        let (_active, sealed) = files.split_last().expect("some");
-        assert!(sealed.len() > 5, "several segments");
-        let bytes: usize = sealed.iter().map(|path| sim.bytes(path).expect("there").len()).sum();
-        assert_eq!(scrub(&log, max_bytes), (bytes as u64, Vec::new()), "{max_bytes} at a time");
+        assert!(segments(&sim, ".log").len() > 5, "several segments");
+        assert_eq!(scrub(&log, max_bytes), (log.size_bytes(), Vec::new()), "{max_bytes} at a time");
     }
 }
 
 #[test]
-fn uncommitted_and_active_segments_are_not_scrubbed() {
+fn active_segment_is_scrubbed_as_far_as_it_is_committed_and_flushed() {
+    let (_sim, mut log) = filled(1, 1 << 20, 1, 40);
+    let mut random = Random::from_seed(1);
+    let committed = log.size_bytes();
+    append_some(&mut log, &mut random, 10);
+    log.flush().expect("flushed");
+    assert_eq!(scrub(&log, 1_000), (committed, Vec::new()));
+    let flushed = log.size_bytes();
+    append_some(&mut log, &mut random, 10);
+    log.commit_to(log.last_index());
+    assert_eq!(scrub(&log, 1_000), (flushed, Vec::new()));
+}
+
+#[test]
+fn pass_ends_although_the_log_grows_faster_than_it_is_read() {
+    let (_sim, mut log) = filled(1, 20_000, 1, 40);
+    let (mut random, mut at) = (Random::from_seed(1), Some(ScrubPosition::START));
+    for _ in 0..log.last_index().get() {
+        let Some(from) = at else { break };
+        at = log.scrub_job(from, 1).expect("a batch is left").run().expect("the disk is readable").next;
+        append_some(&mut log, &mut random, 2);
+        source::settle(&mut log);
+    }
+    assert_eq!(at, None);
+}
+
+#[test]
+fn noted_damage_is_recalled_until_it_is_repaired() {
+    for segment_bytes in [2_000, 1 << 20] {
+        let (sim, mut log) = filled(1, segment_bytes, 7, 60);
+        let (_peer_sim, peer) = filled(2, 1 << 20, 7, 60);
+        source::checkpoint(&mut log);
+        let reopened = |log: Log| {
+            let last = log.close().expect("closed");
+            open(&sim.shared(), segment_bytes, last)
+        };
+        sim.flip_bit(&segments(&sim, ".log")[0], 30, 1);
+        let job = log.scrub_job(ScrubPosition::START, 1 << 20).expect("committed").leaving_notes();
+        let found = job.run().expect("the disk is readable").rotten.expect("rotten");
+        let mut log = reopened(reopened(log));
+        assert_eq!(log.recalled_damage(), std::slice::from_ref(&found));
+        log.seal().expect("sealed");
+        assert!(repair(&mut log, &peer, &found, 1 << 20).expect("repaired"));
+        assert_eq!(reopened(log).recalled_damage(), []);
+        assert!(segments(&sim, ".damage").is_empty());
+    }
+}
+
+#[test]
+fn missing_first_segment_is_still_known_after_a_checkpoint_and_a_restart() {
+    let (sim, mut log) = filled(1, 2_000, 7, 60);
+    let (disk, last) = (sim.shared(), log.last_index());
+    assert!(!Log::begins_late(&disk, Path::new(DIR)).expect("read"));
+    drop(log);
+    disk.remove_file(&segments(&sim, ".log")[0]).expect("removed");
+    assert!(Log::begins_late(&disk, Path::new(DIR)).expect("read"));
+    log = open(&disk, 2_000, last);
+    for is_accepted in [false, true] {
+        if is_accepted {
+            log.set_log_start(log.log_start());
+        }
+        append_some(&mut log, &mut Random::from_seed(1), 3);
+        source::settle(&mut log);
+        source::checkpoint(&mut log);
+        let last = log.close().expect("closed");
+        log = open(&disk, 2_000, last);
+        assert_eq!(log.lacks_first_segments(), !is_accepted);
+    }
+}
+
+#[test]
+fn uncommitted_entries_are_not_scrubbed() {
     let (_sim, mut log) = created(1, 1_000);
     assert!(log.scrub_job(ScrubPosition::START, 1).is_none());
     append_some(&mut log, &mut Random::from_seed(1), 40);
     log.flush().expect("flushed");
     assert!(log.scrub_job(ScrubPosition::START, 1).is_none(), "nothing is committed");
+    assert!(log.scrub_must_wait());
     assert!(log.scrub_job_at(flowstone_protocol::Offset::ZERO).is_none());
     log.commit_to(RaftIndex::new(20));
     let (some, _) = scrub(&log, 1 << 20);
@@ -357,10 +426,11 @@ fn damage_in_active_segment_is_repaired_after_sealing() {
     sim.flip_bit(&path, 500, 1);
     let offset = log.entry_meta(RaftIndex::new(5)).expect("held").base_offset;
     assert!(log.scrub_job_at(offset).is_none(), "not sealed");
+    let run = scrub(&log, 1_000).1.remove(0);
+    assert!(log.repair_must_wait(&run));
     assert!(log.seal().expect("sealed"));
     assert!(!log.seal().expect("nothing to seal"));
-    let found = log.scrub_job(ScrubPosition::START, 1 << 20).expect("sealed").run().expect("the disk is readable");
-    let run = found.rotten.expect("rotten");
+    assert!(!log.repair_must_wait(&run));
     assert!(repair(&mut log, &peer, &run, 1 << 20).expect("repaired"));
     log.flush().expect("flushed");
     check_same(&mut log, &mut peer);

@@ -364,8 +364,14 @@ impl World {
             return;
         }
         let mut files = it.files();
+        if is_up && self.random.one_in(3) {
+            let active = self.settled_active_segments(broker);
+            if let Some((file, bytes)) = self.random.pick(&active).cloned() {
+                return self.flip_bit(broker, &file, bytes);
+            }
+        }
         if is_up {
-            // While the broker runs, bits flip only in sealed segments. Files that the broker still writes stay intact.
+            // While the broker runs, bits flip only in segments. Bytes that the broker may still change stay intact.
             let logs: Vec<_> =
                 files.iter().filter(|file| file.extension().is_some_and(|it| it == "log")).cloned().collect();
             let newest: Vec<_> = logs
@@ -401,7 +407,7 @@ impl World {
     }
 
     /// Flips one bit in the first `bytes` bytes of a file.
-    fn flip_bit(&mut self, broker: usize, file: &Path, bytes: u64) {
+    pub(crate) fn flip_bit(&mut self, broker: usize, file: &Path, bytes: u64) {
         let (position, bit) = (self.random.below(bytes), self.random.below(8) as u8);
         self.brokers[broker].disk.flip_bit(file, position, bit);
         self.brokers[broker].rots = true;

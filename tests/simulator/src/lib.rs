@@ -50,6 +50,7 @@ mod network;
 mod parcels;
 mod plan;
 mod queues;
+mod rot;
 mod scenario;
 mod scripted;
 mod slowness;

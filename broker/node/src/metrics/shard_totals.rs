@@ -119,7 +119,7 @@ impl ShardTotals {
                 ),
                 (
                     "scrubbed",
-                    "Bytes of old segments read to detect corruption",
+                    "Bytes of segments read to detect corruption",
                     Some(Unit::Bytes),
                     self.scrubbed_bytes as f64,
                 ),

@@ -13,6 +13,7 @@
 //! - `snapshots`: the same with a disk that is put back to an earlier state.
 //! - `slowness`: the same with one fault of all brokers.
 //! - `vanishing`: the same with files that are deleted under all brokers.
+//! - `rot`: bits that flip in active segments, and the injected bug about them.
 //! - `clocks`: the same with clocks that are far off.
 //! - `parcels`: the same with batches that cross racks through a bucket.
 //! - `combined`: the same with all features.
@@ -38,6 +39,7 @@ mod moves;
 mod panics;
 mod parcels;
 mod queues;
+mod rot;
 mod scenarios;
 mod simulator;
 mod slowness;
