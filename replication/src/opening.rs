@@ -13,7 +13,8 @@
 //! | another replica | none | quarantined | copies a log from others | takes that log over | sets it aside; created |
 //!
 //! If a log is opened and acknowledged entries are missing, the replica is also lost. A recovered replica rebuilds such a
-//! log instead. [`Start::Rebuilt`] does that with whatever the directory has.
+//! log instead. [`Start::Rebuilt`] does that with whatever the directory has. Only a group's only voter may run without
+//! its first segments.
 //!
 //! A lost replica is missing data or votes that it once had, so it cannot continue under its id. If the Raft group has
 //! other replicas, the lost one must be replaced. If the group has one voter, that replica is quarantined: it stays
@@ -277,7 +278,22 @@ impl OpenJob {
             let message = format!("cannot record the flush mode in {}: {error}", dir.display());
             return Opened::Failed { machine, message };
         }
+        if self.spec.may_begin_later() {
+            log.set_log_start(log.log_start());
+        }
         match Replica::open(log, self.hard_state, machine, self.config) {
+            // As a leader, it would hide the records that the other voters still have.
+            Ok(replica) if replica.log().lacks_first_segments() && !replica.is_only_voter() => {
+                let log = replica.log();
+                let (dir, start) = (log.dir().display(), log.log_start());
+                let message = format!("the segments below offset {start} in {dir} are missing");
+                Opened::Lost(Lost {
+                    message,
+                    lost_memory: false,
+                    last_term: log.last_term(),
+                    last_index: log.last_index(),
+                })
+            }
             Ok(replica) => Opened::Replica(Box::new(replica)),
             Err(CannotOpen(message)) => Opened::Quarantined { message },
         }

@@ -71,6 +71,12 @@ impl ReplicaSpec {
     pub fn has_peers(&self) -> bool {
         self.peers.iter().any(|&(replica, _)| replica != self.replica)
     }
+
+    /// Returns whether the replica loses nothing with its first segments, because its checkpoint has all its state.
+    /// This is the metadata. A job that deletes its old segments on all brokers must not cost the controller.
+    pub(crate) fn may_begin_later(&self) -> bool {
+        self.internal && self.retention.bytes.is_some()
+    }
 }
 
 /// How a replica is created if it does not exist yet. Ignored for an existing replica.

@@ -62,8 +62,7 @@ pub(crate) struct Rescue {
 impl Rescue {
     pub(crate) fn of(log: &Log, spec: &ReplicaSpec, data_dir: &Arc<DataDir>) -> Arc<Self> {
         let mut files = log.held_files();
-        // This is the metadata. A job that deletes its old segments on all brokers must not cost the controller.
-        files.may_begin_later = spec.internal && spec.retention.bytes.is_some();
+        files.may_begin_later = spec.may_begin_later();
         let files = Mutex::new(files);
         Arc::new(Self { data_dir: Arc::clone(data_dir), files, is_pending: AtomicBool::new(false) })
     }

@@ -335,8 +335,17 @@ impl DataDir {
     /// Durably moves the folder of a diverged replica into [`SET_ASIDE_NAME`], and returns its new path. May be
     /// repeated after an error.
     pub fn set_diverged_aside(&self, tp: TopicPartition, replica: ReplicaId) -> io::Result<PathBuf> {
+        let name = format!("{}-{}-{:016x}{DIVERGED_SUFFIX}", tp.topic, tp.partition, replica.get());
+        self.set_aside(tp, self.path.join(SET_ASIDE_NAME).join(name))
+    }
+
+    /// Like [`Self::set_diverged_aside`], for a replica that has lost files. Its new path is [`Self::damaged_dir`].
+    pub fn set_damaged_aside(&self, tp: TopicPartition, replica: ReplicaId) -> io::Result<PathBuf> {
+        self.set_aside(tp, self.damaged_dir(tp, replica))
+    }
+
+    fn set_aside(&self, tp: TopicPartition, to: PathBuf) -> io::Result<PathBuf> {
         let (from, aside) = (self.replica_dir(tp), self.path.join(SET_ASIDE_NAME));
-        let to = aside.join(format!("{}-{}-{:016x}{DIVERGED_SUFFIX}", tp.topic, tp.partition, replica.get()));
         self.journal.settle(tp).map_err(io::Error::other)?;
         self.disk.create_dir_all(&aside)?;
         self.disk.sync_dir(&self.path)?;

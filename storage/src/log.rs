@@ -63,6 +63,7 @@ use crate::compaction::LogCompaction;
 use crate::disk::Disk;
 use crate::erasure::Erasures;
 use crate::error::StorageError;
+use crate::repair::damage::DamagedRange;
 use crate::repair::incoming;
 use crate::segment::batch_index::{BLOCK_SLOTS, IndexBlock};
 use crate::segment::segment_name::SegmentName;
@@ -92,6 +93,8 @@ pub struct Log {
     pub(crate) may_have_checkpoint_without_catalog: bool,
     /// Whether opening has raised the log start of the newest checkpoint, and no entry has confirmed that since.
     pub(crate) lacks_first_segments: bool,
+    /// Damage that an earlier run has noted, and that opening has found again.
+    pub(crate) recalled_damage: Box<[DamagedRange]>,
     /// The partition's objects in the archive, after all applied entries.
     pub(crate) catalog: Catalog,
     /// The partition's erased keys, after all applied entries.

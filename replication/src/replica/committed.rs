@@ -139,9 +139,9 @@ pub(crate) fn apply_to_log(log: &mut Log, index: RaftIndex, ctype: ControlType, 
     log.commit_to(index);
     let applied = match ctype {
         ControlType::LogStart => LogStart::decode(payload).map_err(|error| error.to_string()).map(|start| {
-            let before = log.log_start();
+            let (before, stored_before) = (log.log_start(), log.log_start_to_store());
             log.set_log_start(start.offset);
-            log.log_start() > before
+            log.log_start() > before || log.log_start_to_store() > stored_before
         }),
         ControlType::Archived => CatalogChange::decode(payload).map(|change| log.change_catalog(&change)),
         ControlType::Erasure => ErasureChange::decode(payload).map(|change| log.change_erasures(change, index)),

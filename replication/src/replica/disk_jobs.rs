@@ -60,7 +60,7 @@ impl<M: Machine> Replica<M> {
         if !self.checkpoints.is_due(entries_max, self.config.checkpoint_bytes.saturating_mul(factor)) {
             return;
         }
-        let (log_start, flushed) = (self.log().log_start(), self.log().flushed_index());
+        let (log_start, flushed) = (self.log().log_start_to_store(), self.log().flushed_index());
         let (catalog, erasures) = (self.log().catalog().clone(), self.log().erasures().clone());
         self.checkpoints.begin(CheckpointState {
             applied: self.applied,

@@ -76,7 +76,7 @@ pub struct ShardsConfig {
     pub pull_bytes: u32,
     /// Bytes per second that a shard reads from sealed segments to find damaged data; 0 disables this.
     pub scrub_bytes_per_second: u64,
-    /// Interval at which all sealed segments are checked for damage, if `scrub_bytes_per_second` permits.
+    /// Interval at which each log is checked for damage, if `scrub_bytes_per_second` permits.
     pub scrub_every: Duration,
     /// Pause between two looks for files that another program has taken away. With `None`, the default, such files are
     /// neither found nor saved.

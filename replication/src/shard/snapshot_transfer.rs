@@ -30,8 +30,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_backoff::delay_after;
-use flowstone_protocol::{Error, ErrorCode, RaftIndex};
-use flowstone_storage::{Cleanness, Disk, HardState, Install, KeptLog, ReplicaIdentity, StorageError, checkpoint};
+use flowstone_protocol::{Error, ErrorCode, RaftIndex, ReplicaId, TopicPartition};
+use flowstone_storage::{
+    Cleanness, DataDir, Disk, HardState, Install, KeptLog, Log, OpenError, ReplicaIdentity, StorageError, checkpoint,
+};
 
 use super::Shard;
 use super::state::copy_flushes::{CopyFlush, CopyFlushes};
@@ -135,6 +137,26 @@ fn append_range(mut install: Box<Install>, bytes: Bytes, cleanness: Option<Clean
         }
         Err(error) => Installed::Broken(error),
     }
+}
+
+/// Sets the files of the replica `replaced` aside if it lacks its first segments. Whatever has deleted those may have
+/// been at the copy's source too, so these files may have records that the copy lacks.
+///
+/// This happens only once the copy is complete. Until then, a forced recovery may need the files in their place.
+fn keep_if_it_begins_late(data_dir: &DataDir, tp: TopicPartition, replaced: ReplicaId) -> Result<(), StorageError> {
+    let path = data_dir.replica_dir(tp);
+    match Log::begins_late(data_dir.disk(), &path) {
+        Ok(true) => {}
+        Err(OpenError::Io { action, path, source }) => return Err(StorageError::Io { action, path, source }),
+        Ok(false) | Err(_) => return Ok(()),
+    }
+    let moved = data_dir.set_damaged_aside(tp, replaced);
+    let kept_in = moved.map_err(|source| StorageError::Io { action: "set aside", path, source })?;
+    tracing::warn!(
+        %tp, kept_in = %kept_in.display(),
+        "a replica that lacked its first segments was copied again; delete its old files if no record is missing"
+    );
+    Ok(())
 }
 
 /// Replaces the replica's directory `dir` with the complete copy.
@@ -296,7 +318,11 @@ impl<M: Machine> Shard<M> {
         {
             *step = Step::Job;
             let (disk, dir) = (Arc::clone(&self.disk), slot.spec.dir.clone());
-            self.install_job(index, move || replace_directory(*install, &disk, &dir));
+            let (data_dir, tp, replaced) = (Arc::clone(&self.shared.data_dir), slot.spec.tp, slot.replaces);
+            self.install_job(index, move || {
+                let kept = replaced.map_or(Ok(()), |replaced| keep_if_it_begins_late(&data_dir, tp, replaced));
+                kept.map_or_else(Installed::Broken, |()| replace_directory(*install, &disk, &dir))
+            });
         }
     }
 

@@ -2,6 +2,7 @@
 //! membership changes, catching up, starting without data, and recovery after the loss of a majority.
 
 mod archive;
+mod damage;
 mod learners;
 
 use std::collections::{HashMap, HashSet};

@@ -49,6 +49,14 @@ impl Log {
         }
     }
 
+    /// Returns the log start for a new checkpoint. While the log [lacks its first segments](Self::lacks_first_segments),
+    /// that is the start before their loss, so that each opening finds the loss again.
+    pub fn log_start_to_store(&self) -> Offset {
+        // A catalog has to begin at the log start.
+        let keeps_loss = self.lacks_first_segments && !self.catalog.is_in_use();
+        if keeps_loss { self.checkpoint.log_start } else { self.log_start }
+    }
+
     /// Builds a checkpoint as of the log entry at index `applied`. `membership` and `machine` are the encoded Raft
     /// membership and state machine after that entry. Write the checkpoint with [`Self::checkpoint_job`] once the log
     /// is flushed up to that entry. It has the current log start, catalog and erased keys: the caller must replace
@@ -87,7 +95,7 @@ impl Log {
         Checkpoint {
             applied,
             term: epochs.last().and_then(|start| start.epoch.term()).unwrap_or(CREATION_TERM),
-            log_start: self.log_start.min(end_offset_at_applied),
+            log_start: self.log_start_to_store().min(end_offset_at_applied),
             end_offset_at_applied,
             membership,
             machine,

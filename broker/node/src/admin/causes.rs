@@ -139,9 +139,8 @@ impl Cause {
                 format!("broker {broker} has lost the files with the oldest records of {detail}"),
                 advice!(
                     damaged_records_are_given_up,
-                    "if there are other replicas, move the partition off broker {broker} (`flowstone partition move`); \
-                     otherwise only a backup has the records (`flowstone topic restore --as`), and `flowstone topic \
-                     trim` to that offset accepts the loss"
+                    "only a backup has the records (`flowstone topic restore --as`), and `flowstone topic trim` to that \
+                     offset accepts the loss; until then, the partition cannot be moved"
                 ),
             ),
             Self::Unreadable(broker) => (
