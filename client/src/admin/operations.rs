@@ -31,6 +31,9 @@ pub struct ClusterHealth {
     pub leaderless: i32,
     /// Number of partitions that are being moved, which alone is no problem; `None` if the cluster did not say.
     pub moving: Option<i32>,
+    /// Time in milliseconds within which all replicas were scanned for damage; `None` if that is unknown, as after the
+    /// start of a broker.
+    pub checked_age_ms: Option<i64>,
     /// Partitions with a problem, sorted by topic and partition; at most 1000.
     pub partitions: Vec<PartitionHealth>,
     /// State of the backups; `None` if the archive is not enabled. Its problems do not make the cluster unhealthy.
@@ -277,6 +280,7 @@ impl Admin {
                 under_replicated: health.under_replicated,
                 leaderless: health.leaderless,
                 moving: health.moving,
+                checked_age_ms: health.checked_age_ms,
                 partitions: health.partitions.into_iter().map(PartitionHealth::from_pb).collect(),
                 notes: health.notes.into_iter().map(HealthNote::from_pb).collect(),
                 without: health.without.map(StopCheck::from_pb),

@@ -204,6 +204,7 @@ fn unknown_health(controller: Option<i32>, surveyed: Option<Surveyed>) -> Value 
         "under_replicated": null,
         "leaderless": null,
         "moving": null,
+        "checked_age_ms": null,
         "partitions": [],
         "archive": null,
         "mirror_problems": [],

@@ -137,6 +137,7 @@ async fn look(
         notes,
         without: None,
         moving: Some(tally.moving),
+        checked_age_ms: tally.checked.millis(),
         limits: Vec::new(),
         limits_missing: Vec::new(),
     };

@@ -180,6 +180,7 @@ async fn of_replica(partition: &OpenPartition, gives_up: Option<&AtomicBool>) ->
         last_term: 0,
         last_index: 0,
         unreadable_offset: partition.replica.unreadable().map(|offsets| offsets.start().get()),
+        checked_age_ms: partition.replica.checked_at().and_then(|at| at.elapsed().as_millis().try_into().ok()),
         lacks_first_segments: partition.replica.lacks_first_segments(),
         outgoing_replica_ids: Vec::new(),
     };

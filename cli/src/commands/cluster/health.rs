@@ -284,6 +284,8 @@ impl Shown for ClusterHealth {
             ("leaderless", self.leaderless.to_string()),
         ];
         pairs.extend(self.moving.map(|moving| ("moving", moving.to_string())));
+        let checked = self.checked_age_ms.map(|age| format!("{} ago", moment::span(age)));
+        pairs.push(("checked", checked.unwrap_or_else(|| "unknown".to_owned())));
         pairs.extend(self.archive.iter().flat_map(archive::view::headline));
         pairs.extend(self.without.iter().map(|check| ("can stop", stop_answer(check))));
         let mut text = format!("{}\n{}", output::pairs(pairs), output::table_of(&self.brokers, wide));

@@ -106,10 +106,13 @@ fn damage_that_leaves_a_leader_is_named_and_can_be_given_up() {
 
     let broker = setup.start();
     broker.run(&["consume", "rotten", "-e"]).fails(1, &["partition recover"]);
+    broker.stop();
+    let broker = setup.start();
     let health = broker.run(&["cluster", "health", "-o", "json"]);
     let health: Value = serde_json::from_slice(&health.stdout).expect("a report");
     let causes = health["causes"].to_string();
     assert!(causes.contains("rotten/0 at offset 1") && causes.contains("emptied/0 below offset 1"), "{causes}");
+    assert_eq!(health.get("checked_age_ms"), Some(&Value::Null), "no scan has run since the start");
 
     broker.run(&["partition", "recover", "--all", "--dry-run"]).ok();
     broker.feed(&["produce", "rotten"], b"new").ok();

@@ -18,6 +18,25 @@ use crate::lag_trend::Lags;
 /// Maximum number of unhealthy partitions that one response lists.
 const UNHEALTHY_MAX: usize = 1000;
 
+/// The age of the oldest among the replicas' latest scans for damage.
+#[derive(Default)]
+pub(super) struct CheckedAge {
+    oldest_ms: Option<i64>,
+    is_unknown: bool,
+}
+
+impl CheckedAge {
+    fn add(&mut self, age_ms: Option<i64>) {
+        self.oldest_ms = self.oldest_ms.max(age_ms);
+        self.is_unknown |= age_ms.is_none();
+    }
+
+    /// Returns `None` if the age is unknown for any replica.
+    pub(super) fn millis(&self) -> Option<i64> {
+        self.oldest_ms.filter(|_| !self.is_unknown)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Tally {
     pub(super) total: i32,
@@ -27,6 +46,7 @@ pub(super) struct Tally {
     pub(super) listed: Vec<pb::PartitionHealth>,
     pub(super) causes: Causes,
     pub(super) lags: Lags,
+    pub(super) checked: CheckedAge,
     /// The partitions that count as unhealthy.
     troubled: HashSet<TopicPartition>,
     /// Whether one of them has a problem that no hand-over of a leadership explains.
@@ -50,6 +70,9 @@ impl Tally {
         self.total += 1;
         self.moving += i32::from(is_moving(entry, leader.map(|(_, report)| report)));
         add_damage(&mut self.causes, survey.rows, topic, tp, entry);
+        for place in entry.places() {
+            self.checked.add(survey.rows.of(tp, place).and_then(|row| row.checked_age_ms));
+        }
         if let Some((broker, report)) = leader {
             if report.error.as_ref().is_some_and(|error| error.code() == ErrorCode::DiskFull) {
                 // The partition has all its replicas, but cannot be written to.
@@ -156,6 +179,15 @@ mod tests {
     use flowstone_protocol::{PartitionId, TopicId};
 
     use super::*;
+
+    #[test]
+    fn checked_age_is_the_oldest_and_unknown_if_one_is() {
+        let mut checked = CheckedAge::default();
+        for (age_ms, expected) in [(Some(9), Some(9)), (Some(5), Some(9)), (None, None), (Some(12), None)] {
+            checked.add(age_ms);
+            assert_eq!(checked.millis(), expected, "after {age_ms:?}");
+        }
+    }
 
     #[test]
     fn problem_of_the_second_look_alone_is_counted_or_noted() {
