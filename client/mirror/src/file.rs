@@ -101,6 +101,11 @@ impl MirrorFile {
         file.filter(|_| mistakes.is_empty()).ok_or_else(|| fail(mistakes))
     }
 
+    /// Returns whether the mirror keeps its records for a time or size of its own, and not as long as the source does.
+    pub fn has_own_retention(&self) -> bool {
+        self.topic.keys().any(|key| key.starts_with("retention."))
+    }
+
     /// Returns `None` only after noting a mistake. Reads every key first, so that all mistakes are noted.
     fn from_table(top: &Table<'_>, folder: &Path) -> Option<MirrorFile> {
         top.allow(KEYS, &[]);
@@ -135,7 +140,7 @@ impl MirrorFile {
             everything,
             start,
             access,
-            erasures: top.flag("erasures").unwrap_or(everything),
+            erasures: top.flag("erasures").unwrap_or(true),
             registry: sides::registry(top, folder),
             name: name?,
             topics: topics?,

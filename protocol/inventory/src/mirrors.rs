@@ -23,8 +23,8 @@ pub(crate) fn copier(kind: Kind) -> Answer {
         Kind::ClusterSettings => LeftOut(
             "only `security.access=enforce` is copied, with `everything = true`; set the others with `flowstone cluster config set`",
         ),
-        Kind::Erasures => OnRequest(
-            "`everything = true` or `erasures = true` in the copier's file repeats them, if both clusters have feature level 5",
+        Kind::Erasures => Partly(
+            "the copier repeats them if both clusters have feature level 5, unless its file has `erasures = false`",
         ),
         Kind::Pins => LeftOut("they name the brokers of one cluster"),
         Kind::AuditLog | Kind::Usage => LeftOut("each cluster has its own"),
@@ -51,7 +51,7 @@ pub fn removal(kind: Kind) -> Answer {
         Kind::GroupOffsets => OnRequest(
             "with `everything = true`, a group that a Flowstone source deletes is deleted; other offsets stay until they expire",
         ),
-        Kind::Records => Partly("a mirror with a retention of its own keeps them"),
+        Kind::Records => Partly("a mirror that is protected, or has a retention of its own, keeps them"),
         Kind::Schemas => Partly("with `registry`, a permanent deletion becomes a soft one, or is only reported"),
         Kind::Users | Kind::Roles | Kind::Acls | Kind::Quotas | Kind::Spaces => {
             Partly("the copier removes its copies, and leaves what is the destination's own")

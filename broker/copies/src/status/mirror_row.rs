@@ -174,7 +174,7 @@ fn advice(mirror: &KnownMirror, stage: Stage, is_promoted: bool) -> String {
              mirror describe {name}` there, or run {forget} here if the mirror is deleted"
         ),
         Stage::Unconfirmed => {
-            "its copier repeats no erasures; add `erasures = true` to its file, or erase the key there".to_owned()
+            "its copier repeats no erasures; set `erasures = true` in its file, or erase the key there".to_owned()
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Beside the state machine: registers the mirror at a Flowstone source, repeats that source's erasures if the file asks
-//! for that, and tells it how far they have come. The erasures come from its brokers, never from records.
+//! Beside the state machine: registers the mirror at a Flowstone source, repeats that source's erasures unless the file
+//! forbids that, and tells it how far they have come. The erasures come from its brokers, never from records.
 //!
 //! | module | job |
 //! |---|---|
@@ -111,10 +111,10 @@ impl Erasures {
         (erasures, task)
     }
 
-    /// Returns why the last pass has failed, if the file asks for erasures.
+    /// Returns why the last pass has failed, unless the file has `erasures = false`.
     pub(super) fn problem(&self) -> Option<String> {
         let problem = self.problem.borrow().clone().filter(|_| self.file.erasures);
-        problem.map(|why| format!("cannot repeat the source's erasures: {why}"))
+        problem.map(|why| format!("cannot repeat the source's erasures, which `erasures = false` accepts: {why}"))
     }
 
     /// Returns the partitions of the mirror that have begun an erasure since the last call.

@@ -41,7 +41,7 @@ async fn mirror_goes_on_after_each_side_has_erased_its_last_record() {
         futures::future::try_join_all(sent).await.unwrap();
         from.keys(topic)
     };
-    let (original, copy, file) = (fill("t").await, to.keys("t"), file(&source, &destination, ""));
+    let (original, copy, file) = (fill("t").await, to.keys("t"), file(&source, &destination, "erasures = false"));
     // Each new copier compares the mirror's last record with the source's.
     let copy_on = async |value: &str| {
         original.append("bob", Condition::Any, [Event::new(value)]).await.unwrap();

@@ -193,7 +193,7 @@ async fn plain_mirror_names_what_it_leaves_out_even_after_source_copier_and_cont
     let (from, to) = (client(&source).await, client(&destination).await);
     let indexed = NewTopic::new("t").partitions(1).config("flowstone.key.index", "true").config("retention.ms", "-1");
     from.admin().create_topic(indexed.replicas(2)).await.unwrap();
-    let (plain, whole) = ("exclude_groups = 'g'\nexclude_topics = 'other'", "everything = true");
+    let (plain, whole) = ("exclude_groups = 'g'\nexclude_topics = 'other'\nerasures = false", "everything = true");
     let (plain, whole) = (file(&source, &destination, plain), file(&source, &destination, whole));
     let mut copier = run(&plain);
     described(&to, "an empty list", |mirror| mirror.left_out == Some(Vec::new())).await;

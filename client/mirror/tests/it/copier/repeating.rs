@@ -41,7 +41,7 @@ async fn mirror(from: &Client, key: &'static str, holds: impl Fn(&Place) -> bool
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mirror_repeats_erasures_on_request_and_before_its_promotion() {
+async fn mirror_repeats_erasures_by_default_and_before_its_promotion() {
     let (mut source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let (from, to) = (client(&source).await, client(&destination).await);
     let topic = NewTopic::new("t").partitions(1).config("flowstone.key.index", "true").config("retention.ms", "-1");
@@ -49,7 +49,7 @@ async fn mirror_repeats_erasures_on_request_and_before_its_promotion() {
     for key in ["ada", "bob", "cy", "di"] {
         put(&from, key, key).await;
     }
-    let (plain, erasing) = (file(&source, &destination, ""), file(&source, &destination, "erasures = true"));
+    let (plain, erasing) = (file(&source, &destination, "erasures = false"), file(&source, &destination, ""));
     let mut copier = run(&plain);
     sync(&to).await;
     from.keys("t").erase("ada").await.unwrap();
@@ -101,7 +101,8 @@ async fn source_knows_a_mirror_whose_copier_died_after_the_first_record() {
     from.admin().create_topic(topic).await.unwrap();
     put(&from, "ada", "ada").await;
     let without_later_passes = Settings { round_interval: Duration::from_secs(3600), ..quick() };
-    let copier = Task::new(file(&source, &destination, ""), without_later_passes, Mode::Run).timeout(PATIENCE);
+    let copier =
+        Task::new(file(&source, &destination, "erasures = false"), without_later_passes, Mode::Run).timeout(PATIENCE);
     let has_record = async || match to.admin().describe_topic("t").await {
         Ok(topic) if topic.partitions[0].records > 0 => Ok(()),
         other => Err(format!("{other:?}")),
