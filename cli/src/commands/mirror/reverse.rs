@@ -23,6 +23,9 @@ they must be frozen. They keep their records, and a copier then brings only the 
 After a forced promotion, a topic at `to` may have an end that was never copied. Such a topic is deleted there, and the
 copier copies it from its start. That needs --drop-ends, unless the end has only aborted transactions.
 
+A topic at `to` may also begin earlier than the promoted one. A retention under `topic` in the file keeps those records,
+and --drop-history gives them up.
+
 Exit code 1: a topic cannot be reversed, or the copier could not import the schemas. Nothing was changed then, unless
 the message says so.
 
@@ -43,6 +46,9 @@ pub(crate) struct ReverseArgs {
     /// Also delete the topics at `to` that have committed records which the promoted ones lack
     #[arg(long)]
     drop_ends: bool,
+    /// Give up the records at `to` that lie before the first ones of the promoted topics
+    #[arg(long)]
+    drop_history: bool,
     /// Erase at `from` what only `to` has erased
     #[arg(long)]
     repeat_erasures: bool,
@@ -86,7 +92,8 @@ pub(super) async fn run(args: &ReverseArgs, common: &Common) -> Outcome {
     let (examined, obstacles) = waiting_for(|| "comparing the topics".to_owned(), examine(all, &client)).await;
     let mut plan = Plan { obstacles, ..Plan::default() };
     plan.obstacles.extend(check_schemas(&file, &client, common).await);
-    let consent = Consent { drops_ends: args.drop_ends, repeats_erasures: offer_erasures(&examined, args) };
+    let repeats_erasures = offer_erasures(&examined, args);
+    let consent = Consent { drops_ends: args.drop_ends, drops_history: args.drop_history, repeats_erasures };
     plan.decide(&examined, consent);
     plan.find_orphans(&file, &client, common).await;
     plan.tell(&file, &client, common).await;
@@ -210,8 +217,10 @@ impl<'a> Plan<'a> {
 
     /// Says what would be deleted, changed and left out.
     async fn tell(&self, file: &MirrorFile, client: &Client, common: &Common) {
-        for warning in self.topics.iter().filter_map(|(topic, _)| topic.findings.history_warning()) {
-            say(format_args!("warning: {warning}"));
+        for (Examined { reversal, findings }, _) in &self.topics {
+            if let Some(records) = findings.lost_history() {
+                say(format_args!("to do: let topic {} at `to` lose {records}", reversal.name()));
+            }
         }
         for topic in self.dropped() {
             let name = topic.reversal.name();

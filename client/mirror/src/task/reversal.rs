@@ -203,10 +203,11 @@ impl Reversal {
             settings: &self.promoted_settings,
             copied_ends: self.copied_ends().await.unwrap_or_default(),
             batch_bytes_max: self.try_at_destination(client).await?,
-            follows_log_start: !self.new_source.file.topic.keys().any(|key| key.starts_with("retention.")),
+            follows_log_start: !self.new_source.file.has_own_retention(),
             erasures: self.new_source.file.erasures.then(|| self.sides(client)),
         };
         let mut findings = Findings::of_frozen(self.name(), own.protected || own.deletion_disabled);
+        findings.accepts_missed_erasures = !self.new_source.file.erasures;
 
         let mut links = Links::new(&self.new_source.source);
         for partition in &own.partitions {

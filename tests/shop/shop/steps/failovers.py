@@ -27,7 +27,7 @@ def reversal(shop: Shop) -> None:
     _change_places(shop)
     reorganize(shop)
     shop.copier = Copier(shop.context, shop.unique("standby"), shop.primary, shop.standby)
-    shop.copier.command("reverse", "--yes").finish()
+    shop.copier.command("reverse", "--drop-history", "--yes").finish()
     shop.copier.start()
 
 

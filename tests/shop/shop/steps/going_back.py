@@ -85,7 +85,7 @@ def failback(shop: Shop) -> None:
     former.cli("topic", "freeze", ".*")
     shop.standby = former
     shop.copier = Copier(shop.context, shop.unique("standby"), shop.primary, former)
-    shop.copier.command("reverse", "--drop-ends", "--repeat-erasures", "--yes").finish()
+    shop.copier.command("reverse", "--drop-ends", "--drop-history", "--repeat-erasures", "--yes").finish()
     shop.copier.start()
     shop.copier.wait_until_synced(time.time())
 

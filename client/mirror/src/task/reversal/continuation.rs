@@ -43,6 +43,12 @@ pub(super) struct Expectations<'a> {
     pub(super) erasures: Option<Sides<'a>>,
 }
 
+impl Expectations<'_> {
+    fn copied_end(&self, partition: i32) -> Option<i64> {
+        self.copied_ends.get(partition as usize).copied().flatten()
+    }
+}
+
 /// Why the copier could not continue the former source's log.
 struct Difference {
     why: String,
@@ -70,10 +76,13 @@ pub(super) async fn examine(logs: &mut Logs<'_>, expected: &Expectations<'_>) ->
     let losses = losses_of(logs, expected.settings);
     let has_holes = losses.source().iter().any(|hole| overlap(&hole.offsets(), &logs.own));
     let begins_earlier = !logs.own.is_empty() && logs.own.start < logs.promoted.start;
-    let has_earlier_records = has_holes || (begins_earlier && !expected.follows_log_start);
-    let trimmed_to = (begins_earlier && expected.follows_log_start).then_some(logs.promoted.start);
+    let has_history = logs.has_own_record_below(logs.promoted.start).await?;
+    let has_earlier_records = has_holes || has_history;
+    let trimmed_to = (has_history && expected.follows_log_start).then_some(logs.promoted.start);
 
-    if begins_earlier && logs.own.end <= logs.promoted.start {
+    // A partition that has stood still since the promotion has no end of its own, even if nothing can be compared.
+    let has_stood_still = expected.copied_end(partition) == Some(logs.own.end.get());
+    if begins_earlier && logs.own.end <= logs.promoted.start && !has_stood_still {
         let why = format!(
             "its partition {partition} ends at offset {} and the promoted one begins at {}, so they cannot be compared",
             logs.own.end, logs.promoted.start
@@ -182,7 +191,7 @@ async fn first_record_passed_over(
 ) -> Result<Option<Offset>, String> {
     let shared = logs.shared();
     let from = last_shared.map_or(shared.start, Offset::next);
-    let copied_end = expected.copied_ends.get(logs.partition.index.get() as usize).copied().flatten();
+    let copied_end = expected.copied_end(logs.partition.index.get());
 
     let mut first = None;
     let visited = logs.visit_promoted(from..shared.end, |record| {

@@ -8,6 +8,8 @@ use flowstone_protocol::{Offset, pb};
 pub struct Consent {
     /// A topic may be dropped although it has committed records that the promoted one lacks.
     pub drops_ends: bool,
+    /// A topic may lose the earlier records that the promoted one lacks.
+    pub drops_history: bool,
     /// The missed erasures are repeated first.
     pub repeats_erasures: bool,
 }
@@ -29,6 +31,8 @@ pub struct Findings {
     topic: String,
     is_settled: bool,
     is_protected: bool,
+    /// Whether the file has `erasures = false`, which lets the promoted topic keep what the former source has erased.
+    pub(super) accepts_missed_erasures: bool,
     pub(super) partitions: Vec<Standing>,
     pub(super) erasures: MissedErasures,
 }
@@ -39,9 +43,9 @@ pub(super) struct Standing {
     pub(super) partition: i32,
     /// `None` if the promoted partition continues it.
     pub(super) parting: Option<Parting>,
-    /// Whether it may have earlier records which a mirror would keep, and which a new copy would lack.
+    /// Whether it may have earlier records that a new copy would lack.
     pub(super) has_earlier_records: bool,
-    /// The promoted partition's log start, if the copier will delete the earlier records up to there.
+    /// The promoted partition's log start, if the copier would delete committed records up to there.
     pub(super) trimmed_to: Option<Offset>,
 }
 
@@ -86,6 +90,7 @@ impl Findings {
             topic: topic.to_owned(),
             is_settled: false,
             is_protected,
+            accepts_missed_erasures: false,
             partitions: Vec::new(),
             erasures: MissedErasures::default(),
         }
@@ -124,8 +129,8 @@ impl Findings {
         warnings
     }
 
-    /// Warns that the topic will lose the part of its history that the promoted one lacks, if there is such a part.
-    pub fn history_warning(&self) -> Option<String> {
+    /// Says which part of its history the topic loses as a mirror, if the promoted one lacks a part.
+    pub fn lost_history(&self) -> Option<String> {
         let mut trimmed =
             self.partitions.iter().filter_map(|standing| Some((standing.partition, standing.trimmed_to?)));
         let (partition, start) = trimmed.next()?;
@@ -133,12 +138,7 @@ impl Findings {
             0 => String::new(),
             count => format!(", and those of {count} further partition(s)"),
         };
-        Some(format!(
-            "topic {} begins earlier at `to` than at `from`, and will lose the older records: those of partition \
-             {partition} below offset {start}{others}; to keep them, first add a retention to the file, such as \
-             `topic = {{ \"retention.ms\" = \"365d\" }}`",
-            self.topic
-        ))
+        Some(format!("the records of partition {partition} below offset {start}{others}"))
     }
 
     /// Says for each partition what [`Method::Drop`] takes from its end.
@@ -161,9 +161,12 @@ impl Findings {
         if self.is_settled {
             return Ok(Method::Settled);
         }
-        let Some((_, first)) = self.partings().next() else { return Ok(Method::Keep) };
+        let Some((_, first)) = self.partings().next() else { return self.check_keep(consent).map(|()| Method::Keep) };
 
         let mut obstacles = if consent.drops_ends { Vec::new() } else { self.losses() };
+        if !consent.drops_history {
+            obstacles.extend(self.earlier_records());
+        }
         if self.missed_erasures() > 0 && !consent.repeats_erasures {
             obstacles.push("it has the only list of the missed erasures; add `--repeat-erasures`".to_owned());
         }
@@ -177,11 +180,42 @@ impl Findings {
         Err(format!("{}. It would have to be deleted and copied again, but:\n  {}", first.why, obstacles.join("\n  ")))
     }
 
+    /// Checks that nothing which only this topic has gets lost if it becomes a mirror as it is.
+    fn check_keep(&self, consent: Consent) -> Result<(), String> {
+        let mut obstacles = Vec::new();
+        if let Some(records) = self.lost_history().filter(|_| !consent.drops_history) {
+            obstacles.push(format!(
+                "it begins earlier than the promoted one, so the copier would delete the only copy of {records}; to keep \
+                 them, add a retention to the file, such as `topic = {{ \"retention.ms\" = \"365d\" }}`; to give them \
+                 up, add `--drop-history`"
+            ));
+        }
+        if self.missed_erasures() > 0 && !consent.repeats_erasures && !self.accepts_missed_erasures {
+            obstacles.push(
+                "the promoted one still serves records that were erased in it; add `--repeat-erasures`, or accept that \
+                 with `erasures = false` in the file"
+                    .to_owned(),
+            );
+        }
+        if obstacles.is_empty() { Ok(()) } else { Err(obstacles.join("\n  ")) }
+    }
+
+    /// Names the earlier records that the deletion of the topic may lose, each with a way to save them.
+    fn earlier_records(&self) -> impl Iterator<Item = String> {
+        let topic = &self.topic;
+        self.partitions.iter().filter(|standing| standing.has_earlier_records).map(move |Standing { partition, .. }| {
+            format!(
+                "its partition {partition} may have earlier records that the promoted one lacks; save them at `to` with \
+                 `flowstone consume {topic} -p {partition} -e -o json`, and add `--drop-history`"
+            )
+        })
+    }
+
     fn partings(&self) -> impl Iterator<Item = (i32, &Parting)> {
         self.partitions.iter().filter_map(|standing| Some((standing.partition, standing.parting.as_ref()?)))
     }
 
-    /// Returns all that the deletion of the topic may lose, each with a way to save it.
+    /// Returns what the deletion of the topic may lose at its ends, each with a way to save it.
     fn losses(&self) -> Vec<String> {
         let topic = &self.topic;
         let mut losses = Vec::new();
@@ -199,12 +233,6 @@ impl Findings {
             }
         }
 
-        for Standing { partition, .. } in self.partitions.iter().filter(|standing| standing.has_earlier_records) {
-            losses.push(format!(
-                "its partition {partition} may have earlier records that the promoted one lacks; save them at `to` with \
-                 `flowstone consume {topic} -p {partition} -e -o json`, and add `--drop-ends`"
-            ));
-        }
         if self.erasures.unknown.is_some() {
             losses.push("it may have the only list of missed erasures; add `--drop-ends` to accept that".to_owned());
         }
@@ -216,8 +244,9 @@ impl Findings {
 mod tests {
     use super::*;
 
-    const DROPS: Consent = Consent { drops_ends: true, repeats_erasures: false };
-    const REPEATS: Consent = Consent { drops_ends: false, repeats_erasures: true };
+    const DROPS: Consent = Consent { drops_ends: true, drops_history: false, repeats_erasures: false };
+    const FORGETS: Consent = Consent { drops_ends: false, drops_history: true, repeats_erasures: false };
+    const REPEATS: Consent = Consent { drops_ends: false, drops_history: false, repeats_erasures: true };
 
     fn with_ends(ends: &[Option<End>]) -> Findings {
         let mut findings = Findings::of_frozen("t", false);
@@ -246,12 +275,31 @@ mod tests {
     }
 
     #[test]
+    fn continued_topic_is_refused_for_its_history_and_its_missed_erasures() {
+        let mut findings = with_ends(&[None, None]);
+        findings.partitions[1].trimmed_to = Some(Offset::new(3));
+        assert!(refusal(&findings, DROPS).contains("partition 1 below offset 3"));
+        assert_eq!(findings.method(FORGETS), Ok(Method::Keep));
+
+        let mut findings = with_ends(&[None]);
+        let erasures = vec![pb::ErasedHash::default()];
+        findings.erasures.partitions.push(MissedInPartition { partition: 0, promoted_at_ms: None, erasures });
+        assert!(refusal(&findings, DROPS).contains("--repeat-erasures"));
+        assert_eq!(findings.method(REPEATS), Ok(Method::Keep));
+        findings.accepts_missed_erasures = true;
+        assert_eq!(findings.method(DROPS), Ok(Method::Keep));
+    }
+
+    #[test]
     fn aborted_end_does_not_cost_earlier_records_erasures_or_a_protected_topic() {
         let aborted = || with_ends(&[None, Some(End::Aborted)]);
 
         let mut findings = aborted();
         findings.partitions[0].has_earlier_records = true;
-        assert!(refusal(&findings, REPEATS).contains("partition 0 may have earlier records"));
+        for consent in [REPEATS, DROPS] {
+            assert!(refusal(&findings, consent).contains("partition 0 may have earlier records"));
+        }
+        assert_eq!(findings.method(FORGETS), Ok(Method::Drop));
 
         let mut findings = aborted();
         findings.erasures.unknown = Some("no answer".to_owned());

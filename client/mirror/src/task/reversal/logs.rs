@@ -84,6 +84,19 @@ impl<'a> Logs<'a> {
         read(self.former, self.former_topic, self.partition.index.get(), offsets).await
     }
 
+    /// Returns whether the former source has a committed record below `end`.
+    pub(super) async fn has_own_record_below(&self, end: Offset) -> Result<bool, String> {
+        let mut offsets = self.own.start..self.own.end.min(end);
+        while !offsets.is_empty() {
+            let part = self.read_own(offsets.clone()).await?;
+            if !part.records.is_empty() {
+                return Ok(true);
+            }
+            offsets.start = part.offsets.end;
+        }
+        Ok(false)
+    }
+
     /// Counts the former source's committed records from `from` on.
     pub(super) async fn count_own(&self, from: Offset) -> Result<u64, String> {
         count(self.former, self.former_topic, self.partition.index.get(), from..self.own.end).await

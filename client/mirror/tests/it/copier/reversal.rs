@@ -8,7 +8,7 @@ use super::{all, file, finish, quick, run, sync};
 use crate::support::{client, cluster, records, send};
 use crate::world::{World, until};
 
-const ALL_ALLOWED: Consent = Consent { drops_ends: true, repeats_erasures: true };
+const ALL_ALLOWED: Consent = Consent { drops_ends: true, drops_history: true, repeats_erasures: true };
 
 async fn put(client: &Client, topic: &str, key: &str, value: &str) {
     let producer = client.producer().build().await.unwrap();
@@ -119,7 +119,7 @@ async fn end_inside_a_batch_of_the_promoted_topic_is_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn longer_history_is_warned_of_unless_the_mirror_keeps_it() {
+async fn longer_history_stops_the_reversal_unless_it_is_kept_or_given_up() {
     let (first, second) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let old = client(&first).await;
     old.admin().create_topic(NewTopic::new("t")).await.unwrap();
@@ -128,16 +128,30 @@ async fn longer_history_is_warned_of_unless_the_mirror_keeps_it() {
     }
     old.mirrors().freeze(&["t".to_owned()], false).await.unwrap();
     promote(&first, &second).await;
-    let warning_with = async |settings: &str| {
+    let method_with = async |settings: &str, consent: Consent| {
         let found = reversals(&file(&second, &first, settings), &old).await.unwrap();
-        found[0].examine(&old).await.unwrap().history_warning()
+        found[0].examine(&old).await.unwrap().method(consent)
     };
-    assert_eq!(warning_with("").await, None);
+    assert_eq!(method_with("", Consent::default()).await, Ok(Method::Keep));
 
-    client(&second).await.admin().trim("t", 0, 2).await.unwrap();
-    let warning = warning_with("").await.expect("two records would be lost");
-    assert!(warning.contains("partition 0 below offset 2"), "{warning}");
-    assert_eq!(warning_with(r#"topic = { "retention.ms" = "365d" }"#).await, None);
+    let new = client(&second).await;
+    let keeping = r#"topic = { "retention.ms" = "365d" }"#;
+    // In the end no record is left that could be compared.
+    for start in [2, 3] {
+        new.admin().trim("t", 0, start).await.unwrap();
+        let why = method_with("", Consent { drops_history: false, ..ALL_ALLOWED }).await.unwrap_err();
+        assert!(why.contains(&format!("partition 0 below offset {start}")), "{why}");
+        assert_eq!(method_with("", ALL_ALLOWED).await, Ok(Method::Keep));
+        assert_eq!(method_with(keeping, Consent::default()).await, Ok(Method::Keep));
+    }
+
+    let back = file(&second, &first, keeping);
+    reversals(&back, &old).await.unwrap()[0].apply(&old).await.unwrap();
+    send(&new, "t", 0, &["d"]).await.unwrap();
+    let _copier = run(&back);
+    sync(&old).await;
+    let values = Vec::from_iter(records(&old, "t", 0).await.into_iter().map(|(_, value)| value));
+    assert_eq!(values, ["a", "b", "c", "d"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,7 +204,7 @@ async fn standby_is_not_called_promoted_after_a_failback() {
         promote(source, destination).await;
         settled_reversals(destination, source).await[0].apply(&former).await.unwrap();
     }
-    let mut copier = run(&file(&first, &second, "erasures = true"));
+    let mut copier = run(&file(&first, &second, ""));
     sync(&new).await;
     copier.shutdown().await;
 
