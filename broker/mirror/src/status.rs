@@ -6,6 +6,7 @@ use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_coordination::config::guards;
+use flowstone_coordination::config::protection::is_protected;
 use flowstone_coordination::metadata::commands::{check_mirror_level, has_repairs_level};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, Timestamp, pb};
@@ -149,6 +150,7 @@ pub(crate) fn of_topic(
         caught_up_at_ms: latest(stored.caught_up_at, heard.and_then(|heard| heard.caught_up_at)),
         synced_alone_at_ms: latest(stored.synced_alone_at, heard.and_then(|heard| heard.synced_alone_at)),
         passed_at_ms: stored.passed_at.map_or(0, Timestamp::get),
+        is_protected: is_protected(&topic.overrides),
         lag_offsets: partitions.iter().map(|partition| partition.lag_offsets).fold(0, add_lag),
         partitions_stopped: stored.stopped() as i32,
         skipped_offsets: partitions.iter().map(|partition| partition.skipped_offsets).fold(0, u64::saturating_add),

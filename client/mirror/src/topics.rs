@@ -48,6 +48,8 @@ pub(crate) struct MirrorTopic {
     pub(crate) restoration: Option<Restoration>,
     /// Whether the source's topic was last seen in a Flowstone cluster.
     pub(crate) is_of_flowstone: bool,
+    /// Whether the mirror topic is protected. Only its own retention then deletes its records.
+    pub(crate) is_protected: bool,
     /// Whether a verdict holds the whole mirror.
     pub(crate) is_held: bool,
     /// The name that the source's topic has now, if it was undeleted under another one.

@@ -53,7 +53,7 @@ impl Follow {
             }
             for (index, partition) in topic.partitions.iter_mut().enumerate() {
                 let tp = key(*id, index);
-                let offset = partition.copy.wanted_start(follows_retention(&cx.job));
+                let offset = partition.copy.wanted_start(follows_retention(&cx.job) && !topic.is_protected);
                 let request = || Request::Trim { topic: topic.name.to_string(), partition: tp.partition, offset };
                 if offset > partition.trimmed_to && self.change(cx, Change::Trim(tp), request()) {
                     partition.trimmed_to = offset;

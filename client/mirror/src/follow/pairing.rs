@@ -67,6 +67,7 @@ pub(super) fn take_mirror(cx: &mut Context, topics: &mut Topics, destination: &D
             standing: Standing::Waiting,
             restoration: None,
             is_of_flowstone: false,
+            is_protected: false,
             is_held: false,
             renamed_to: None,
             created_at: Timestamp::new(origin.created_at_ms),
@@ -78,6 +79,7 @@ pub(super) fn take_mirror(cx: &mut Context, topics: &mut Topics, destination: &D
             partitions: Vec::new(),
         });
         topic.source = source.clone();
+        topic.is_protected = listed.is_protected;
         let count = topic.partitions.len().max(listed.partition_count as usize);
         let first = topics.first.as_mut().and_then(|first| first.remove(source.topic.as_str()));
         let begin_later = match cx.job.start {

@@ -164,14 +164,15 @@ impl DestinationCalls {
         settings.retain(|(key, value)| own.get(key) != value.as_ref());
         // COMPAT(0.4.0): Its brokers refuse this setting, so it has a call of its own, and they take the others.
         let protection = Vec::from_iter(settings.extract_if(.., |(key, _)| key == PROTECTED));
-        let changed = self.set(topic, &settings, &own).await;
-        self.set(topic, &protection, &own).await.and(changed)
+        let changed = self.set(topic, described.protected, &settings, &own).await;
+        self.set(topic, described.protected, &protection, &own).await.and(changed)
     }
 
     /// Sets or unsets the `different` settings of a mirror topic, whose settings are `own`.
     async fn set(
         &self,
         topic: &str,
+        is_protected: bool,
         different: &[(String, Option<String>)],
         own: &BTreeMap<String, String>,
     ) -> flowstone_client::Result<()> {
@@ -179,7 +180,9 @@ impl DestinationCalls {
             return Ok(());
         }
         let admin = self.client().await?.admin();
-        let change = AlterTopic::new(topic).by_copier_of(&self.mirror);
+        // The copier's mark would pass a protection, and a shorter retention may be a mistake at the source.
+        let change = AlterTopic::new(topic);
+        let change = if is_protected { change } else { change.by_copier_of(&self.mirror) };
         let change = different.iter().fold(change, |change, (key, value)| match value {
             Some(value) => change.set(key, value),
             None => change.unset(key),

@@ -2,7 +2,7 @@
 
 use flowstone_client::{AlterTopic, Client, ErrorCode, NewTopic};
 
-use super::{file, run, sync};
+use super::{described, file, run, sync};
 use crate::support::{assert_refused, client, cluster, records, send};
 use crate::world::until;
 
@@ -20,7 +20,7 @@ async fn until_protected_with(client: &Client, retention: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn protected_copy_follows_its_source_but_nobody_else_and_stays_protected() {
+async fn protected_copy_keeps_its_records_until_its_own_protection_ends() {
     let (source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let (from, to) = (client(&source).await, client(&destination).await);
     let topic = NewTopic::new("t").partitions(1).config(PROTECTED, "true").config("retention.ms", "900000000");
@@ -36,11 +36,21 @@ async fn protected_copy_follows_its_source_but_nobody_else_and_stays_protected()
     from.admin().alter_topic(AlterTopic::new("t").unset(PROTECTED)).await.unwrap();
     from.admin().alter_topic(shorter).await.unwrap();
     from.admin().trim("t", 0, 1).await.unwrap();
-    until_protected_with(&to, "800000000").await;
+    let is_refused = |text: &String| text.contains("cannot follow") && text.contains("retention.ms");
+    described(&to, "the refusal", |mirror| mirror.problems.iter().any(is_refused)).await;
+    send(&from, "t", 0, &["newest"]).await.unwrap();
+    sync(&to).await;
+    from.admin().create_topic(NewTopic::new("later")).await.unwrap();
+    described(&to, "a later look", |mirror| mirror.topics.len() == 2).await;
+    sync(&to).await;
+    until_protected_with(&to, "900000000").await;
+    assert_eq!(records(&to, "t", 0).await.len(), 3);
+    assert_refused(to.admin().delete_topic("t").await, ErrorCode::TopicProtected, "deleted");
+
+    to.admin().alter_topic(AlterTopic::new("t").unset(PROTECTED)).await.unwrap();
     until("the trim", async || match records(&to, "t", 0).await {
-        left if left == [(1, "new".to_owned())] => Ok(()),
+        left if left.len() == 2 => Ok(()),
         left => Err(format!("{left:?}")),
     })
     .await;
-    assert_refused(to.admin().delete_topic("t").await, ErrorCode::TopicProtected, "deleted");
 }
