@@ -14,6 +14,7 @@ use flowstone_broker_node::routing::parse_tp;
 use flowstone_coordination::groups::commands::NewOffset;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::commands::{check_mirror_level, unknown_topic_id};
+use flowstone_coordination::metadata::mirror::if_ever;
 use flowstone_protocol::{BrokerId, Error, LeaderEpoch, Offset, PartitionId, Timestamp, pb};
 use futures::future::{BoxFuture, join_all};
 
@@ -137,13 +138,15 @@ impl Runs<CopyOffsets> for Mirrors {
 }
 
 async fn copy_group(node: &Node, group: pb::CopiedGroup, read_at: Timestamp) -> Result<pb::CopiedGroupResult, Error> {
-    let mut offsets = Vec::new();
-    for pb::CopiedOffset { topic_id, partition, offset, metadata } in group.offsets {
+    let (mut offsets, mut outdated) = (Vec::new(), Vec::new());
+    for pb::CopiedOffset { topic_id, partition, offset, metadata, active_after_ms } in group.offsets {
+        let tp = parse_tp(&topic_id, partition)?;
         // A leader epoch of the source would look like a future one here.
         let offset = NewOffset { offset: Offset::new(offset), leader_epoch: LeaderEpoch::NONE, metadata };
-        offsets.push((parse_tp(&topic_id, partition)?, offset));
+        offsets.push((tp, offset));
+        outdated.extend(if_ever(active_after_ms).map(|at| (tp.topic, at.min(read_at))));
     }
-    let (refused, kept) = copied_offsets::copy(node, &group.group, offsets, read_at).await?;
+    let (refused, kept) = copied_offsets::copy(node, &group.group, offsets, read_at, outdated).await?;
     let refused = refused.into_iter().map(|(_, error)| error.to_detail()).collect();
     Ok(pb::CopiedGroupResult { error: None, refused, kept: kept as u32 })
 }

@@ -5,6 +5,7 @@
 //! A round leaves out the topics that have trouble. The destination first stores that the groups' offsets have passed
 //! them, so that a forced promotion keeps them apart from the others.
 
+mod activity;
 mod queues;
 
 use std::collections::BTreeSet;
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use flowstone_protocol::{Error, ErrorCode, TopicId, pb};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
+use self::activity::Activity;
 use crate::context::{Context, Purpose};
 use crate::problems::Until;
 use crate::readiness::{Readiness, explain, has_stopped_topic};
@@ -29,7 +31,7 @@ const MOVED_MAX: usize = 10_000;
 /// Most groups in one `CopyOffsets` request.
 const GROUPS_MAX: usize = 1000;
 /// More than an offset needs in a request, apart from its metadata.
-const OFFSET_BYTES: usize = 50;
+const OFFSET_BYTES: usize = 60;
 /// Most topics in one report of those that are left out.
 const PASSED_MAX: usize = REQUEST_BYTES / 50;
 
@@ -46,6 +48,7 @@ pub(crate) struct SyncRound {
     /// The offsets that wait until the destination knows which topics they pass.
     unsent: Vec<pb::CopyOffsetsRequest>,
     unsent_queues: Vec<pb::CopyQueueRequest>,
+    activity: Activity,
     /// The groups that have been found to have moved to the destination.
     moved: BTreeSet<String>,
     /// Whether the operator has been told that the source has no wanted group.
@@ -87,6 +90,7 @@ impl SyncRound {
                 cx.note(Note::Problem(text.to_owned()));
             }
             self.present.take_if(|present| self.unanswered == 0 && is_out_of_reach(present, &snapshot));
+            self.activity.observe(&cx.clock, &snapshot);
             self.next = Some(snapshot);
             if let Some(present) = self.present.as_ref().filter(|_| self.has_waited(cx)) {
                 explain(present, topics).into_iter().for_each(|text| cx.problem(Until::Round, text));
@@ -123,7 +127,7 @@ impl SyncRound {
         if (readiness.lacks_topic || !readiness.behind.is_empty()) && !cx.stores_passes {
             self.leave_out_read_topics(cx, &snapshot, topics);
         }
-        self.unsent = requests(cx, &snapshot, topics, &self.included);
+        self.unsent = requests(cx, &snapshot, topics, &self.included, &self.activity);
         self.unsent_queues = queues::requests(cx, &snapshot, topics, &mut self.included);
         if cx.stores_passes && !(self.unsent.is_empty() && self.unsent_queues.is_empty()) {
             self.report_passed(cx, &snapshot, &readiness.behind);
@@ -302,13 +306,16 @@ fn requests(
     snapshot: &Snapshot,
     topics: &Topics,
     included: &BTreeSet<TopicId>,
+    activity: &Activity,
 ) -> Vec<pb::CopyOffsetsRequest> {
     let read_at_ms = cx.clock.at_least(snapshot.at).get();
     let mut requests = Vec::<pb::CopyOffsetsRequest>::new();
     let mut bytes = 0;
     for group in snapshot.groups.read.iter().filter(|group| group.queue.is_none() && !is_unnamed(cx, &group.name)) {
         let name = cx.job.name_at_destination(&group.name);
-        for offset in group.offsets.iter().filter_map(|offset| copied(offset, topics, included)) {
+        for original in &group.offsets {
+            let Some(mut offset) = copied(original, topics, included) else { continue };
+            offset.active_after_ms = activity.active_after_ms(&group.name, &original.topic);
             if requests.last().is_none_or(|request| bytes >= REQUEST_BYTES || request.groups.len() >= GROUPS_MAX) {
                 requests.push(pb::CopyOffsetsRequest { groups: Vec::new(), read_at_ms });
                 bytes = 0;
@@ -336,5 +343,6 @@ fn copied(offset: &GroupOffset, topics: &Topics, included: &BTreeSet<TopicId>) -
         partition: offset.partition.get(),
         offset: offset.offset.get(),
         metadata: offset.metadata.clone(),
+        active_after_ms: 0,
     })
 }

@@ -22,6 +22,7 @@ pub async fn has_moved(client: &Client, mirror: &Mirror, group: &str) -> flowsto
             partition: offset.partition,
             offset: offset.offset,
             metadata: offset.metadata,
+            active_after_ms: 0,
         })
     });
     let offsets: Vec<_> = offsets.collect();

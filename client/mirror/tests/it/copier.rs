@@ -157,3 +157,28 @@ async fn standby_follows_through_elections_and_takes_over() {
     assert_eq!(records(&to, "t", 2).await, [(0, "new".to_owned()), (1, "own".to_owned())]);
     assert_eq!(committed(&to, "g").await, [4]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_at_the_destination_counts_until_the_group_reads_on_at_the_source() {
+    let (source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
+    let (from, to) = (client(&source).await, client(&destination).await);
+    from.admin().create_topic(NewTopic::new("t").partitions(1)).await.unwrap();
+    send(&from, "t", 0, &["a", "b", "c"]).await.unwrap();
+    let commit = async |client: &Client, group: &str, offset: i64| {
+        client.admin().reset_offsets(group, &[Position::new("t", 0, offset)], false).await.unwrap();
+    };
+    let _copier = run(&file(&source, &destination, ""));
+    for offset in [0, 1] {
+        commit(&from, "moved", offset).await;
+        commit(&from, "tried", offset).await;
+        sync(&to).await;
+    }
+    commit(&to, "moved", 3).await;
+    commit(&to, "tried", 3).await;
+    sync(&to).await;
+    sync(&to).await;
+
+    commit(&from, "tried", 2).await;
+    sync(&to).await;
+    assert_eq!((committed(&to, "moved").await, committed(&to, "tried").await), (vec![3], vec![2]));
+}

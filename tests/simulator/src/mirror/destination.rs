@@ -234,7 +234,7 @@ pub(super) async fn copy_offsets(
         let mut results = Vec::new();
         for group in request.groups {
             let (mut offsets, mut refused) = (Vec::new(), Vec::new());
-            for pb::CopiedOffset { topic_id: id, partition, offset, metadata } in group.offsets {
+            for pb::CopiedOffset { topic_id: id, partition, offset, metadata, .. } in group.offsets {
                 let tp = TopicPartition::new(topic_id(&id), PartitionId::new(partition));
                 let offset = NewOffset { offset: Offset::new(offset), leader_epoch: LeaderEpoch::NONE, metadata };
                 match host.table(|table| copy_target(table, tp).map(drop)) {

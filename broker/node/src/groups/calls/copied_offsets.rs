@@ -2,7 +2,7 @@
 
 use flowstone_coordination::groups::commands::{GroupCommand, GroupReply, NewOffset};
 use flowstone_coordination::metadata::commands::copy_target;
-use flowstone_protocol::{Error, Timestamp, TopicPartition};
+use flowstone_protocol::{Error, Timestamp, TopicId, TopicPartition};
 
 use super::offsets::{Refused, with_topics};
 use super::{check_no_classic_members, check_no_queue, coordinated, decided, odd_answer};
@@ -11,6 +11,7 @@ use crate::node::Node;
 
 /// Stores `offsets`, except for topics that are no mirror topics by this broker's metadata. Checks no permissions.
 /// Returns the refused offsets, and the number of those that stay because the group has committed them itself.
+/// `outdated` has topics, each with a time before which the group's own commits are replaced all the same.
 ///
 /// # Errors
 /// `GROUP_NOT_EMPTY` if the group has members; `NOT_COORDINATOR` if another broker coordinates the group.
@@ -19,9 +20,10 @@ pub async fn copy(
     group: &str,
     mut offsets: Vec<(TopicPartition, NewOffset)>,
     read_at: Timestamp,
+    mut outdated: Vec<(TopicId, Timestamp)>,
 ) -> Result<(Refused, usize), Error> {
     let (group, partition) = coordinated(node, &Caller::broker(node.id), Operation::Read, group)?;
-    let (mut refused, mut reversed) = (Refused::new(), Vec::new());
+    let mut refused = Refused::new();
     node.table.with(|table| {
         offsets.retain(|(tp, _)| {
             copy_target(table, *tp).map_err(|error| refused.push((*tp, error.with_partition(tp.partition)))).is_ok()
@@ -29,15 +31,15 @@ pub async fn copy(
         // A live mirror has changed its writers only if it was an ordinary topic before.
         let topics =
             offsets.iter().filter_map(|(tp, _)| table.topic(tp.topic)).filter(|topic| topic.writers_version > 0);
-        reversed.extend(topics.filter_map(|topic| Some((topic.id, topic.live_mirror()?.created_at))));
+        outdated.extend(topics.filter_map(|topic| Some((topic.id, topic.live_mirror()?.created_at))));
     });
-    reversed.dedup();
+    outdated.dedup();
     if offsets.is_empty() {
         return Ok((refused, 0));
     }
     check_no_queue(node, &partition, &group).await?;
     check_no_classic_members(node, &partition, &group)?;
-    let reply = decided(node, &partition, GroupCommand::Copy { group, offsets, read_at, reversed }).await?;
+    let reply = decided(node, &partition, GroupCommand::Copy { group, offsets, read_at, reversed: outdated }).await?;
     let GroupReply::Copied { refused: not_taken, kept } = reply else { return Err(odd_answer()) };
     refused.extend(with_topics(node, not_taken));
     Ok((refused, kept))
