@@ -80,7 +80,7 @@ pub(crate) async fn compare(
     report: &mut KindReport,
 ) -> Option<NamedSchemas> {
     if !options.records {
-        report.notes.push("only the first and last offsets; --records compares the content".to_owned());
+        report.notes.push("only the first and last offsets, and not the content".to_owned());
         return None;
     }
 

@@ -23,7 +23,7 @@ pub(crate) fn answer(kind: Kind) -> Answer {
         Kind::Users => Partly("a password is equal only if it was copied, and not set in each cluster by itself"),
         Kind::ClusterSettings => Partly("`cluster.name` may differ"),
         Kind::Pins => Partly("the pinned partitions are compared, but not their brokers"),
-        Kind::Records => Partly("without `--records`, only the first and last offsets are compared"),
+        Kind::Records => Partly("with `--offsets-only`, only the first and last offsets are compared"),
         Kind::AuditLog | Kind::Usage | Kind::DeletedTopics => LeftOut("each cluster has its own"),
     }
 }

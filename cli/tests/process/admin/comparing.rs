@@ -152,7 +152,9 @@ fn subjects_that_the_records_need_are_compared(clusters: &Clusters) {
     clusters.compare("a b --topic events --records", 0);
 
     clusters.shell("b schema delete shop.Paid --yes").ok();
-    for arguments in ["a b --topic events", "a b --topic events --records", "a b --topic events --only schemas"] {
+    for arguments in
+        ["a b --topic events --offsets-only", "a b --topic events --records", "a b --topic events --only schemas"]
+    {
         assert_eq!(of(&clusters.compare(arguments, 1), Kind::Schemas)["differences"][0]["item"], "shop.Paid/1");
     }
     clusters.compare("a b --topic jobs --records", 0);
@@ -162,7 +164,7 @@ fn subjects_that_the_records_need_are_compared(clusters: &Clusters) {
 #[test]
 fn restore_is_equal_and_each_kind_is_unknown_without_its_permission_and_different_after_a_change() {
     let clusters = Clusters::start();
-    let report = clusters.compare("a b --records", 0);
+    let report = clusters.compare("a b", 0);
     for &kind in Kind::ALL {
         let is_left_out = matches!(Way::Comparison.answer(kind), Answer::LeftOut(_));
         assert_eq!(of(&report, kind)["verdict"], if is_left_out { "skipped" } else { "equal" }, "{kind:?}");
@@ -172,8 +174,7 @@ fn restore_is_equal_and_each_kind_is_unknown_without_its_permission_and_differen
     for (kind, (permission, ..)) in cases() {
         clusters.shell(&format!("a acl deny ann {permission}")).ok();
         // Both sides hide the same, so that their lists look equal.
-        let records = if kind == Kind::Records { "--records" } else { "" };
-        let report = clusters.compare(&format!("a a --only {} {records}", kind.name()), 8);
+        let report = clusters.compare(&format!("a a --only {}", kind.name()), 8);
         assert_eq!(report["verdict"], "unknown");
         // One cluster named twice is unknown anyway. Only a finding about a side shows that the denial was noticed.
         assert!(of(&report, kind)["unknown"].to_string().contains("in A, "), "{}", of(&report, kind));
@@ -205,11 +206,11 @@ fn restore_is_equal_and_each_kind_is_unknown_without_its_permission_and_differen
     // Only a log that has lost records stores the erasure of a key that it lacks.
     clusters.shell("a topic trim orders 0 1 --yes; b topic trim orders 0 1 --yes").ok();
     clusters.shell("a key erase orders nobody --yes; echo cy:3 | a produce people -k :").ok();
-    clusters.compare("a b --topic orders", 1);
+    clusters.compare("a b --topic orders --offsets-only", 1);
     assert_eq!(of(&clusters.compare("a b --topic orders --records", 7), Kind::Erasures)["verdict"], "equal");
 
     cases().for_each(|(_, (_, plant, _))| drop(clusters.shell(plant).ok()));
-    let reports = ["a b --records", &through_kafka].map(|arguments| clusters.compare(arguments, 1));
+    let reports = ["a b", &through_kafka].map(|arguments| clusters.compare(arguments, 1));
     for (kind, (.., item)) in cases() {
         for report in &reports[..if shown_to_kafka.contains(&kind) { 2 } else { 1 }] {
             let differences = of(report, kind)["differences"].as_array().expect("a list");

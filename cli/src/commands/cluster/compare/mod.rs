@@ -34,7 +34,8 @@ const PROMOTION_TIMEOUTS: u32 = 3;
 #[command(after_help = "\
 Examples:
   flowstone cluster compare prod standby                  # two profiles, each with its login
-  flowstone cluster compare 127.0.0.1:7070 127.0.0.1:7170 --records --topic orders
+  flowstone cluster compare 127.0.0.1:7070 127.0.0.1:7170 --topic orders
+  flowstone cluster compare prod standby --offsets-only   # quick, but reads no records
   flowstone cluster compare kafka:127.0.0.1:9092 prod --registry http://127.0.0.1:8081
   flowstone cluster compare standby.toml --skip pins --ignore User:copier --wait 1m
 
@@ -46,9 +47,12 @@ pub(crate) struct CompareArgs {
     /// The copy, in the same form. The flags for TLS and login apply to addresses; a profile has its own
     #[arg(value_name = "B")]
     copy: Option<String>,
-    /// Also read all records of both clusters, and compare their checksums
+    /// Read all records of both clusters, and compare their checksums. This is the default
     #[arg(long)]
     records: bool,
+    /// Compare only the first and last offset of each partition, and not the records between them
+    #[arg(long, conflicts_with = "records")]
+    offsets_only: bool,
     /// Limit on the uncompressed records that are read from each cluster; 0 for none
     #[arg(long, value_name = "SIZE", default_value = "100MB", value_parser = rate, alias = "rate")]
     bytes_per_second: u64,
@@ -131,26 +135,31 @@ pub(super) async fn run(args: &CompareArgs, common: &Common) -> Outcome {
     ending(&report).and(printed)
 }
 
-/// Shows on stderr how the `selected` topics of a mirror, and all else, differ from the source. It never fails.
-pub(crate) async fn before_promotion(file: &MirrorFile, selected: &Selection, common: &Common) {
+/// Shows on stderr how the `selected` topics of a mirror, and all else, differ from the source. Returns the kinds that
+/// are known to differ.
+pub(crate) async fn before_promotion(file: &MirrorFile, selected: &Selection, common: &Common) -> Vec<Kind> {
     let mut options = Options::default();
     options.timeout = common.timeout;
     options.topics = Some(selected.clone());
     keep_to_file(&mut options, file);
     let compared = async { Outcome::Ok(compare(&sides::of_file(file, common).await?, &options).await) };
     let why = match tokio::time::timeout(common.timeout.saturating_mul(PROMOTION_TIMEOUTS), compared).await {
-        Ok(Ok(report)) => return say(format_args!("{}", view::before_promotion(&report))),
+        Ok(Ok(report)) => {
+            say(format_args!("{}", view::before_promotion(&report)));
+            let different = report.kinds.iter().filter(|kind| kind.verdict == Verdict::Different);
+            return different.map(|kind| kind.kind).collect();
+        }
         Ok(Err(Failure::Error { message, .. })) => message,
         Ok(Err(Failure::OutputClosed)) | Err(_) => {
             "it took too long; `flowstone cluster compare` has no limit".to_owned()
         }
     };
     say(format_args!("warning: the clusters were not compared: {why}"));
+    Vec::new()
 }
 
 fn options(args: &CompareArgs, common: &Common) -> Outcome<Options> {
     let mut options = Options::default();
-    options.records = args.records;
     options.bytes_per_second = args.bytes_per_second;
     options.timeout = common.timeout;
     if common.output != Format::Table {
@@ -165,7 +174,8 @@ fn options(args: &CompareArgs, common: &Common) -> Outcome<Options> {
         options.kinds = args.only.iter().copied().collect();
     }
     options.kinds.retain(|kind| !args.skip.contains(kind));
-    if args.records && !options.kinds.contains(&Kind::Records) {
+    options.records = !args.offsets_only && options.kinds.contains(&Kind::Records);
+    if args.records && !options.records {
         return Err(Failure::usage("--records needs the kind `records`; correct --only or --skip"));
     }
     // `User:*` and `Ip:*` are names.

@@ -51,7 +51,7 @@ impl Row for KindReport {
 pub(super) fn before_promotion(report: &Report) -> String {
     match findings(report).trim_end() {
         "" => "compared with the source: no difference; the content of records was not read".to_owned(),
-        findings => format!("the source (A) and the destination (B), before catching up:\n{findings}"),
+        findings => format!("the source (A) and the destination (B):\n{findings}"),
     }
 }
 
