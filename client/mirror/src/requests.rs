@@ -242,6 +242,8 @@ pub enum Outcome {
     Judged(Option<pb::MirrorVerdict>),
     /// The promotion has not succeeded, for this reason.
     NotPromoted(String),
+    /// The mirror has caught up with a source that stands still, and its task was told to stop before the promotion.
+    CaughtUp,
     /// The topics are promoted.
     Promoted {
         /// Their names at the destination.

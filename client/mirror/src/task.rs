@@ -7,6 +7,7 @@ mod destination_calls;
 mod differences;
 mod erasure_lists;
 mod erasures;
+mod freezing;
 pub(crate) mod gate;
 mod metrics;
 mod mirror_records;
@@ -29,14 +30,13 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
 
 use self::appender::Appender;
-pub use self::choice::{
-    erasures_only_at_standby, follow_source, freeze_source, reserve_schema_ids, schemas_only_at_standby,
-};
+pub use self::choice::{erasures_only_at_standby, follow_source, reserve_schema_ids, schemas_only_at_standby};
 use self::deleted_groups::DeletedGroups;
 use self::destination_calls::DestinationCalls;
 pub use self::destination_calls::{TOPICS_PER_CALL_MAX, end_mirror, lacked_a_topic};
 use self::differences::Comparer;
 use self::erasures::Erasures;
+pub use self::freezing::WritableTopics;
 pub use self::metrics::Metrics;
 pub use self::moved_groups::has_moved;
 use self::queues::QueueCalls;
@@ -63,6 +63,7 @@ pub struct Task {
     mode: Mode,
     timeout: Duration,
     erases_after_verdict: bool,
+    stops_before_promotion: bool,
     on_note: Option<Box<dyn Fn(Note) + Send + Sync>>,
     status: watch::Sender<Status>,
 }
@@ -75,7 +76,16 @@ impl Task {
     pub fn new(file: MirrorFile, settings: Settings, mode: Mode) -> Self {
         let timeout = Duration::from_secs(10);
         let status = watch::Sender::default();
-        Self { file, settings, mode, timeout, erases_after_verdict: false, on_note: None, status }
+        Self {
+            file,
+            settings,
+            mode,
+            timeout,
+            erases_after_verdict: false,
+            stops_before_promotion: false,
+            on_note: None,
+            status,
+        }
     }
 
     /// Sets the time limit of a call to the destination; 10 s by default.
@@ -89,6 +99,12 @@ impl Task {
     #[must_use]
     pub fn erase_after_verdict(self) -> Self {
         Self { erases_after_verdict: true, ..self }
+    }
+
+    /// Lets [`Mode::Promote`] end with [`Outcome::CaughtUp`] instead of promoting.
+    #[must_use]
+    pub fn stop_before_promotion(self) -> Self {
+        Self { stops_before_promotion: true, ..self }
     }
 
     /// Gives the messages for the operator to `tell`, instead of logging them.
@@ -186,6 +202,7 @@ impl Task {
                         let erasures = erasures.clone();
                         calls.spawn(async move { (id, erasures.list().await, None) });
                     }
+                    Effect::Ask(_, Request::End(_)) if self.stops_before_promotion => return Outcome::CaughtUp,
                     Effect::Ask(id, Request::End(request)) => {
                         let erasures = erasures.clone();
                         calls.spawn(async move { (id, erasures.promote(request).await, None) });

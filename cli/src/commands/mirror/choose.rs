@@ -12,11 +12,12 @@ use flowstone_client::Client;
 use flowstone_client::mirror::{Mirror, MirrorTopic};
 use flowstone_mirror::file::MirrorFile;
 use flowstone_mirror::task::{
-    Task, end_mirror, erasures_only_at_standby, follow_source, freeze_source, reserve_schema_ids,
+    Task, WritableTopics, end_mirror, erasures_only_at_standby, follow_source, reserve_schema_ids,
     schemas_only_at_standby,
 };
-use flowstone_mirror::{MirrorVerdict, Mode, Outcome as Ended, Settings, explain_verdict};
+use flowstone_mirror::{MirrorVerdict, Mode, Outcome as Ended, Selection, Settings, explain_verdict};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 const HELP: &str = "\
 A source that was restored or recovered, or has returned from an older disk, may lack what its standby has. The copier then
@@ -92,11 +93,13 @@ async fn keep_standby(
     let is_copied = |topic: &&MirrorTopic| topic.origin.promoted_at_ms.is_none();
     let topics: Vec<&MirrorTopic> = mirror.topics.iter().filter(is_copied).collect();
     let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
-    let not_frozen = |why| Failure::failed(format!("nothing was promoted, because the source cannot be frozen: {why}"));
 
     // These find a missing permission before anything has changed.
     end_mirror(standby, &file.name, &names, true).await?;
-    let frozen = counted(freeze_source(file, common.timeout, true).await.map_err(not_frozen)?.len() as u64, "topic");
+    let all: Selection = Arc::new(|_| true);
+    let writable = WritableTopics::find(file, &all, common.timeout).await.map_err(not_frozen)?;
+    let writable = writable.ok_or("set `from.server` to the source's client ports").map_err(not_frozen)?;
+    let frozen = counted(writable.names().len() as u64, "topic");
     for topic in topics.iter().filter(|topic| topic.left_behind) {
         say(format_args!("warning: groups may have passed inputs whose outputs are missing in {}", topic.name));
     }
@@ -106,7 +109,7 @@ async fn keep_standby(
         say(format_args!("dry run: would freeze {frozen} at the source"));
     } else {
         confirm(&format!("Freeze {frozen} at the source, and promote the standby? This cannot be undone."), args.yes)?;
-        freeze_source(file, common.timeout, false).await.map_err(not_frozen)?;
+        writable.freeze().await.map_err(not_frozen)?;
         say(format_args!("froze {frozen} at the source"));
         repeat_erasures(file, common).await?;
     }
@@ -115,6 +118,10 @@ async fn keep_standby(
         say(format_args!("note: stop the copier, and give the clients the standby's address"));
     }
     Ok(())
+}
+
+fn not_frozen(why: impl std::fmt::Display) -> Failure {
+    Failure::failed(format!("nothing was promoted, because the source cannot be frozen: {why}"))
 }
 
 /// Brings the frozen source's erasures to the standby. No copier may have run since them, and none erases after the

@@ -2,8 +2,10 @@
 
 mod access;
 mod choose;
+mod differences;
 mod forget;
 mod left_out;
+mod planned;
 mod promote;
 mod queues;
 mod repair;
@@ -43,12 +45,13 @@ The copier stores nothing, so it may be stopped at any time. It waits for a clus
 same file takes over when the first stops.";
 
 const PROMOTE_HELP: &str = "\
-Stop the source's clients first, or freeze its topics. The command copies what is left, waits until the source has been
-unchanged for 5 seconds, and then opens the topics to producers. It may be repeated, but not undone.
+Stop the source's clients first. The command copies what is left, compares the clusters, and freezes the topics of a
+Flowstone source. Once the source has been unchanged for 5 seconds, it opens the topics to producers. It may be repeated,
+but not undone.
 
-Exit code 1: nothing was promoted, because the source still changes or a partition is stopped. Or the source got records
-at the last moment, which the promoted topics lack. Or --force has left out topics that are behind the groups' offsets.
-The message says which.
+Exit code 1: nothing was promoted, because the source still changes or cannot be frozen, a partition is stopped, or clients
+would notice a difference. Or the source got records at the last moment, which the promoted topics lack. Or --force has
+left out topics that are behind the groups' offsets. The message says which.
 
 Examples:
   flowstone mirror promote standby.toml --dry-run
@@ -116,7 +119,7 @@ pub(crate) struct RepairArgs {
     /// Only compare the keys, and list those that would be removed
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask for confirmation; scripts are never asked
+    /// Do not ask for confirmation; a script needs this
     #[arg(short, long)]
     yes: bool,
 }
@@ -147,6 +150,12 @@ pub(crate) struct PromoteArgs {
     /// Do not contact the source; what was not copied yet stays missing
     #[arg(long)]
     force: bool,
+    /// Leave the source's topics writable; the records that they get later are not copied
+    #[arg(long, conflicts_with = "force")]
+    no_freeze: bool,
+    /// Promote although clients would miss records, repeat them, or have other rights
+    #[arg(long, conflicts_with = "force")]
+    accept_differences: bool,
     /// Only show what would be promoted
     #[arg(long)]
     dry_run: bool,

@@ -1,21 +1,16 @@
 //! `flowstone mirror promote`: ends a mirror, after catching up or by force.
 
-use super::run::{plan, tell_groups, warn};
-use super::view::{printable, stops, time_and_age, verdict_text};
-use super::{PromoteArgs, describe, read_file, refused, selection, starts};
+use super::planned::Planned;
+use super::view::{printable, time_and_age};
+use super::{PromoteArgs, describe, read_file, selection, starts};
 use crate::command_line::args::Common;
-use crate::commands::cluster::compare::before_promotion;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::output::status::LongWait;
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Done, List, counted};
-use flowstone_client::mirror::{Mirror, MirrorTopic};
-use flowstone_client::{Client, ErrorCode};
-use flowstone_inventory::Way;
+use flowstone_client::Client;
+use flowstone_client::mirror::MirrorTopic;
 use flowstone_mirror::file::MirrorFile;
-use flowstone_mirror::source::Group;
-use flowstone_mirror::task::{Task, end_mirror, has_moved, lacked_a_topic};
-use flowstone_mirror::{Action, Mode, Outcome as Ended, Selection, Settings, Status};
+use flowstone_mirror::task::{end_mirror, lacked_a_topic};
 
 pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
     let file = read_file(&args.file)?;
@@ -70,60 +65,22 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
         super::access::warn_without_report(&file, &mirror);
         if file.erasures {
             say(format_args!(
-                "note: keys that the source erased in the copier's last seconds, or since, must be erased again"
+                "note: keys that a Flowstone source erased in the copier's last seconds, or since, must be erased again"
             ));
         }
         mirror.problems.iter().for_each(|problem| say(format_args!("warning: {}", printable(problem))));
         super::spaces::warn(&client).await;
         return force_together(&client, &file, (names, copied), args, common).await;
-    } else if args.dry_run {
-        let warned = super::access::warn(&file, common).await;
-        check_history(&file, common).await.map_err(|failure| failure.context("nothing would be promoted"))?;
-        check(&file, &selection, common).await?;
-        super::left_out::warn(&file, Way::Promotion, common).await;
-        super::access::check_whole(&file, &warned).map_err(|failure| failure.context("nothing would be promoted"))?;
-        super::schemas::import(&file, true, common)
-            .await
-            .map_err(|failure| failure.context("nothing would be promoted"))?;
-        check_positions(&client, &mirror, &file, &copied).await;
-        super::queues::warn(&file, common).await;
-        super::spaces::warn(&client).await;
-        before_promotion(&file, &selection, common).await;
-        let stopped: String = copied.iter().copied().flat_map(stops).collect();
-        if !stopped.is_empty() {
-            return Err(Failure::failed(format!(
-                "nothing would be promoted, by the last report:\n{}",
-                stopped.trim_end()
-            )));
-        }
-        say(format_args!("dry run: would catch up, wait for the source to stand still, and promote {what}"));
     } else {
-        // This shows the warnings about topics and groups before the question.
-        plan(&file, common).await.map_err(with_force)?;
-        // The steps below copy schemas and users.
-        check_history(&file, common).await.map_err(|failure| failure.context("not promoted"))?;
-        check_positions(&client, &mirror, &file, &copied).await;
-        super::queues::warn(&file, common).await;
-        super::left_out::warn(&file, Way::Promotion, common).await;
-        // A long first import would otherwise use up the promotion's patience.
-        super::schemas::import(&file, false, common).await.map_err(|failure| failure.context("not promoted"))?;
-        let warned = super::access::warn(&file, common).await;
-        super::access::check_whole(&file, &warned).map_err(|failure| failure.context("not promoted"))?;
-        super::spaces::warn(&client).await;
-        before_promotion(&file, &selection, common).await;
-        confirm(&format!("Promote {what}? This cannot be undone."), args.yes)?;
-        super::access::copy_last(&file, common, &warned).await.map_err(|failure| failure.context("not promoted"))?;
-        return planned(file, selection, common).await;
+        let planned = Planned { file: &file, client: &client, selection, what, args, common };
+        if !args.dry_run {
+            let promoted = planned.run().await?;
+            print(&promoted.topics, false, common)?;
+            return promoted.verified;
+        }
+        planned.preview(&copied).await?;
     }
     print(&names, args.dry_run, common)
-}
-
-/// Fails if the source has another history than the one that was copied.
-async fn check_history(file: &MirrorFile, common: &Common) -> Outcome {
-    match super::choose::judge(file, common).await.map_err(with_force)? {
-        Some(verdict) => Err(Failure::failed(verdict_text(&verdict).trim_end().to_owned())),
-        None => Ok(()),
-    }
 }
 
 /// Promotes all these topics by force, without a question.
@@ -222,115 +179,6 @@ async fn force(
     end_mirror(client, mirror, names, false).await?;
     say(format_args!("promoted {what}; {loss}"));
     Ok(())
-}
-
-/// Fails if the source cannot be read, or a selected topic is known to be stopped.
-async fn check(file: &MirrorFile, selection: &Selection, common: &Common) -> Outcome {
-    for topic in plan(file, common).await.map_err(with_force)? {
-        match topic.action {
-            Action::Stop(why) if selection(&topic.source) => {
-                return Err(Failure::failed(format!("topic {} is stopped: {why}", topic.name)));
-            }
-            Action::Stop(why) => {
-                say(format_args!("warning: topic {} is not selected, and is stopped: {why}", topic.name))
-            }
-            Action::Create if selection(&topic.source) => {
-                say(format_args!("note: {} would be copied first", topic.source))
-            }
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
-/// Warns of the `topics` that begin late, and of each group that will not continue at the source's offsets.
-async fn check_positions(client: &Client, mirror: &Mirror, file: &MirrorFile, topics: &[&MirrorTopic]) {
-    let groups = tell_groups(file).await;
-    starts::warn(client, file, topics, &groups).await;
-    for Group { name, queue, .. } in groups {
-        let group = format!("{}{name}", file.prefix);
-        let shown = group.escape_debug();
-        if queue.is_some() {
-            match client.admin().describe_queue(&group, 0).await {
-                Ok(described) if described.figures.workers > 0 => say(format_args!(
-                    "warning: queue {shown} has workers at the destination, so it may not continue at the source's \
-                     offsets; stop them first"
-                )),
-                Err(error) if error.code() != ErrorCode::UnknownQueue => {
-                    say(format_args!("warning: cannot check queue {shown} at the destination: {error}"));
-                }
-                _ => {}
-            }
-            continue;
-        }
-        match has_moved(client, mirror, &group).await {
-            Ok(false) => {}
-            Ok(true) => say(format_args!(
-                "warning: group {shown} has members or offsets of its own at the destination, so it will not continue \
-                 at the source's; if that was only a trial, run `flowstone group delete` for it there first"
-            )),
-            Err(error) => say(format_args!("warning: cannot check group {shown} at the destination: {error}")),
-        }
-    }
-}
-
-async fn planned(file: MirrorFile, selection: Selection, common: &Common) -> Outcome {
-    let mirror = file.name.clone();
-    let task = Task::new(file, Settings::default(), Mode::Promote(selection)).timeout(common.timeout).on_note(warn);
-    let mut status = task.status();
-    let mut running = task.run();
-    let mut waiting = LongWait::new();
-    let ended = loop {
-        tokio::select! {
-            ended = &mut running => break ended,
-            Ok(()) = status.changed() => waiting.show(&awaited(&status.borrow_and_update())),
-        }
-    };
-    drop(waiting);
-    let (topics, moved, unverified) = match ended {
-        Ended::Promoted { topics, moved, unverified } => (topics, moved, unverified),
-        Ended::Refused { cause, message } => return Err(with_force(refused(cause, message))),
-        Ended::NotPromoted(why) => return Err(Failure::failed(format!("not promoted: {why}"))),
-        ended => unreachable!("a promotion has ended with {ended:?}"),
-    };
-    say(format_args!("promoted {} of mirror {mirror}", counted(topics.len() as u64, "topic")));
-    say(format_args!("note: the source's topics still take records unless they are frozen; those are not copied"));
-    print(&topics, false, common)?;
-    if moved.iter().any(|place| place.starts_with("queue ")) {
-        return Err(Failure::failed(format!(
-            "the source has changed during the promotion, in {}; jobs may run in both clusters, so stop its workers and \
-             producers, and run `flowstone cluster compare`",
-            moved.join(", ")
-        )));
-    }
-    if !moved.is_empty() {
-        return Err(Failure::failed(format!(
-            "the source got records during the promotion, in {}; the promoted topics may lack them, so stop that \
-             producer and compare the ends",
-            moved.join(", ")
-        )));
-    }
-    unverified.map_or(Ok(()), |why| {
-        Err(Failure::failed(format!("it is unknown whether the source got records during the promotion: {why}")))
-    })
-}
-
-fn awaited(status: &Status) -> String {
-    match status {
-        Status { is_promoting: true, .. } => "the partitions to take records from producers".to_owned(),
-        Status { lag_offsets: 0, is_lag_known: false, .. } => "the mirror to be compared with the source".to_owned(),
-        Status { lag_offsets: 0, .. } => "the source to stand still".to_owned(),
-        Status { lag_offsets, .. } => format!("{} to be copied", counted(*lag_offsets, "offset")),
-    }
-}
-
-fn with_force(failure: Failure) -> Failure {
-    match failure {
-        Failure::Error { exit: Exit::Unreachable, message } => {
-            Failure::new(Exit::Unreachable, format!("{message}\nif the source is lost, --force promotes without it"))
-        }
-        other => other,
-    }
 }
 
 fn print(topics: &[String], dry_run: bool, common: &Common) -> Outcome {

@@ -5,7 +5,7 @@ use super::view::stops;
 use super::{RepairArgs, describe, read_file, refused, selection};
 use crate::command_line::args::Common;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::output::stdio::{confirm, say};
+use crate::output::stdio::{confirm, say, would_ask};
 use crate::output::{self, Done, List, counted};
 use flowstone_client::mirror::MirrorTopic;
 use flowstone_mirror::task::Task;
@@ -44,6 +44,12 @@ pub(super) async fn run(args: &RepairArgs, common: &Common) -> Outcome {
     let what = format!("{} of mirror {}", counted(sources.len() as u64, "topic"), file.name);
     if !args.dry_run {
         let risk = "If it has lost them and not deleted them, these are the only copies.";
+        if !args.yes && !would_ask(false) {
+            return Err(Failure::usage(format!(
+                "nothing was removed: without a terminal, removing the keys that the source lacks needs --yes. {risk} \
+                 --dry-run lists them"
+            )));
+        }
         confirm(&format!("Remove the keys that the source lacks from {what}? {risk}"), args.yes)?;
     }
     let selection: Selection = Arc::new(move |name| sources.contains(name));

@@ -25,11 +25,13 @@ pub(super) fn reported_before(topic: &MirrorTopic) -> u64 {
 }
 
 /// Warns of the `topics` that lack their source's first records, and of the source's `groups` that have yet to read those.
-pub(super) async fn warn(client: &Client, file: &MirrorFile, topics: &[&MirrorTopic], groups: &[Group]) {
+/// Returns whether it has found such a group.
+pub(super) async fn warn(client: &Client, file: &MirrorFile, topics: &[&MirrorTopic], groups: &[Group]) -> bool {
     let late = match late_partitions(client, file, topics).await {
         Ok(late) => late,
         Err(why) => {
-            return say(format_args!("warning: it is unknown whether the topics have the first records: {why}"));
+            say(format_args!("warning: it is unknown whether the topics have the first records: {why}"));
+            return false;
         }
     };
     for topic in topics {
@@ -38,6 +40,7 @@ pub(super) async fn warn(client: &Client, file: &MirrorFile, topics: &[&MirrorTo
         let offsets = partitions.map(|(_, (theirs, own))| own.abs_diff(*theirs)).fold(0, u64::saturating_add);
         late_start(&topic.name, offsets).into_iter().for_each(|text| say(format_args!("warning: {text}")));
     }
+    let mut has_found = false;
     for group in groups {
         for GroupOffset { topic, partition, offset, .. } in &group.offsets {
             if let Some((_, start)) = late.get(&(topic.clone(), partition.get())).filter(|(_, own)| offset.get() < *own)
@@ -48,9 +51,11 @@ pub(super) async fn warn(client: &Client, file: &MirrorFile, topics: &[&MirrorTo
                     file.prefix,
                     group.name.escape_debug()
                 ));
+                has_found = true;
             }
         }
     }
+    has_found
 }
 
 /// Returns the partitions that begin later than at the source, by the source's topic. Each has the source's log start,

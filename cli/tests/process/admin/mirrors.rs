@@ -97,7 +97,9 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     assert_eq!(planned.text(), "alone.a\nalone.b\n");
     assert_eq!(centre.run(&["consume", "alone.a", "-g", "alone.g", "-e"]).text(), "2\n");
     let planned = promote(&["--dry-run"]);
-    assert!(planned.stderr.contains("group alone.g has members or offsets of its own"), "{}", planned.stderr);
+    planned.fails(1, &["group alone.g has members or offsets of its own", "--accept-differences"]);
+    promote(&[]).fails(1, &["not promoted", "would not continue at the source's offsets"]);
+    edge.feed(&["produce", "b"], b"not frozen\n").ok();
     edge.kill();
     promote(&[]).fails(4, &["--force"]);
     promote(&["--force", "--topic", "d"]).fails(3, &["`d` matches no topic"]);
@@ -204,8 +206,8 @@ fn failback_after_a_forced_promotion_refuses_only_the_topic_with_uncopied_record
         .fails(1, &["1 topic joined", "topic ahead cannot be reversed", "save"]);
     assert_eq!(primary.run(&["consume", "ahead", "-e"]).text(), "copied\nuncopied\n");
     primary.run(&["topic", "delete", "ahead"]).ok();
-    standby.run(&["topic", "freeze", ".*"]).ok();
-    flowstone(&["mirror", "promote", &back]).ok();
+    flowstone(&["mirror", "promote", &back]).fails(0, &["froze 2 topics at the source"]);
+    standby.feed(&["produce", "level"], b"late\n").fails(1, &["frozen"]);
     write(&primary, b"back\n");
     for topic in ["ahead", "level"] {
         assert_eq!(primary.run(&["consume", topic, "-e", "-f", "%o:%v "]).text(), "0:copied 1:new 2:back ");
@@ -254,7 +256,8 @@ fn commands_say_what_a_mirror_lacks() {
     let promote = |more: &[&str]| flowstone(&[&["mirror", "promote", file, "--dry-run"], more].concat());
     let parts =
         ["first 2 offsets", "group p.g is at offset 1 of p.t/0", "2 partitions and its source 1", "would catch up"];
-    says(&promote(&["--topic", "t"]).stderr, &parts);
+    promote(&["--topic", "t", "--accept-differences"]).fails(0, &parts);
+    promote(&["--topic", "t"]).fails(1, &["partitions differ", "the records differ", "a group has yet to read"]);
     let parts = ["first records are missing in p.t", "another topic that was never copied", &long];
     says(&promote(&["--force"]).stderr, &parts);
     write("exclude_topics = 't'");
@@ -306,7 +309,8 @@ fn missed_deletion_fails_the_dry_promotion_and_is_repaired_beside_another_stop()
     assert!(planned.stderr.contains("would remove 1 key from state/0: \"gone\""), "{}", planned.stderr);
     planned.ok();
     promote().fails(1, &["state/0 is stopped"]);
-    let repaired = flowstone(&["mirror", "repair", file, "-o", "name"]);
+    flowstone(&["mirror", "repair", file]).fails(2, &["nothing was removed", "--yes"]);
+    let repaired = flowstone(&["mirror", "repair", file, "--yes", "-o", "name"]);
     assert!(repaired.stderr.contains("other/0 is stopped"), "{}", repaired.stderr);
     assert_eq!(repaired.text(), "state/0\n");
     promote().ok();

@@ -9,7 +9,6 @@ use flowstone_client::{Client, ErrorCode};
 use flowstone_notation::moment;
 use flowstone_protocol::{TopicId, pb};
 
-use super::TOPICS_PER_CALL_MAX;
 use super::differences::schemas::only_at_standby;
 use super::erasure_lists::read_list;
 use crate::file::MirrorFile;
@@ -22,29 +21,6 @@ use crate::source::{Cluster, Source};
 const REPEATS_MAX: usize = 5;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
-
-/// Freezes all topics of the source that the file names, and returns their names. It may be repeated.
-///
-/// # Errors
-/// If the source cannot be reached at its client ports, or refuses.
-pub async fn freeze_source(file: &MirrorFile, timeout: Duration, dry_run: bool) -> Result<Vec<String>, Failure> {
-    let source = Source::new(file.from.clone());
-    let cluster = source.cluster(&|name| file.topics.matches(name)).await?;
-    let client = source.client(&cluster, timeout).await?.ok_or("set `from.server` to the source's client ports")?;
-
-    let mut names = Vec::new();
-    for topic in &cluster.topics {
-        // A mirror topic cannot be frozen, and takes no records from clients anyway.
-        let origin = client.admin().describe_topic(&topic.name).await?.mirror;
-        if origin.is_none_or(|origin| origin.promoted_at_ms.is_some()) {
-            names.push(topic.name.to_string());
-        }
-    }
-    for names in names.chunks(TOPICS_PER_CALL_MAX) {
-        client.mirrors().freeze(names, dry_run).await?;
-    }
-    Ok(names)
-}
 
 /// Names the standby's erasures that the source may lack, by their partitions and times. A new copy of such a topic gets
 /// the erased records back.
