@@ -37,6 +37,7 @@
 
 mod appends;
 mod calls;
+mod dead_letters;
 pub(crate) mod erasure;
 mod event;
 mod index;
@@ -250,14 +251,27 @@ impl Keys {
     ///
     /// # Errors
     /// `TOPIC_READ_ONLY` in a frozen topic, and in a mirror that has no tombstone of the key. `UNSUPPORTED` below
-    /// feature level 4.
+    /// feature level 4. `INVALID_REQUEST` after the erasure, if a dead-letter topic of the topic's queues still has the
+    /// key. That search needs `delete` on those topics.
     pub async fn erase(&self, key: impl AsRef<[u8]>) -> Result<Erased> {
-        erasure::erase(&self.target, owned(key), false).await
+        self.erase_and_check(owned(key), false).await
     }
 
     /// Returns what [`erase`](Self::erase) would return now, and changes nothing.
     pub async fn check_erase(&self, key: impl AsRef<[u8]>) -> Result<Erased> {
-        erasure::erase(&self.target, owned(key), true).await
+        self.erase_and_check(owned(key), true).await
+    }
+
+    async fn erase_and_check(&self, key: Bytes, validate_only: bool) -> Result<Erased> {
+        let erased = erasure::erase(&self.target, key.clone(), validate_only).await?;
+        dead_letters::check_none(&self.target, key).await?;
+        Ok(erased)
+    }
+
+    /// Like [`erase`](Self::erase), for a caller that sees to the dead letters. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub async fn erase_in_topic(&self, key: Bytes) -> Result<Erased> {
+        erasure::erase(&self.target, key, false).await
     }
 
     /// Asks every replica how far the latest erasure of `key` has got; `None` if the key was never erased. Needs the

@@ -12,19 +12,25 @@ use flowstone_broker_node::cluster::feature_calls::call_controller;
 use flowstone_broker_node::routing::parse_tp;
 use flowstone_coordination::metadata::commands::MirrorCommand;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicId, pb};
+use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicId, TopicName, pb};
 use flowstone_storage::{ErasureChange, KeyHash};
 
 use crate::broker_calls::PlaceOrder;
 use crate::kinship::{MirrorCopy, mirrors_of_gone, orphans};
 use crate::{Answer, Copies, id_bytes, invalid, unknown_topic};
 
+/// Maximum number of prefixes in one `ListGoneTopics`.
+const PREFIXES_MAX: usize = 1_000;
+
 pub fn list_gone<'a>(
     copies: &'a Copies,
     caller: &'a Caller,
-    _request: pb::ListGoneTopicsRequest,
+    request: pb::ListGoneTopicsRequest,
 ) -> Answer<'a, pb::ListGoneTopicsResponse> {
     Box::pin(async move {
+        if request.prefixes.len() > PREFIXES_MAX {
+            return Err(invalid(format!("an erasure takes at most {PREFIXES_MAX} patterns; name fewer at once")));
+        }
         // An erasure in topics without mirrors works without a controller, so this waits only briefly for one.
         copies.node.control.caught_up_soon().await;
         let table = copies.node.table.with(MetadataTable::clone);
@@ -49,8 +55,38 @@ pub fn list_gone<'a>(
         let topics = gone
             .into_iter()
             .map(|(name, sources)| pb::GoneTopic { name: name.to_owned(), dead_letters_of: Vec::from_iter(sources) });
-        Ok(pb::ListGoneTopicsResponse { topics: topics.collect() })
+        let hiding_prefixes = hiding_prefixes(&table, request.prefixes, may_describe);
+        Ok(pb::ListGoneTopicsResponse { topics: topics.collect(), hiding_prefixes })
     })
+}
+
+/// Returns those of `prefixes` with which a topic may begin that the caller may not describe.
+///
+/// An exact answer would let a caller guess hidden names, letter by letter. So each prefix is first cut to the shortest
+/// one that the caller is granted, or to nothing.
+fn hiding_prefixes(
+    table: &MetadataTable,
+    mut prefixes: Vec<String>,
+    may_describe: impl Fn(&str) -> bool,
+) -> Vec<String> {
+    if prefixes.is_empty() {
+        return prefixes;
+    }
+    let mut hidden: Vec<&str> = table.topics().filter(|topic| !topic.internal).map(|topic| &*topic.name).collect();
+    hidden.extend(table.deleted_topics().all().map(|deleted| &*deleted.topic.name));
+    for orphan in orphans(table) {
+        hidden.push(table.copied_name(orphan.topic, orphan.mirror));
+    }
+    hidden.retain(|name| !may_describe(name));
+
+    // No topic has `?` in its name, so only a grant of a prefix allows such a name.
+    let is_granted = |prefix: &&str| may_describe(&format!("{prefix}?"));
+    prefixes.retain(|prefix| {
+        let mut beginnings = (0..=TopicName::BYTES_MAX).filter_map(|length| prefix.get(..length));
+        let granted = beginnings.find(is_granted).unwrap_or_default();
+        hidden.iter().any(|name| name.starts_with(granted))
+    });
+    prefixes
 }
 
 pub fn order<'a>(

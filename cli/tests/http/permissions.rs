@@ -38,7 +38,7 @@ DELETE topics/indexed/keys/k?dry_run=true | | indexed write & indexed read | 200
 POST   topics/indexed/keys/k/erase?dry_run=true | | indexed delete | 200
 GET    topics/indexed/keys/k/erasure    | | indexed delete | 404
 GET    erasures                         | | indexed read | *
-POST   erasures?dry_run=true            | {"topics":["indexed"],"keys":["k"]} | indexed delete | 200
+POST   erasures?dry_run=true            | {"topics":["indexed"],"keys":["k"]} | indexed delete & indexed read | 200
 POST   erasures/status                  | {"topics":["indexed"],"keys":["k"]} | indexed delete | 404
 GET    topics/indexed/index             | | indexed describe | 200
 POST   topics/guarded/resend/preview    | {"to":"indexed","filter":"key = k"} | topic read & indexed write | 200

@@ -30,8 +30,8 @@ use crate::search::Search;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Erases the keys of one [`Request`]. Every call needs the permission `delete` on each topic. Keys in an unusual
-/// encoding are found only with `read`.
+/// Erases the keys of one [`Request`]. Every call needs the permission `delete` on each topic, and for keys that are
+/// given as text also `read`.
 #[derive(Debug)]
 pub struct Eraser {
     client: Client,

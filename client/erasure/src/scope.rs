@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_client::security::AccessMode;
-use flowstone_client::{Client, ErrorCode, Result};
+use flowstone_client::{Client, Error, ErrorCode, Result};
 use flowstone_notation::name_pattern;
 use flowstone_protocol::{ErrorCode as Code, pb};
 
@@ -16,8 +16,8 @@ use crate::request::Request;
 pub(crate) struct Scope {
     /// A dead-letter topic follows its sources.
     pub(crate) topics: Vec<Topic>,
-    /// The patterns that match no topic.
-    pub(crate) unmatched: Vec<String>,
+    /// The patterns that match no topic, or may match one that the user may not describe, each with that error.
+    pub(crate) failed_patterns: Vec<(String, Error)>,
     /// The names of deleted topics that a pattern matches, and that no living topic has.
     pub(crate) deleted: BTreeSet<String>,
     /// The topics that the request names or matches, and that only a mirror still has. They are not among `topics`.
@@ -53,14 +53,16 @@ type Sources = BTreeMap<String, BTreeSet<String>>;
 impl Scope {
     pub(crate) async fn of(client: &Client, request: &Request) -> Result<Self> {
         let mut scope = Self { has_dead_letters: request.has_dead_letters, ..Self::default() };
-        let gone = client.mirrors().erasing().gone_topics().await?;
-        let named = scope.resolve_names(client, &request.topics, &gone).await?;
+        let patterns = request.topics.iter().filter(|topic| matches!(name_pattern::parse(topic), Ok(Some(_))));
+        let prefixes = patterns.map(|pattern| name_pattern::literal_prefix(pattern)).collect();
+        let unlisted = client.mirrors().erasing().unlisted_topics(prefixes).await?;
+        let named = scope.resolve_names(client, &request.topics, &unlisted).await?;
         let routes = visible_routes(client).await;
         let sources = scope.follow_dead_letters(client, &named, &routes).await?;
 
         scope.origins = origins(&named, &sources, &routes);
         scope.deleted.retain(|name| !sources.contains_key(name));
-        scope.add_gone(gone, &named, &sources);
+        scope.add_gone(unlisted.topics, &named, &sources);
         for (name, sources) in sources {
             if !scope.gone.contains(&name) && !scope.gone_letters.contains(&name) {
                 scope.topics.push(Topic { is_named: named.contains(&name), name, sources: Vec::from_iter(sources) });
@@ -82,29 +84,29 @@ impl Scope {
         matches!(sources[..], [only] if only.name == topic.name)
     }
 
-    /// Returns the living and the `gone` topics that `arguments` name or match.
+    /// Returns the living and the gone topics that `arguments` name or match.
     async fn resolve_names(
         &mut self,
         client: &Client,
         arguments: &[String],
-        gone: &[pb::GoneTopic],
+        unlisted: &pb::ListGoneTopicsResponse,
     ) -> Result<BTreeSet<String>> {
         let mut named = BTreeSet::new();
-        let mut has_pattern = false;
         for argument in arguments {
             let pattern = name_pattern::parse(argument).map_err(|why| error(Code::InvalidPattern, why))?;
             let Some(pattern) = pattern else {
                 named.insert(argument.clone());
                 continue;
             };
-            has_pattern = true;
 
             let living = client.admin().list_topics().await?;
             let mut matches: Vec<String> = living.into_iter().map(|topic| topic.name).collect();
-            matches.extend(gone.iter().map(|topic| topic.name.clone()));
+            matches.extend(unlisted.topics.iter().map(|topic| topic.name.clone()));
             matches.retain(|name| pattern.is_match(name));
-            if matches.is_empty() {
-                self.unmatched.push(argument.clone());
+            if unlisted.hiding_prefixes.contains(&name_pattern::literal_prefix(argument)) {
+                self.failed_patterns.push((argument.clone(), may_match_hidden()));
+            } else if matches.is_empty() {
+                self.failed_patterns.push((argument.clone(), no_match()));
             }
             named.extend(matches);
 
@@ -113,8 +115,7 @@ impl Scope {
         }
 
         if let Some(principal) = restricted_user(client).await? {
-            let hidden = if has_pattern { "topics and tables that" } else { "tables whose consumer groups" };
-            self.warnings.push(format!("any {hidden} {principal} may not describe are left out"));
+            self.warnings.push(format!("any tables whose consumer groups {principal} may not describe are left out"));
         }
         Ok(named)
     }
@@ -236,6 +237,13 @@ async fn ask_for_dead_letter_topics(client: &Client, topic: &str) -> Result<Vec<
     Ok(calls.call_leader(0, &request).await?.dead_letter_topics)
 }
 
-pub(crate) fn no_match() -> flowstone_client::Error {
+fn may_match_hidden() -> Error {
+    let message = "this pattern may also match topics that this user may not describe, which keep their records; name \
+                   the topics, begin the pattern with a prefix that the user is granted (with `\\.` for a dot), or \
+                   erase as an administrator";
+    error(Code::PermissionDenied, message)
+}
+
+fn no_match() -> Error {
     error(Code::UnknownTopic, "no topic matches this pattern; `flowstone topic list` shows the names")
 }

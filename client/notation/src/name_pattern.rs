@@ -13,6 +13,37 @@ pub fn parse(argument: &str) -> Result<Option<Regex>, String> {
     argument.contains(PATTERN_CHARACTERS).then(|| compile(argument)).transpose()
 }
 
+/// Returns a text with which every name begins that `pattern` matches. It may be shorter than their common beginning.
+pub fn literal_prefix(pattern: &str) -> String {
+    let mut prefix = String::new();
+    if has_alternatives(pattern) {
+        return prefix;
+    }
+    let mut characters = pattern.chars().peekable();
+    while let Some(character) = characters.next() {
+        match character {
+            'a'..='z' | 'A'..='Z' | '0'..='9' | '-' | '_' => prefix.push(character),
+            '\\' if characters.next_if_eq(&'.').is_some() => prefix.push('.'),
+            // These make the character before them optional.
+            '*' | '?' | '{' => {
+                prefix.pop();
+                break;
+            }
+            _ => break,
+        }
+    }
+    prefix
+}
+
+/// Returns whether `pattern` may have a `|` outside all parentheses.
+fn has_alternatives(pattern: &str) -> bool {
+    let Some(last) = pattern.rfind('|') else { return false };
+    // A parenthesis in a class or behind a backslash opens nothing, so only the plainest form is trusted.
+    pattern[..last]
+        .split_once('(')
+        .is_none_or(|(before, inside)| before.contains(['|', '[']) || before.ends_with('\\') || inside.contains(')'))
+}
+
 fn compile(pattern: &str) -> Result<Regex, String> {
     if let Some(meant) = from_shell_pattern(pattern) {
         return Err(format!(
@@ -45,4 +76,27 @@ fn from_shell_pattern(pattern: &str) -> Option<String> {
         before = Some(character);
     }
     (meant != pattern).then_some(meant)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn literal_prefix_ends_before_anything_that_is_optional() {
+        for (pattern, prefix) in [
+            ("shop-.*", "shop-"),
+            ("ads.*", "ads"),
+            (r"ads\..*", "ads."),
+            (r"ads\.?x", "ads"),
+            ("orders?", "order"),
+            ("eu-(orders|bills)", "eu-"),
+            ("eu-a|us-a", ""),
+            ("eu-(a|b)|us", ""),
+            ("eu[(]a|us", ""),
+            (".*", ""),
+        ] {
+            assert_eq!(literal_prefix(pattern), prefix, "{pattern}");
+        }
+    }
 }

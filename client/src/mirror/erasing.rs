@@ -28,11 +28,17 @@ impl Erasing {
     /// Returns the topics that this cluster no longer has, and of which a mirror has a copy.
     #[inline(never)]
     pub fn gone_topics(&self) -> BoxFuture<'_, Result<Vec<pb::GoneTopic>>> {
+        Box::pin(async move { Ok(self.unlisted_topics(Vec::new()).await?.topics) })
+    }
+
+    /// Like [`Self::gone_topics`]. It also returns those of `prefixes` with which a hidden topic may begin.
+    #[inline(never)]
+    pub fn unlisted_topics(&self, prefixes: Vec<String>) -> BoxFuture<'_, Result<pb::ListGoneTopicsResponse>> {
         Box::pin(async move {
-            match self.0.cluster.call_admin(&pb::ListGoneTopicsRequest {}).await {
+            match self.0.cluster.call_admin(&pb::ListGoneTopicsRequest { prefixes }).await {
                 // COMPAT(0.4.0): A cluster with one of its brokers forgets a mirror with its topic.
-                Err(error) if error.code() == ErrorCode::Unsupported => Ok(Vec::new()),
-                response => Ok(response?.topics),
+                Err(error) if error.code() == ErrorCode::Unsupported => Ok(pb::ListGoneTopicsResponse::default()),
+                response => response,
             }
         })
     }

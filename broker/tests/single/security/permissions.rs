@@ -656,7 +656,7 @@ async fn gone_topic_is_taken_only_from_this_cluster_and_shown_only_to_those_who_
     secured.add_acls(vec![allow("ann", Describe, Topic, "open")]).await;
     let ann = CopiesClient::new(secured.channel(Some("ann")).await);
     for (mut client, expected) in [(root, &["open", "secret"][..]), (ann, &["open"])] {
-        let listed = client.list_gone_topics(pb::ListGoneTopicsRequest {}).await.expect("listed").into_inner();
+        let listed = client.list_gone_topics(pb::ListGoneTopicsRequest::default()).await.expect("listed").into_inner();
         assert_eq!(Vec::from_iter(listed.topics.iter().map(|topic| topic.name.as_str())), expected);
     }
     secured.stop().await;

@@ -4,6 +4,7 @@ use flowstone_test_support::until;
 use serde_json::json;
 
 use super::keys::indexed;
+use super::{name, topic};
 use crate::support::Cluster;
 
 #[tokio::test]
@@ -64,4 +65,24 @@ async fn keys_of_several_topics_are_erased_with_a_receipt() {
         list["items"].as_array()?.iter().find(|item| item["topic"] == topic && item["records"] == "done").cloned()
     });
     assert_eq!(listed.await["has_tombstones"], true);
+}
+
+#[tokio::test]
+async fn single_key_is_refused_until_its_dead_letter_is_erased() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let (path, letters) = (indexed(&api, 1).await, topic(&api, 2).await);
+    let (jobs, dead) = (name(&path), name(&letters));
+    let configs = json!({"errors.deadletterqueue.topic.name": dead});
+    api.post("queues", json!({"name": jobs, "topics": [jobs], "configs": configs})).await.ok();
+    api.post(&format!("{letters}/records"), json!({"records": [{"key": "ann", "value": "secret"}]})).await.ok();
+    for key in ["ann", "bob"] {
+        api.send("PUT", &format!("{path}/keys/{key}"), "secret").await.ok();
+    }
+
+    let erase = format!("{path}/keys/ann/erase");
+    api.send("POST", &erase, "").await.fails(400, dead);
+    api.send("POST", &format!("{path}/keys/bob/erase"), "").await.ok();
+    api.post("erasures", json!({"topics": [dead], "keys": ["ann"]})).await.ok();
+    assert_eq!(api.send("POST", &erase, "").await.ok()["had_records"], true);
 }

@@ -240,3 +240,23 @@ fn standby_follows_the_spaces_and_keeps_teams_apart_from_its_promotion_on() {
     assert_eq!(standby.admin("space describe ads -o json").json()["limits"]["groups"], 9);
     standby.assert_teams_are_apart("ads.after");
 }
+
+#[test]
+fn erasure_fails_if_a_permission_may_hide_records_of_the_key() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let cluster = Cluster::start(folder.path(), "only");
+    cluster.add_teams();
+    cluster.add_spaces();
+    cluster.admin("topic create ads.clicks ads.secret").ok();
+    cluster.admin_feeds("produce ads.clicks -k :", "ann:1\n").ok();
+    let erase = |topics: &str| cluster.user("ads", &format!("key erase {topics} ann --dry-run"));
+
+    erase(r"ads\..*").ok();
+    erase(".*").fails(5, &["may also match topics that this user may not describe"]);
+    cluster.admin("acl deny ads describe --topic ads.secret").ok();
+    erase(r"ads\..*").fails(5, &["may also match topics that this user may not describe"]);
+
+    erase("ads.clicks").ok();
+    cluster.admin("acl deny ads read --topic ads.clicks").ok();
+    erase("ads.clicks").fails(5, &["only the usual encodings"]);
+}

@@ -11,7 +11,7 @@ use crate::deleted::Deleted;
 use crate::evidence::{Evidence, Remaining, had_records};
 use crate::places;
 use crate::receipt::{Place, Receipt, Replica, TopicReceipt};
-use crate::scope::{Topic, no_match};
+use crate::scope::Topic;
 
 impl Eraser {
     pub(super) async fn check(&self, may_search: bool) -> Receipt {
@@ -48,8 +48,8 @@ impl Eraser {
         for name in &self.scope.gone {
             receipt.topics.push(self.topic_receipt(name, Ok(None)));
         }
-        for pattern in &self.scope.unmatched {
-            receipt.topics.push(self.topic_receipt(pattern, Err(no_match())));
+        for (pattern, error) in &self.scope.failed_patterns {
+            receipt.topics.push(self.topic_receipt(pattern, Err(error.clone())));
         }
 
         receipt.places.extend(deleted.places());

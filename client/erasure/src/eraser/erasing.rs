@@ -13,7 +13,7 @@ use crate::deleted::Deleted;
 use crate::evidence::Ends;
 use crate::places;
 use crate::report::{Report, TopicReport};
-use crate::scope::{Topic, no_match};
+use crate::scope::Topic;
 use crate::search::{Search, Wanted};
 
 /// Time for which a dead-letter topic waits until the queues have dropped the erased jobs.
@@ -39,8 +39,8 @@ impl Eraser {
                 report.topics.push(TopicReport::unsearched(name, Some(error)));
             }
         }
-        for pattern in &self.scope.unmatched {
-            report.topics.push(TopicReport::unsearched(pattern, Some(no_match())));
+        for (pattern, error) in &self.scope.failed_patterns {
+            report.topics.push(TopicReport::unsearched(pattern, Some(error.clone())));
         }
 
         report.add_up(&self.keys);
@@ -136,7 +136,7 @@ impl Eraser {
             return Ok(());
         }
 
-        match self.client.keys(&topic.name).erase(key.given.clone()).await {
+        match self.client.keys(&topic.name).erase_in_topic(key.given.clone()).await {
             // The topic has no key index.
             Err(error) if error.code() == ErrorCode::InvalidConfig => Ok(()),
             erased => erased.map(drop),

@@ -63,13 +63,13 @@ impl Search {
 
     /// Says that the brokers have looked only for the predicted forms.
     pub(crate) fn limitation(&self) -> Option<String> {
-        let limited = self.partitions.iter().find(|partition| partition.is_unread || partition.is_from_index)?;
-        let why = if limited.is_unread {
-            "this user may not read it"
-        } else {
-            "a broker of an older release neither lists keys nor counts records"
-        };
-        Some(format!("{} was searched only for the usual encodings of a key, because {why}", self.topic.topic()))
+        self.partitions.iter().any(|partition| partition.is_from_index).then(|| {
+            format!(
+                "{} was searched only for the usual encodings of a key, because a broker of an older release neither \
+                 lists keys nor counts records",
+                self.topic.topic()
+            )
+        })
     }
 }
 
@@ -80,6 +80,11 @@ fn gap_in(number: usize, partition: &Partition) -> Option<Error> {
     }
     if let Some(refusal) = partition.left.as_ref().and_then(|left| left.error.as_ref()) {
         return Some(refusal.clone());
+    }
+    if partition.is_unread {
+        let message = "this user may not read the topic, so only the usual encodings of a key are found, and others stay; \
+                       allow `read` on it, or give the key's bytes in base64";
+        return Some(error(Code::PermissionDenied, message));
     }
 
     let why = partition.undecoded.as_ref()?;
