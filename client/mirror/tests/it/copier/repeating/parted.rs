@@ -92,7 +92,7 @@ async fn earlier_erasure_keeps_its_bound_and_an_operator_erases_in_the_stopped_c
     let (source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let (from, to) = (client(&source).await, client(&destination).await);
     create(&from, &["ada", "bob", "cy"]).await;
-    let mut copier = run(&file(&source, &destination, ""));
+    let mut copier = run(&file(&source, &destination, "erasures = false"));
     sync(&to).await;
     from.keys("t").erase("ada").await.unwrap();
     put(&from, "ada", "new").await;
