@@ -3,7 +3,7 @@
 //!
 //! Older releases store only the [given text](given) of such a setting. That text is *dormant*: it reads back, but has no
 //! effect. Setting the value again stores the setting itself. The controller does that when the cluster reaches
-//! [`gates::KEPT_OFFSETS`].
+//! [`gates::SAFE_DEFAULTS`].
 
 use flowstone_levels::gates;
 use flowstone_protocol::BrokerId;

@@ -41,7 +41,7 @@ const FEATURES: &[(FeatureGate, &str)] = &[
     (gates::WORK_QUOTAS, "quotas on changes of partitions and on a broker's time"),
     (gates::MIXED_GROUPS, "groups that change their protocol while they run"),
     (gates::PARCELS, "replication through a bucket"),
-    (gates::KEPT_OFFSETS, "the safe defaults of a new cluster"),
+    (gates::SAFE_DEFAULTS, "the safe defaults of a new cluster"),
 ];
 
 /// Checks that the cluster has the feature level of `gate`. `what` names the feature, in the singular.

@@ -249,7 +249,7 @@ pub const UNPROVEN_REPLICAS: FeatureGate = FeatureGate::at(7);
 
 /// From this level on, a replica notes the damage that it has found in a file, and so still knows it after a restart.
 /// Older brokers would never remove that file.
-pub const LOG_DIGESTS: FeatureGate = FeatureGate::at(7);
+pub const DAMAGE_NOTES: FeatureGate = FeatureGate::at(7);
 
 /// From this level on, checkpoints have the times at which records with old timestamps arrived. Older brokers cannot
 /// read such a checkpoint.
@@ -257,7 +257,7 @@ pub const ARRIVAL_TIMES: FeatureGate = FeatureGate::at(7);
 
 /// The rise to this level gives an upgraded cluster a default for `undelete.window`, and puts its dormant guards into
 /// effect. An older controller would ignore the default, and delete for good.
-pub const KEPT_OFFSETS: FeatureGate = FeatureGate::at(7);
+pub const SAFE_DEFAULTS: FeatureGate = FeatureGate::at(7);
 
 /// From this level on, new records skip the offsets of lost ones after a recovery or a restore, and a partition's entry
 /// names the replicas that its recoveries have given up. An older broker would store records in the lost range, and

@@ -100,7 +100,7 @@ impl<M: Machine> Shard<M> {
 
     fn scrub(&mut self, index: u32, job: ScrubJob, by_read: bool) {
         let level = self.shared.feature_level.load(Ordering::Relaxed);
-        let job = if gates::LOG_DIGESTS.is_open_at(level) { job.leaving_notes() } else { job };
+        let job = if gates::DAMAGE_NOTES.is_open_at(level) { job.leaving_notes() } else { job };
         let slot = self.key(index);
         self.slots[index as usize].jobs += 1;
         let port = Arc::clone(&self.port);

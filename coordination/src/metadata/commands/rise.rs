@@ -21,7 +21,7 @@ const WOKEN_MAX: usize = 5_000;
 
 /// Returns the records that raise the cluster to `feature_level`.
 pub(super) fn to(table: &MetadataTable, feature_level: i32) -> Vec<Kind> {
-    let gate = gates::KEPT_OFFSETS;
+    let gate = gates::SAFE_DEFAULTS;
     let brings_defaults = gate.is_open_at(feature_level) && !gate.is_open_at(table.feature_level());
     let lacks_window = brings_defaults && table.default_undelete_window().is_none();
     let undelete_window_ms = lacks_window.then_some(table.rules().undelete_window.as_millis() as u64);

@@ -117,7 +117,7 @@ impl MetadataTable {
     }
 
     /// Returns the value of `undelete.window` while it is unset; `None` if the cluster was formed without the setting,
-    /// and has yet to reach the level of [`gates::KEPT_OFFSETS`].
+    /// and has yet to reach the level of [`gates::SAFE_DEFAULTS`].
     pub fn default_undelete_window(&self) -> Option<Duration> {
         self.bootstrap_record()?.undelete_window
     }

@@ -36,7 +36,7 @@ fn scan_repairs_the_active_segment_of_a_follower() {
 
 #[test]
 fn damage_that_was_known_before_a_restart_is_reported_and_repaired_without_a_scan() {
-    let config = ShardsConfig { checkpoint_entries: 10, feature_level: gates::LOG_DIGESTS.level(), ..scanning() };
+    let config = ShardsConfig { checkpoint_entries: 10, feature_level: gates::DAMAGE_NOTES.level(), ..scanning() };
     let mut cluster = Cluster::bootstrapped(config, small_segments());
     cluster.write_below_checkpoints();
     let at = (cluster.leader() + 1) % 3;
