@@ -41,6 +41,9 @@ const FEATURES: &[(FeatureGate, &str)] = &[
     (gates::WORK_QUOTAS, "quotas on changes of partitions and on a broker's time"),
     (gates::MIXED_GROUPS, "groups that change their protocol while they run"),
     (gates::PARCELS, "replication through a bucket"),
+    (gates::UNPROVEN_REPLICAS, "brokers that may come back from an older copy of their disk"),
+    (gates::SKIPPED_OFFSETS, "recoveries and restores that skip the offsets of lost records"),
+    (gates::ENDED_SESSIONS, "logouts that end a login on all brokers"),
     (gates::SAFE_DEFAULTS, "the safe defaults of a new cluster"),
 ];
 
