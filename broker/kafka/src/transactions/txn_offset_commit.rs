@@ -65,7 +65,7 @@ async fn commit(
         transaction: Some(transaction(call, &request.transactional_id, request.producer_id, request.producer_epoch)),
     };
     let instance = request.group_instance_id.as_deref().unwrap_or_default();
-    let sender = Sender { member: &request.member_id, instance, generation: request.generation_id };
+    let sender = Sender { member: &request.member_id, instance, generation: request.generation_id_or_member_epoch };
     let refused = commit_as(&call.node, &call.caller, sender, wanted).await;
     let refused = refused.map_err(|refusal| match refusals::code(call, &refusal) {
         Code::INVALID_TXN_STATE if call.version >= ABORTABLE => Code::TRANSACTION_ABORTABLE,

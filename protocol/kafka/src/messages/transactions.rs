@@ -66,7 +66,7 @@ messages! {
         [0+] group_id: ByteString,
         [0+] producer_id: i64,
         [0+] producer_epoch: i16,
-        [3+] generation_id: i32 = -1,
+        [3+] generation_id_or_member_epoch: i32 = -1,
         [3+] member_id: ByteString,
         [3+] group_instance_id: Option<ByteString>,
         [0+] topics: Vec<TxnOffsetCommitRequestTopic>,
