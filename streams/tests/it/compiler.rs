@@ -1,7 +1,10 @@
 //! What the compiler says about the usual mistakes of a new user.
 
+use std::env::consts::DLL_EXTENSION;
 use std::path::PathBuf;
 use std::process::Command;
+
+use flowstone_test_support::profile_folder;
 
 const VALUE: &str = "`Bare` must be `Clone` and `Send` to flow from step to step; does it lack `#[derive(Clone)]`?";
 const DATA: &str = "`Plain` must be `Clone`, `Send`, `Serialize` and `Deserialize` to be kept as state or shuffled";
@@ -22,12 +25,19 @@ const MISTAKES: [(&str, &str); 12] = [
     ("texts.count(\"counts\").map(|_| Plain).shuffle()", DATA),
 ];
 
-/// Returns the newest build of the library. It lies beside this program.
-fn library() -> PathBuf {
-    let files = std::fs::read_dir(std::env::current_exe().unwrap().parent().unwrap()).unwrap().map(Result::unwrap);
-    let is_it = |name: &str| name.starts_with("libflowstone_streams-") && name.ends_with(".rlib");
-    let builds = files.filter(|file| is_it(&file.file_name().to_string_lossy()));
-    builds.max_by_key(|file| file.metadata().unwrap().modified().unwrap()).unwrap().path()
+/// Returns the libraries that cargo has built with this program's profile. Each lies in `build/PACKAGE/HASH/out`.
+fn libraries() -> Vec<PathBuf> {
+    let entries = |folder: PathBuf| std::fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path());
+    let packages = entries(profile_folder(&std::env::current_exe().unwrap()).join("build"));
+    let files = packages.flat_map(entries).flat_map(|build| entries(build.join("out")));
+    files.filter(|file| file.extension().is_some_and(|it| it == "rlib" || it == DLL_EXTENSION)).collect()
+}
+
+/// Returns the metadata of the newest build of this crate's library.
+fn own_metadata(libraries: &[PathBuf]) -> PathBuf {
+    let is_own = |file: &&PathBuf| file.file_name().unwrap().to_string_lossy().starts_with("libflowstone_streams-");
+    let newest = libraries.iter().filter(is_own).max_by_key(|file| file.metadata().unwrap().modified().unwrap());
+    newest.unwrap().with_extension("rmeta")
 }
 
 #[test]
@@ -36,13 +46,13 @@ fn error_names_what_a_type_lacks() {
     for (index, (mistake, _)) in MISTAKES.iter().enumerate() {
         program += &format!("\nfn f{index}(texts: Stream<u64, String>, plain: Stream<u64, Plain>) {{ {mistake}; }}");
     }
-    let (folder, library) = (tempfile::tempdir().unwrap(), library());
+    let (folder, libraries) = (tempfile::tempdir().unwrap(), libraries());
     std::fs::write(folder.path().join("mistakes.rs"), program).unwrap();
     let output = Command::new(std::env::var_os("RUSTC").unwrap_or("rustc".into()))
         .args(["--edition=2024", "--crate-type=lib", "--emit=metadata", "-Awarnings", "--out-dir"])
         .args([folder.path(), &folder.path().join("mistakes.rs")])
-        .arg(format!("-Ldependency={}", library.parent().unwrap().display()))
-        .arg(format!("--extern=flowstone_streams={}", library.display()))
+        .args(libraries.iter().map(|library| format!("-Ldependency={}", library.parent().unwrap().display())))
+        .arg(format!("--extern=flowstone_streams={}", own_metadata(&libraries).display()))
         .output()
         .unwrap();
     let text = String::from_utf8_lossy(&output.stderr);

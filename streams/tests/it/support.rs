@@ -65,7 +65,7 @@ impl Brokers {
 /// `tests/runner/src/suite.rs` lists.
 pub(crate) fn example_path(name: &str) -> PathBuf {
     let this = std::env::current_exe().unwrap();
-    let path = this.ancestors().nth(2).unwrap().join("examples").join(name);
+    let path = flowstone_test_support::profile_folder(&this).join("examples").join(name);
     assert!(path.is_file(), "{} is missing; run `cargo build --workspace --examples`", path.display());
     path
 }

@@ -20,13 +20,19 @@ pub fn flowstone_binary() -> Result<PathBuf, String> {
     BINARY.clone()
 }
 
+/// Returns the output directory of the profile that has built `program`, such as `target/debug`.
+pub fn profile_folder(program: &Path) -> &Path {
+    // Cargo leaves a test program in `build/PACKAGE/HASH/out`, and links other programs into the directory itself.
+    let is_test = program.parent().is_some_and(|folder| folder.ends_with("out"));
+    program.ancestors().nth(if is_test { 5 } else { 1 }).expect("cargo's output lies in a profile's directory")
+}
+
 fn find() -> Result<PathBuf, String> {
     if let Some(named) = env::var_os("FLOWSTONE_BIN") {
         return Ok(named.into());
     }
     let this = env::current_exe().map_err(|error| format!("this program: {error}"))?;
-    let folder = this.ancestors().skip(1).find(|folder| !folder.ends_with("deps"));
-    let folder = folder.ok_or("the path of this program has no parent directory")?;
+    let folder = profile_folder(&this);
     let is_test = this.parent() != Some(folder);
     let beside = folder.join("flowstone");
     match env::var_os("CARGO") {

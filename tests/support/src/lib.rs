@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-pub use self::binary::flowstone_binary;
+pub use self::binary::{flowstone_binary, profile_folder};
 pub use self::ports::{dev_port_flags, free_address, free_block};
 pub use self::process::Process;
 
