@@ -82,8 +82,8 @@ pub struct Log {
     pub(crate) config: LogConfig,
     /// Cluster-wide feature level (like Kafka's `metadata.version`), which determines what the log may store.
     pub(crate) feature_level: u32,
-    /// Newest durable checkpoint.
-    pub(crate) checkpoint: Checkpoint,
+    /// Newest durable checkpoint. Boxed, which keeps a log in a smaller size class of the allocator.
+    pub(crate) checkpoint: Box<Checkpoint>,
     /// Applied index of the previous checkpoint, which is kept as a fallback in case the newest checkpoint is damaged.
     /// The fallback is kept only if both checkpoints have the same Raft membership and the log still has all entries
     /// after the fallback.

@@ -75,7 +75,7 @@ impl Log {
             self.committed
         );
         if applied <= self.checkpoint.applied {
-            return self.checkpoint.clone();
+            return Checkpoint::clone(&self.checkpoint);
         }
         let end_offset_at_applied = if applied == self.committed {
             self.high_watermark
@@ -84,7 +84,7 @@ impl Log {
                 Ok(meta) => meta.last_offset.next(),
                 Err(error) => {
                     tracing::error!(%error, "cannot create a checkpoint now");
-                    return self.checkpoint.clone();
+                    return Checkpoint::clone(&self.checkpoint);
                 }
             }
         };
@@ -139,7 +139,7 @@ impl Log {
         if done.checkpoint.applied <= self.checkpoint.applied {
             return Ok(());
         }
-        let before = std::mem::replace(&mut self.checkpoint, *done.checkpoint);
+        let before = std::mem::replace(&mut self.checkpoint, done.checkpoint);
         self.spare_checkpoint = (before.membership == self.checkpoint.membership).then_some(before.applied);
         // Ignore failures: an old file does no harm, and the next checkpoint tries to remove it again.
         let _ = self.remove_older_of(done.stored);

@@ -104,7 +104,7 @@ impl Log {
     /// Returns the offset and index at which a copy of this replica may begin, because the objects of the durable
     /// checkpoint have all earlier records. Returns `None` if the copy needs all segments. May wait for the disk.
     pub fn tail_start(&mut self) -> Result<Option<(Offset, RaftIndex)>, StorageError> {
-        let Checkpoint { applied, end_offset_at_applied, ref catalog, .. } = self.checkpoint;
+        let Checkpoint { applied, end_offset_at_applied, ref catalog, .. } = *self.checkpoint;
         let is_allowed = self.config.archive.is_some_and(|it| it.has_local_limit()) && self.may_offload(catalog);
         let Some(end) = catalog.end().filter(|_| is_allowed) else { return Ok(None) };
         if end == end_offset_at_applied {

@@ -277,7 +277,7 @@ impl Log {
             _counted: OpenLog::on(&*disk),
             catalog: checkpoint.catalog.clone(),
             erasures: checkpoint.erasures.clone(),
-            checkpoint,
+            checkpoint: Box::new(checkpoint),
             spare_checkpoint: None,
             may_have_checkpoint_without_catalog: true,
             lacks_first_segments,

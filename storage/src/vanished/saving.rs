@@ -77,7 +77,7 @@ impl Log {
             disk: Arc::clone(&self.disk),
             dir: Arc::clone(&self.dir),
             identity: self.identity,
-            checkpoint: self.checkpoint.clone(),
+            checkpoint: Checkpoint::clone(&self.checkpoint),
             cleaning: self.compaction.cleaning.clone(),
             key: self.journaled.key(),
             small_files: self.small_files(),

@@ -233,6 +233,7 @@ mod tests {
             ("open partition", size_of::<OpenPartition>(), 240),
             ("slot", size_of::<LocalReplica>(), 16),
             ("log", size_of::<flowstone_storage::Log>(), 1_008),
+            ("checkpoint", size_of::<flowstone_storage::Checkpoint>(), 192),
             ("spec", size_of::<flowstone_replication::ReplicaSpec>(), 320),
             ("status", size_of::<flowstone_replication::ReplicaStatus>(), 224),
         ];
