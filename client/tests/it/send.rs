@@ -111,6 +111,7 @@ fn keys(keys: Keys, values: Vec<String>) {
         keys.update("k", |history| Ok([Event::json(&history.records().len())?])).await?;
         keys.get_current("k").await?;
         keys.check_erase("k").await?;
+        keys.erase_in_topic("k".into()).await?;
         keys.erase("k").await?;
         keys.erasure("k").await?;
         keys.metadata().await?;
@@ -259,6 +260,9 @@ fn cluster(admin: Admin) {
         admin.plan_rebalance(true).await?;
         admin.rebalance(true).await?;
         admin.plan_recovery(&name, 0, 1).await?;
+        admin.plan_recovery_at(&name, 0, None, None).await?;
+        admin.recover_partition_at(&name, 0, None, None).await?;
+        admin.stop_waiting(1).await?;
         admin.limits().await?;
         admin.forget_transactional_ids(&name, std::time::Duration::ZERO, true).await?;
         admin.plan_empty_recovery(&name, 0, None).await?;
@@ -281,6 +285,7 @@ fn mirrors(client: flowstone_client::Client, mirrors: flowstone_client::Mirrors,
         client.erasure_copies(&name, &[]).await?;
         client.mark_deleted_topics(&Default::default()).await?;
         mirrors.erasing().gone_topics().await?;
+        mirrors.erasing().unlisted_topics(Vec::new()).await?;
         mirrors.erasing().order(&name, &[], true).await?;
         mirrors.erasing().copies(&name, &[], &[]).await?;
         mirrors.erasing().copies_of_gone(&name, &[]).await?;
@@ -354,6 +359,7 @@ fn security(security: Security, name: String, password: Secret) {
         security.revoke_role("viewer", &name).await?;
         security.alter_principals([PrincipalChange::create(&name)]).await?;
         security.list_principals().await?;
+        security.list_revoked_names().await?;
         let acl = Acl::allow(&name, Operation::Describe, Resource::Cluster);
         security.add_acls([acl.clone()]).await?;
         security.remove_acls([acl]).await?;
