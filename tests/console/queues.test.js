@@ -170,6 +170,9 @@ test('a queue is paused, its jobs are changed and its dead letters are retried, 
     await row(page, 'First dead letters', 'first').waitFor();
     await finish(page, cluster, 'Retry', way);
     await choose(page, 'Holding and erasures…');
+    await fill(page, { 'Hold jobs up to': '1' });
+    await press(page, 'Change settings');
+    await page.getByText('needs a unit, as in 1GiB').waitFor();
     await fill(page, { 'Hold jobs up to': '1GiB' });
     await finish(page, cluster, 'Change settings', way);
     await page.locator('main dd', { hasText: `1 in ${dead}` }).waitFor();

@@ -24,6 +24,9 @@ test('a topic is created, given partitions and a setting, and deleted', async ({
   await dialog.getByLabel('Keep records for').fill('soon');
   await dialog.getByRole('button', { name: 'Create' }).click();
   await dialog.getByRole('alert').getByText('retention.ms').waitFor();
+  await dialog.getByLabel('Keep records for').fill('7');
+  await dialog.getByRole('button', { name: 'Create' }).click();
+  await dialog.getByRole('alert').getByText('needs a unit, as in 7d').waitFor();
   await dialog.getByLabel('Keep records for').fill('2d');
   await dialog.getByText(`flowstone topic create ${topic} --partitions 2 --config retention.ms=2d`).waitFor();
   await dialog.getByRole('button', { name: 'Create' }).click();

@@ -34,3 +34,13 @@ export function bytesOf(text) {
   const bytes = Number((BigInt(digits) * factor + scale / 2n) / scale);
   return Number.isSafeInteger(bytes) ? bytes : NaN;
 }
+
+/**
+ * Returns the trimmed text of a field. Throws for a number without a unit, which a setting would take for milliseconds or bytes.
+ * @param {string} label @param {string} text @param {string} unit A likely one.
+ */
+export function withUnit(label, text, unit) {
+  const typed = text.trim();
+  if (BARE_NUMBER.test(typed) && Number(typed) > 0) throw new Error(`“${label}” needs a unit, as in ${typed}${unit}.`);
+  return typed;
+}

@@ -12,6 +12,7 @@ import { loading } from '../../kit/states.js';
 import { table } from '../../kit/table.js';
 import { prose } from '../../kit/prose.js';
 import { shown } from '../../kit/text.js';
+import { withUnit } from '../../kit/units.js';
 import { deletedText, leaveDeleted, undoOutlook } from '../deleted/undo.js';
 import { targetField } from '../groups/changes.js';
 import { resetRequest } from '../groups/reset.js';
@@ -46,7 +47,11 @@ const names = (text = '') => [...new Set(text.split(/[\s,]+/).filter(Boolean))];
 
 export async function createQueue() {
   /** @param {Values} values */
-  const settings = (values) => Object.entries(KEYS).map(([name, key]) => [key, values[name]?.trim()]).filter(([, value]) => value);
+  const settings = (values) => {
+    /** @type {Values} */
+    const amounts = { lock: withUnit('Lock time', values.lock ?? '', 's'), hold: holdOf(values, null) };
+    return Object.entries(KEYS).map(([name, key]) => [key, amounts[name] ?? values[name]?.trim()]).filter(([, value]) => value);
+  };
   const created = await change({
     title: 'Create queue',
     verb: 'Create',
@@ -109,7 +114,7 @@ export function changeKeeping({ queue: { name, hold_bytes: hold, configs } }) {
   /** @param {Values} values */
   const difference = (values) => {
     /** @type {[key: string, value: string][]} */
-    const wanted = [[KEYS.hold, values.hold?.trim() ?? ''], [ERASURES, values.erasures ? 'true' : '']];
+    const wanted = [[KEYS.hold, holdOf(values, hold)], [ERASURES, values.erasures ? 'true' : '']];
     return { set: wanted.filter(([, value]) => value), unset: wanted.filter(([, value]) => !value).map(([key]) => key) };
   };
   return change({
@@ -205,6 +210,11 @@ export async function deleteQueue({ queue: { name, queue_id: id } }) {
 function holdField(bytes) {
   const hint = 'A size for each partition, such as 10GiB. Retention then keeps unfinished jobs, and producers are refused beyond it.';
   return field('Hold jobs up to', 'hold', { value: String(bytes ?? ''), placeholder: 'Retention does not wait', hint });
+}
+
+/** The field begins with the present bound in bytes, which has no unit. @param {Values} values @param {number | null} bytes */
+function holdOf({ hold = '' }, bytes) {
+  return hold === String(bytes) ? hold : withUnit('Hold jobs up to', hold, 'GiB');
 }
 
 /** A result with warnings stays in its dialog. @param {string} text @param {string[]} [warnings] */

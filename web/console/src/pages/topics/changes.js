@@ -9,6 +9,7 @@ import { count, plural, zone } from '../../kit/format.js';
 import { commandLine } from '../../kit/shell.js';
 import { table } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
+import { withUnit } from '../../kit/units.js';
 import { deletedText, leaveDeleted, undoOutlook } from '../deleted/undo.js';
 import { positionAt } from '../records/selection.js';
 import { fromInput } from '../records/time-input.js';
@@ -154,5 +155,5 @@ function settingsOf({ policy = '', retention = '', settings = '' }) {
     if (key === undefined || value === undefined) throw new Error(`The setting “${line}” has no value. Write key=value.`);
     return [key.trim(), value.trim()];
   });
-  return [...[['cleanup.policy', policy], ['retention.ms', retention.trim()]].filter(([, value]) => value), ...more];
+  return [...[['cleanup.policy', policy], ['retention.ms', withUnit('Keep records for', retention, 'd')]].filter(([, value]) => value), ...more];
 }
