@@ -83,6 +83,9 @@ test('a search marks its matches, counts what it cannot decode, and shows a mist
   await page.locator('.bins .matched').first().click();
   await becomes(async () => (await rows(page)).map((cells) => cells[2]), ['o-17']);
   assert.match(page.url(), /from=%40.*&until=%40/);
+
+  await page.getByRole('textbox', { name: 'Filter' }).fill('key = o-18');
+  assert.equal(JSON.parse(await downloaded(page, 'Export', 'All as JSON lines, oldest first')).key, 'o-18');
 });
 
 test('Esc stops a search, and Continue finishes it', async ({ cluster, open }) => {

@@ -36,7 +36,9 @@ test('the matches of a search return to their topic once, also if the answer is 
     records: values.map((value) => ({ key: 'ada', value, headers: { '__connect.errors.topic': orders } })),
   });
   await write('timeout 1', 'invalid', 'timeout 2');
-  const page = await open(href(['topics', dead], { filter: 'timeout' }));
+  const page = await open(href(['topics', dead]));
+  // The filter counts without Enter.
+  await page.getByRole('textbox', { name: 'Filter' }).fill('timeout');
   await page.getByRole('button', { name: /^Send again/ }).click();
   await press(page, 'Preview');
   await page.getByText(`2 records will be sent to ${orders}`).waitFor();

@@ -105,7 +105,6 @@ export class RecordBrowser {
     const [page, reader, partitions] = [this.#page, this.#reader, described.length];
     const { listing, error } = reader;
     if (this.#unavailable.update(described, listing)) queueMicrotask(() => this.#applyAddress() && this.#counted.refresh());
-    // An export of the wanted partitions fails while one is down. It must not be incomplete without a word.
     const selection = selectionOf(page);
     if (error instanceof ApiError && error.status === 403) {
       const group = selection.from?.match(/^group:(.*)$/s)?.[1];
@@ -130,8 +129,8 @@ export class RecordBrowser {
           h('div.row', statusView(page, reader), h('span.row.end',
             readingButton(reader, { resume: () => this.#resume(), reload: () => this.reload() }),
             menu,
-            exportMenu(this.#topic, selection, listing.rows.some((row) => row.value_decoded?.format ?? row.key_decoded?.format)),
-            !this.#options.preset && resendButton(this.#topic, selection))),
+            exportMenu(page, this.#topic, listing.rows.some((row) => row.value_decoded?.format ?? row.key_decoded?.format)),
+            !this.#options.preset && resendButton(page, this.#topic))),
           h('div.timeline-plot', this.#counted.data
             ? this.#timeline.view(this.#counted.data, listing)
             : !error && this.#counted.error && h('p.dim', `No timeline: ${shown(this.#counted.error.message)}`))),

@@ -5,6 +5,7 @@ import { filterBox, menu } from '../../kit/controls.js';
 import { h } from '../../kit/dom.js';
 import { flag } from '../../kit/layout.js';
 import { sentence, shown } from '../../kit/text.js';
+import { selectionOf } from './selection.js';
 
 /** @import { Page } from '../../kit/page.js' */
 
@@ -35,6 +36,18 @@ export function filterView(page, placeholder) {
   ];
 }
 
+/** Starts the search for a filter that is typed, as Enter would, and returns the selection with it. @param {Page} page */
+export function selectionAsTyped(page) {
+  const typed = filterInput()?.value;
+  // The field drops the line breaks of a filter that comes from the address.
+  if (typed !== undefined && typed !== page.get('filter').replace(/[\r\n]/g, '')) page.set({ filter: typed }, { push: true });
+  return selectionOf(page);
+}
+
+function filterInput() {
+  return /** @type {HTMLInputElement | null} */ (document.querySelector('input[data-filter]'));
+}
+
 /**
  * Returns the number of characters before the mistake in the filter, if `error` is about one.
  * @param {Error | undefined} error
@@ -52,10 +65,7 @@ export function mistakeIn(error) {
 export function mistakeView(filter, position, message) {
   const before = [...filter].slice(0, position).join('');
   const [, wrong = '', after = ''] = /^(\S*)(.*)$/s.exec(filter.slice(before.length)) ?? [];
-  const pointAt = () => {
-    const input = /** @type {HTMLInputElement | null} */ (document.querySelector('input[data-filter]'));
-    input?.setSelectionRange(before.length, before.length);
-  };
+  const pointAt = () => filterInput()?.setSelectionRange(before.length, before.length);
   const reason = sentence(message.replace(/^.*?at character \d+: /, ''));
   return h('div.notice.is-bad.filter-mistake', { key: filter, role: 'alert', ref: pointAt }, flag('bad'), h('div',
     h('pre', shown(before), h('u', shown(wrong) || ' '), shown(after)),

@@ -8,7 +8,8 @@ import { session, userName } from '../../kit/session.js';
 import { commandLine, quote } from '../../kit/shell.js';
 import { shown } from '../../kit/text.js';
 import { openResend } from '../resend/index.js';
-import { isFollowing, partitionsOf } from './selection.js';
+import { selectionAsTyped } from './filter.js';
+import { isFollowing, partitionsOf, selectionOf } from './selection.js';
 
 /** @import { Child } from '../../kit/dom.js' */
 /** @import { Page } from '../../kit/page.js' */
@@ -72,38 +73,44 @@ export function columnMenu(page, names, offered) {
 }
 
 /**
- * An export has all selected records, not only those in the list.
+ * An export has all selected records, not only those in the list. It fails while one of their partitions is down.
+ * @param {Page} page
  * @param {string} topic
- * @param {Selection} selection
  */
-export function exportMenu(topic, selection, hasSchemas = false) {
-  const query = wholeRange(selection);
+export function exportMenu(page, topic, hasSchemas = false) {
+  const query = () => wholeRange(selectionAsTyped(page));
   /** @param {Record<string, unknown>} more */
-  const url = (more) => api.url('/topics/{topic}/records', { path: { topic }, query: { ...query, ...more } });
+  const url = (more) => api.url('/topics/{topic}/records', { path: { topic }, query: { ...query(), ...more } });
   // `produce --input json` reads these lines, and must write each key's records in their original order.
   const lines = { format: 'jsonl', order: 'oldest' };
-  const { filter, from, late, isolation } = selection;
-  const flags = { partition: partitionsOf(selection), from, until: query.until, late, filter, isolation, output: 'json' };
+  /** @param {Selection} selection */
+  const consume = (selection) => {
+    const { filter, from, until, late, isolation } = selection;
+    return commandLine('consume', [topic], { partition: partitionsOf(selection), from, until, late, filter, isolation, output: 'json' });
+  };
   // `consume` has no way to ask for these.
-  const hasCommand = !from?.startsWith('group:') && !selection.not_decoded;
+  const hasCommand = !page.get('from').startsWith('group:') && !selectionOf(page).not_decoded;
   return menu('Export', [
     ['All as CSV', () => download(url({ format: 'csv', download: true }))],
     hasSchemas && ['All as CSV, decoded', () => download(url({ format: 'csv', decode: 'schema', download: true }))],
     ['All as JSON lines, oldest first', () => download(url({ ...lines, download: true }))],
-    hasCommand && ['Copy flowstone command', () => copy(commandLine('consume', [topic], flags))],
+    hasCommand && ['Copy flowstone command', () => copy(consume(query()))],
     ['Copy curl command', () => copy(curl(url(lines)))],
   ]);
 }
 
 /**
  * Returns the button that sends the selected records to a topic again.
+ * @param {Page} page
  * @param {string} topic
- * @param {Selection} selection
  */
-export function resendButton(topic, selection) {
-  const query = selection.late ? lateAsFilter(selection) : wholeRange(selection);
-  const { search } = new URL(api.url('/topics/{topic}/records', { path: { topic }, query }));
-  return button('Send again…', () => openResend({ topic, query: new URLSearchParams(search) }), { wide: true });
+export function resendButton(page, topic) {
+  return button('Send again…', () => {
+    const selection = selectionAsTyped(page);
+    const query = selection.late ? lateAsFilter(selection) : wholeRange(selection);
+    const { search } = new URL(api.url('/topics/{topic}/records', { path: { topic }, query }));
+    return openResend({ topic, query: new URLSearchParams(search) });
+  }, { wide: true });
 }
 
 /** Selects the same records as `late` does, which only a read takes. @param {Selection} selection */
