@@ -179,6 +179,26 @@ unit('a draft keeps the bytes of what was not edited', () => {
   assert.equal(hexDump(Uint8Array.of(104, 105, 0, 255, 1, 2, 3, 4, 60)), `0000  68 69 00 ff 01 02 03 04  hi......\n0008  3c${' '.repeat(23)}<`);
 });
 
+unit('an edit of a draft changes only the bytes that were edited', () => {
+  const withLetter = (letter, { key, value, name, header }) => ({
+    key: `${letter}${key}`, value: `${letter}${value}`, headers: [{ key: `${letter}${name}`, value: header }],
+  });
+  for (const parts of [
+    { key: '\n\\n\u202e', value: '\r\n2\r\n', name: '=\t ', header: ' 1\n2\\n ' },
+    { key: 'C:\\new', value: '\n\\n', name: '\\n', header: ' C:\\new ' },
+    { key: '', value: '', name: '', header: '17 (long)' },
+    { key: '', value: '', name: '', header: { base64: Buffer.alloc(99, 255).toString('base64') } },
+  ]) {
+    const original = withLetter('Q', parts);
+    const draft = draftOf(original);
+    const edited = Object.fromEntries(['key', 'value', 'headers'].map((name) => [name, draft[name].replace('Q', 'Z')]));
+    assert.deepEqual(recordOf({ ...draft, ...edited }, draft, original), withLetter('Z', parts));
+  }
+  const draft = draftOf({ key: '\n', value: '1\r\n2\n', headers: [] });
+  assert.equal(draft.form, 'hex', 'a text area cannot hold two kinds of line ends');
+  assert.throws(() => recordOf({ ...draft, key: 'C:\\x' }, draft), /not an escape/);
+});
+
 unit('binary numbers are read exactly, and written back to the same bytes', () => {
   const content = (form, text) => ({ base64: Buffer.from(encoded(form, text)).toString('base64') });
   for (const [form, text, isGuessed] of [

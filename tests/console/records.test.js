@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 
 import {
-  becomes, beginsWith, choose, copied, downloaded, rows, scrollTo, search, stored, topicWith,
+  becomes, beginsWith, choose, copied, downloaded, rows, scrollTo, search, stored, topicWith, write,
 } from './records-support.js';
 import { audit, HOSTILE, HOSTILE_SHOWN, test, unique, until, visit } from './support/harness.js';
 
@@ -201,6 +201,18 @@ test('an empty topic shows a produced record, and producing it again keeps what 
   await dialog.getByRole('button', { name: 'Produce' }).click();
   await dialog.waitFor({ state: 'detached' });
   assert.deepEqual(await stored(cluster, other), [{ key: 'k', value: '{"n": 9007199254740993}', headers: [{ key: 'a', value: '1' }] }]);
+
+  const lines = (n) => ({ key: `k\n${n}`, value: `v\r\n${n}`, headers: [{ key: ' h', value: ` h\n${n} ` }] });
+  await write(cluster, other, [lines(1)]);
+  await visit(page, `#/topics/${other}?record=0:1`);
+  await page.getByRole('button', { name: 'Produce again' }).click();
+  for (const label of ['Key', 'Value', 'Headers']) {
+    const input = dialog.getByLabel(label, { exact: true });
+    await input.fill((await input.inputValue()).replace('1', '2'));
+  }
+  await dialog.getByRole('button', { name: 'Produce' }).click();
+  await dialog.waitFor({ state: 'detached' });
+  assert.deepEqual((await stored(cluster, other)).at(-1), lines(2));
 });
 
 test('a user who may not read sees the command that allows it', async ({ cluster, open }) => {

@@ -15,6 +15,21 @@ export function shown(text, { lines = false } = {}) {
   });
 }
 
+/** Like `shown`, but doubles backslashes, so that `unescaped` returns the same text. @param {string} text */
+export function escaped(text) {
+  return shown(text.replaceAll('\\', '\\\\'));
+}
+
+/** Reads the escapes that `escaped` writes. Throws an error for any other backslash. @param {string} text */
+export function unescaped(text) {
+  return text.replace(/\\(?:u([\da-f]{4})|u\{([\da-f]{1,5})\}|.?)/gis, (escape, four, more) => {
+    if (four ?? more) return String.fromCodePoint(Number.parseInt(four ?? more, 16));
+    const character = escape === '\\\\' ? '\\' : Object.keys(SHORT).find((short) => SHORT[short] === escape);
+    if (!character) throw new Error(`“${escape}” is not an escape. Write a backslash as \\\\.`);
+    return character;
+  });
+}
+
 /** Writes a message of the broker as a sentence, with a capital and a full stop. @param {string} message */
 export function sentence(message) {
   const text = shown(message.trim(), { lines: true }).replace(/^[a-z](?=[a-z]* )/, (first) => first.toUpperCase());

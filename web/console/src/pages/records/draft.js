@@ -1,8 +1,9 @@
 // Turns a record into the texts of a form, and those texts into a record. A text that was not edited gives the original
-// bytes: a form cannot hold all of them, and it rewrites line ends.
+// bytes, and an edit changes only the bytes that were edited. A form cannot hold every character, so a key or headers
+// with such characters are written with escapes. Other texts are taken literally.
 
 import { Verbatim } from '../../kit/json.js';
-import { shown } from '../../kit/text.js';
+import { escaped, shown, unescaped } from '../../kit/text.js';
 import { base64Of, bytesOf, hexOf, parseHex, textOf } from './bytes.js';
 import { compact } from './json.js';
 import { encoded, readingOf, TYPES } from './readings.js';
@@ -42,21 +43,27 @@ export function draftOf(original, forms = { key: '', value: '' }, encodings = {}
 function plainDraftOf(original, forms) {
   const content = original ? /** @type {Content} */ (original.value) : '';
   const size = bytesOf(content ?? '').length;
-  const draft = { ...keyDraft(original?.key ?? null, forms.key), headers: (original?.headers ?? []).map(headerLine).join('\n'), size };
+  const [key, headers] = [original?.key ?? null, original?.headers ?? []];
+  const escapes = { key: typeof key === 'string' && shown(key) !== key, headers: headers.some(needsEscapes) };
+  // A text area turns every line end into a line feed.
+  const [lineEnd = '\n', ...otherEnds] = new Set(typeof content === 'string' ? content.match(/\r\n?|\n/g) : []);
+  const lines = headers.map((header) => headerLine(header, escapes.headers));
+  const draft = { ...keyDraft(key, forms.key, escapes.key), headers: lines.join('\n'), size, escapes, lineEnd };
   const { form, text } = readingOf(content, forms.value);
   if (TYPES.has(form)) return { ...draft, form, value: text };
   if (!original && TYPES.has(forms.value)) return { ...draft, form: forms.value, value: '' };
   if (size > EDITED_BYTES_MAX) return { ...draft, form: 'large', value: '' };
   if (content === null) return { ...draft, form: 'null', value: '' };
-  if (typeof content !== 'string') return { ...draft, form: 'hex', value: hexOf(bytesOf(content)) };
+  if (typeof content !== 'string' || otherEnds.length > 0) return { ...draft, lineEnd: '\n', form: 'hex', value: hexOf(bytesOf(content)) };
   return { ...draft, form: 'text', value: content.replace(/\r\n?/g, '\n') };
 }
 
-/** @param {Content} key @param {string} asked */
-function keyDraft(key, asked) {
+/** @param {Content} key @param {string} asked @param {boolean} hasEscapes */
+function keyDraft(key, asked, hasEscapes) {
   if (key === null) return { key: '', type: asked || 'text' };
   const { form, text } = readingOf(key, asked);
-  return { key: form === 'hex' ? hexOf(bytesOf(key)) : shown(text), type: form };
+  if (form === 'hex' || (form === 'text' && typeof key !== 'string')) return { key: hexOf(bytesOf(key)), type: 'hex' };
+  return { key: hasEscapes ? escaped(text) : text, type: form };
 }
 
 /** Returns whether the form still has the original's key. @param {Record<string, string>} values @param {ReturnType<typeof draftOf>} draft */
@@ -98,7 +105,8 @@ export function isToEncode(part) {
 export function keyOf(values, draft, original) {
   if (original && isKeyKept(values, draft)) return original.key;
   if (values.key && values.type === 'schema') return toEncode(values, draft, 'key');
-  return values.key ? contentOf(values.type ?? 'text', values.key, 'key') : null;
+  const { key, type = 'text' } = values;
+  return key ? contentOf(type, type === 'text' && draft.escapes.key ? unescaped(key) : key, 'key') : null;
 }
 
 /**
@@ -109,11 +117,11 @@ export function keyOf(values, draft, original) {
  */
 export function recordOf(values, draft, original) {
   const { value = '', form = '', headers = '' } = values;
-  const edited = () => (form === 'schema' ? toEncode(values, draft, 'value') : contentOf(form, value, 'value'));
+  const edited = () => (form === 'schema' ? toEncode(values, draft, 'value') : contentOf(form, value.replaceAll('\n', draft.lineEnd), 'value'));
   return {
     key: keyOf(values, draft, original),
     value: original && isValueKept(values, draft) ? original.value : edited(),
-    headers: original && headers === draft.headers ? original.headers : headersOf(headers, original?.headers ?? []),
+    headers: original && headers === draft.headers ? original.headers : headersOf(headers, original?.headers ?? [], draft.escapes.headers),
   };
 }
 
@@ -134,26 +142,38 @@ function contentOf(form, text, root) {
 /**
  * @param {string} text
  * @param {Row['headers']} originals
+ * @param {boolean} hasEscapes
  */
-function headersOf(text, originals) {
-  const known = new Map(originals.map((header) => [headerLine(header), header]));
-  return text.split('\n').filter((line) => line.trim()).map((line) => {
+function headersOf(text, originals, hasEscapes) {
+  const known = new Map(originals.map((header) => [headerLine(header, hasEscapes), header]));
+  const read = (/** @type {string} */ part) => (hasEscapes ? unescaped(part) : part);
+  return text.split('\n').filter((line) => line.trim() || (line && known.has(line))).map((line) => {
     const equals = line.indexOf('=');
-    const [, number = '', form = ''] = /^(\S+) \((\w+)\)$/.exec(line.slice(equals + 1)) ?? [];
-    const value = () => (TYPES.has(form) ? contentOf(form, number, 'value') : line.slice(equals + 1));
-    const header = known.get(line) ?? (equals >= 0 && { key: line.slice(0, equals), value: value() });
+    const [, written = '', form = ''] = /^(.+) \((\w+)\)$/.exec(line.slice(equals + 1)) ?? [];
+    const value = () => (isBinary(form) ? contentOf(form, written, 'value') : read(line.slice(equals + 1)));
+    const header = known.get(line) ?? (equals >= 0 && { key: read(line.slice(0, equals)), value: value() });
     if (!header) throw new Error(`The header “${line}” has no value. Write name=value.`);
     return header;
   });
 }
 
-/** @param {Row['headers'][number]} header */
-function headerLine({ key, value }) {
-  const { form, text } = readingOf(value);
-  return value === null ? lineOf(key) : `${lineOf(key)}=${TYPES.has(form) ? `${text} (${form})` : lineOf(value)}`;
+/** Returns whether a header's line would be read as another header, unless it has escapes. @param {Row['headers'][number]} header */
+function needsEscapes({ key, value }) {
+  const [name, { form, text }] = [textOf(key ?? ''), readingOf(value)];
+  const looksBinary = isBinary(/ \((\w+)\)$/.exec(text)?.[1] ?? '');
+  return name.includes('=') || shown(name) !== name || (form === 'text' && (shown(text) !== text || looksBinary));
 }
 
-/** @param {Content | undefined} content */
-function lineOf(content) {
-  return shown(textOf(content ?? ''));
+/** @param {Row['headers'][number]} header @param {boolean} hasEscapes */
+function headerLine({ key, value }, hasEscapes) {
+  const name = hasEscapes ? escaped(textOf(key ?? '')).replaceAll('=', '\\u003d') : textOf(key ?? '');
+  if (value === null) return name;
+  const { form, text } = readingOf(value);
+  if (isBinary(form)) return `${name}=${form === 'hex' ? hexOf(bytesOf(value)) : text} (${form})`;
+  return `${name}=${hasEscapes ? escaped(text).replace(/ \((?=\w+\)$)/, ' \\u0028') : text}`;
+}
+
+/** @param {string} form */
+function isBinary(form) {
+  return form === 'hex' || TYPES.has(form);
 }

@@ -24,6 +24,7 @@ import { TYPE_CHOICES } from './readings.js';
 
 /** A longer record is not written into the command. */
 const COMMAND_CHARS_MAX = 2000;
+const ESCAPES = 'With escapes: \\n is a line break, and \\\\ a backslash.';
 const FORMS = [['text', 'Text or JSON'], ['hex', 'Bytes in hex'], ...TYPE_CHOICES];
 
 /**
@@ -74,7 +75,10 @@ export async function produce(topic, original, forms, left) {
       encodings.error && warning(h('b', 'Schemas are not offered. '), prose(encodings.error.message)),
       original && field('Topic', 'topic', { value: topic, required: true }),
       h('div.row',
-        field('Key', 'key', { value: textOf('key'), class: 'm', placeholder: 'null', ...encodingOf('key', values)?.verdict(values) }),
+        field('Key', 'key', {
+          value: textOf('key'), class: 'm', placeholder: 'null', hint: draft.escapes.key && values.type === 'text' && ESCAPES,
+          ...encodingOf('key', values)?.verdict(values),
+        }),
         choice('Its type', 'type', formsOf('key'), { value: draft.type }),
         field('Partition', 'partition', { type: 'number', min: 0, placeholder: `${kept(values) ?? 'Chosen by the key'}` })),
       schemaFields('key', values),
@@ -90,7 +94,9 @@ export async function produce(topic, original, forms, left) {
           choice('Store the value as', 'form', [...formsOf('value'), ['null', 'Null (tombstone)']], { value: draft.form }),
           schemaFields('value', values),
         ],
-      area('Headers', 'headers', { value: draft.headers, rows: 2, class: 'm', placeholder: 'name=value or name=17 (long), one on each line' }),
+      area('Headers', 'headers', {
+        value: draft.headers, rows: 2, class: 'm', placeholder: 'name=value or name=17 (long), one on each line', hint: draft.escapes.headers && ESCAPES,
+      }),
     ],
     command: (values) => commandOf(target(values), recordOf(values, draft, original), partitionOf(values), encodings),
     run: async (values) => {
