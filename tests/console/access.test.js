@@ -33,11 +33,16 @@ unit('the form of a quota changes only what differs', () => {
   assert.deepEqual(['ann', '10.0.0.7', '::1', 'User:10.0.0.7'].map(entityOf), ['User:ann', 'Ip:10.0.0.7', 'Ip:::1', 'User:10.0.0.7']);
 });
 
-test('a generated password is shown once, and logs in', async ({ cluster, open }) => {
+test('a generated password is shown once, also after a late Cancel, and logs in', async ({ cluster, open }) => {
   const name = unique('ann');
   const page = await open('#/users', { lateFrames: true });
   await press(page, 'Create user…');
   await fill(page, { Name: name, Roles: 'viewer' });
+  await page.route('**/api/v1/users', async (route) => {
+    await press(page, 'Cancel');
+    await page.getByRole('dialog').waitFor({ state: 'detached' });
+    await route.continue();
+  }, { times: 1 });
   await press(page, 'Create user');
   const password = await page.locator('.password').textContent();
   await press(page, 'Close');

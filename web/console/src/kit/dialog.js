@@ -184,6 +184,8 @@ class Steps {
         toast(outcome);
       } else {
         this.#outcome = outcome;
+        // Cancel cannot stop a request that was sent, and its answer may be the only copy of a password.
+        if (!this.#form?.isConnected) dialog(this.#spec.title, (closeAgain) => this.view(closeAgain));
       }
     } catch (error) {
       this.#error = asError(error);
