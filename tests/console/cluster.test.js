@@ -80,6 +80,15 @@ test('a partition is moved and gets another leader, by button and by command', {
     await page.reload();
     await page.locator('.map .cell.synced').waitFor();
     await press(page, `Actions for ${topic} / 0`);
+    await press(page, 'Move…');
+    await fill(page, { Brokers: `${to}` });
+    await press(page, 'Preview');
+    await page.getByText('This cuts the replicas from 2 to 1.').waitFor();
+    await page.getByRole('button', { name: 'Move partition', disabled: true }).waitFor();
+    await page.getByLabel('to confirm').fill(topic);
+    await page.getByRole('button', { name: 'Move partition', disabled: false }).waitFor();
+    await press(page, 'Cancel');
+    await press(page, `Actions for ${topic} / 0`);
     await press(page, 'Change leader…');
     const before = (await placeOf(cluster, topic)).leader_epoch;
     await finish(page, cluster, 'Change leader', way);

@@ -24,7 +24,7 @@ import { toast } from './toast.js';
  * @property {(values: Values, signal: AbortSignal) => Promise<Plan>} [plan] Asks what would happen, without changing anything.
  * @property {(plan: Plan, values: Values) => Child} [showPlan]
  * @property {(plan: Plan) => string | false | undefined} [refuse] Returns the reason why this plan cannot be carried out.
- * @property {string} [confirm] A name that the user must type.
+ * @property {string | ((plan: Plan) => string | undefined)} [confirm] A name that the user must type, always or for a dangerous plan.
  * @property {(values: Values, plan: Plan) => Promise<Result>} run
  * @property {(result: Result, values: Values) => Child} [done] A string becomes a toast; anything else stays in the dialog.
  */
@@ -105,7 +105,8 @@ class Steps {
     queueMicrotask(() => this.#read() && drawNow());
     const [refusal, needsPlan] = [this.#refusal(), this.#needsPlan()];
     const blocked = Boolean(this.#busy || (!needsPlan && !this.#isConfirmed()));
-    const line = this.#command();
+    const [line, name] = [this.#command(), this.#nameToType()];
+    const isDangerous = spec.danger || name !== undefined;
     return h('form.form', {
       ref: (form) => (this.#form = /** @type {HTMLFormElement} */ (form)),
       oninput: (event) => this.#edited(event),
@@ -119,14 +120,14 @@ class Steps {
     this.#busy === 'planning' && loading(),
     this.#planned && h('div.plan', spec.showPlan?.(this.#planned.plan, this.#values)),
     refusal && h('p.warn', refusal),
-    spec.confirm !== undefined && field(['Type ', h('b.m', shown(spec.confirm)), ' to confirm'], CONFIRMATION),
+    name !== undefined && field(['Type ', h('b.m', shown(name)), ' to confirm'], CONFIRMATION),
     line && h('div.entry', h('span.dim', 'On the command line'), command(line)),
     h('div.form.foot',
       this.#error && failure(this.#error),
       h('div.row.buttons',
         clusterMark(),
         button('Cancel', close),
-        h('button.main', { type: 'submit', class: spec.danger && !needsPlan && 'danger', 'aria-disabled': blocked, 'aria-busy': Boolean(this.#busy) },
+        h('button.main', { type: 'submit', class: isDangerous && !needsPlan && 'danger', 'aria-disabled': blocked, 'aria-busy': Boolean(this.#busy) },
           needsPlan && (spec.fields || refusal || this.#error) ? 'Preview' : spec.verb))));
   }
 
@@ -168,8 +169,14 @@ class Steps {
     return Boolean(this.#spec.plan && (!this.#planned || this.#refusal()));
   }
 
+  #nameToType() {
+    const { confirm } = this.#spec;
+    return typeof confirm === 'function' ? this.#planned && confirm(this.#planned.plan) : confirm;
+  }
+
   #isConfirmed() {
-    return this.#spec.confirm === undefined || this.#values[CONFIRMATION] === shown(this.#spec.confirm);
+    const name = this.#nameToType();
+    return name === undefined || this.#values[CONFIRMATION] === shown(name);
   }
 
   /** @param {() => void} close */

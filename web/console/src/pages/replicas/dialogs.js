@@ -3,8 +3,10 @@
 import { api } from '../../kit/api.js';
 import { button } from '../../kit/controls.js';
 import { change } from '../../kit/dialog.js';
+import { h } from '../../kit/dom.js';
 import { check, choice, field } from '../../kit/fields.js';
 import { plural } from '../../kit/format.js';
+import { warning } from '../../kit/layout.js';
 import { refusal, session } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
 import { placeName, planView } from './plan.js';
@@ -52,6 +54,7 @@ function move(placed, all) {
     if (!/^\s*\d+([\s,]+\d+)*[\s,]*$/.test(brokers)) throw new Error('Write the ids of brokers, such as 1, 2, 3.');
     return { topic, partition, brokers: brokers.split(/[\s,]+/).filter(Boolean).map(Number) };
   };
+  const cuts = (/** @type {Schemas['Plan']} */ { moves }) => moves.filter(({ from, to }) => to.length < from.length);
   return change({
     title: `Move ${topic} / ${partition}`,
     verb: 'Move partition',
@@ -62,7 +65,11 @@ function move(placed, all) {
     }),
     command: (values) => commandLine('partition move', [topic, partition], { to: body(values).brokers.join(',') }),
     plan: async (values, signal) => api.post('/moves', { query: { dry_run: true }, body: body(values), signal }),
-    showPlan: planView,
+    showPlan: (plan) => [planView(plan), cuts(plan).map(({ from, to }) => warning(
+      h('b', `This cuts the replicas from ${from.length} to ${to.length}. `),
+      to.length < 3 ? 'The partition then stops if one of its brokers fails' : 'The partition then survives fewer failures',
+      to.length === 1 ? ', and its records are lost with that disk.' : '.'))],
+    confirm: (plan) => (cuts(plan).length > 0 ? topic : undefined),
     run: (values) => api.post('/moves', { body: body(values) }),
     done: () => `${placeName(placed)} is moving`,
   });
