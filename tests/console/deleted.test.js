@@ -28,9 +28,18 @@ async function deleteInDialog(page, cluster, name, verb) {
 test('Undo brings a topic back with its records, or asks for another name if the old one is taken', async ({ cluster, open, t }) => {
   await keepDeleted(cluster, t);
   const topic = await topicWith(cluster, [{ value: 'old' }]);
+  const group = unique('reader');
+  await cluster.api('POST', `groups/${group}/reset`, { to: 'end', topics: [topic] });
   const page = await open(`#/topics/${topic}`);
   await deleteInDialog(page, cluster, topic, 'Delete topic');
   await page.getByRole('heading', { name: 'Topics', exact: true }).waitFor();
+  const list = new URL(page.url()).hash;
+  await until(async () => (await cluster.api('GET', `groups/${group}`)).offsets.length === 0);
+  await visit(page, href(['groups', group]));
+  await press(page, 'Delete…');
+  await page.getByText('This group may hold the position that Undo brings back.').waitFor();
+  assert.equal(await page.getByRole('button', { name: 'Delete group' }).count(), 0);
+  await visit(page, list);
   await page.getByText(`The topic ${topic} was deleted.`).waitFor();
   await audit(page);
   await press(page, 'Undo');

@@ -1,12 +1,12 @@
 // The dialogs that reset and delete a group.
 
 import { go, href } from '../../kit/address.js';
-import { api } from '../../kit/api.js';
+import { ApiError, api } from '../../kit/api.js';
 import { change } from '../../kit/dialog.js';
 import { h } from '../../kit/dom.js';
 import { choice, field } from '../../kit/fields.js';
 import { count, plural, zone } from '../../kit/format.js';
-import { flag } from '../../kit/layout.js';
+import { flag, warning } from '../../kit/layout.js';
 import { commandLine } from '../../kit/shell.js';
 import { table } from '../../kit/table.js';
 import { prose } from '../../kit/prose.js';
@@ -29,6 +29,8 @@ const TARGETS = [
 ];
 /** A plan lists this many partitions, those with the largest change. */
 const LISTED_MAX = 200;
+/** A deletion names this many deleted topics. */
+const NAMED_MAX = 8;
 
 /**
  * Resets a group. The offsets of the preview are sent, so records that arrive meanwhile are not skipped.
@@ -71,11 +73,27 @@ export async function deleteGroup({ group, offsets }) {
     danger: true,
     intro: `Its offsets in ${plural(offsets.length, 'partition')} are lost for good. A consumer that joins later starts as a new group does. No record is deleted.`,
     confirm: group,
+    plan: (_, signal) => keptTopics(signal),
+    showPlan: (kept) => kept && warning(`Its offsets in deleted topics are not shown, and would be lost too. These can still come back: ${kept}.`),
+    // Such a group has nothing to delete but those offsets.
+    refuse: (kept) => kept !== '' && offsets.length === 0
+      && 'This group may hold the position that Undo brings back. Delete it once those topics are gone, or remove them on the page Deleted.',
     command: () => commandLine('group delete', [group]),
     run: () => api.delete('/groups/{group}', { path: { group } }),
     done: () => `Group ${shown(group)} was deleted`,
   });
   if (deleted) go(href(['groups']));
+}
+
+/** Names the deleted topics that can come back. The API does not tell which of them a group has read. @param {AbortSignal} signal */
+async function keptTopics(signal) {
+  try {
+    const { items, total } = await api.get('/deleted/topics', { query: { limit: NAMED_MAX }, signal });
+    return [...items.map(({ name }) => shown(name)), ...(total > items.length ? [`and ${count(total - items.length)} more`] : [])].join(', ');
+  } catch (error) {
+    if (error instanceof ApiError && error.code === 'UNSUPPORTED') return '';
+    throw error;
+  }
 }
 
 /** The field that a choice of `Continue at` needs. @param {string} where */

@@ -99,7 +99,7 @@ function partitions(page, group) {
     label: 'Partitions',
     key: place,
     sort: 'partition',
-    empty: empty('No offsets yet', 'They appear with the first commit. Topics that you may not describe are left out.'),
+    empty: empty('No offsets to show', 'They appear with the first commit. Those in a deleted topic return with its Undo. Topics that you may not describe are left out.'),
     columns: [
       { title: 'Partition', sort: 'partition', by: place, cell: ({ topic, partition }) => [h('a.link', { href: href(['topics', topic]) }, shown(topic)), ` / ${partition}`] },
       { title: 'Lag', right: true, sort: 'seconds', by: (row) => row.lag_seconds, cell: (row) => (row.subscribed ? lagTime(row) : h('span.dim', 'Not subscribed')) },
