@@ -48,6 +48,9 @@ test('the list pages as it is scrolled, and seeks by order, partition, offset, t
   const group = unique('reader');
   await cluster.cli('group', 'seek', group, '--topic', topic, '--to', 298);
   await choose(page, /^From /, 'From a group’s position…');
+  await page.getByLabel('Group', { exact: true }).fill(`${group}x`);
+  await page.keyboard.press('Enter');
+  await page.getByRole('alert').getByText('There is no group').waitFor();
   await page.getByLabel('Group', { exact: true }).fill(group);
   await page.keyboard.press('Enter');
   await becomes(async () => (await rows(page)).map((cells) => cells[2]), ['o-596', 'o-597', 'o-598', 'o-599']);

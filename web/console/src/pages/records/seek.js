@@ -1,11 +1,12 @@
 // The menu that chooses the range of records: by time, by offset, or from a group's position.
 
-import { api } from '../../kit/api.js';
+import { api, asError } from '../../kit/api.js';
 import { button, menu } from '../../kit/controls.js';
 import { dialog } from '../../kit/dialog.js';
 import { h, redraw } from '../../kit/dom.js';
 import { choice, field } from '../../kit/fields.js';
 import { clock, day, duration, zone } from '../../kit/format.js';
+import { failure } from '../../kit/states.js';
 import { shown } from '../../kit/text.js';
 import { positionAt, timeOf } from './selection.js';
 import { fromInput, toInput } from './time-input.js';
@@ -118,7 +119,11 @@ function byGroup(page, topic) {
     field('Group', 'group', { required: true, list: 'groups', hint: 'Lists the records that the group has not read yet.' }),
     h('datalist', { id: 'groups' }, groups.map((group) => h('option', { value: group, label: shown(group) }))),
   ];
-  return ask(page, 'Records from a group’s position', fields, (value) => ({ ...JUMP, from: `group:${value('group')}` }));
+  return ask(page, 'Records from a group’s position', fields, async (value) => {
+    // A read takes a misspelt name for a group that has read nothing.
+    await api.get('/groups/{group}', { path: { group: value('group') }, signal: page.signal });
+    return { ...JUMP, from: `group:${value('group')}` };
+  });
 }
 
 /**
@@ -126,15 +131,21 @@ function byGroup(page, topic) {
  * @param {Page} page
  * @param {string} title
  * @param {() => Child} fields
- * @param {(value: (name: string) => string) => Changes} changes
+ * @param {(value: (name: string) => string) => Changes | Promise<Changes>} changes
  */
 function ask(page, title, fields, changes) {
+  /** @type {Error | undefined} */
+  let error;
   return dialog(title, (close) => h('form.form', {
-    onsubmit: (event) => {
+    onsubmit: async (event) => {
       event.preventDefault();
       const form = new FormData(/** @type {HTMLFormElement} */ (event.currentTarget));
-      page.set({ ...changes((name) => String(form.get(name) ?? '')), record: null }, { push: true });
-      close();
+      try {
+        page.set({ ...await changes((name) => String(form.get(name) ?? '')), record: null }, { push: true });
+        close();
+      } catch (thrown) {
+        error = asError(thrown);
+      }
     },
-  }, fields(), h('div.row.buttons', button('Cancel', close), h('button.main', { type: 'submit' }, 'Show'))));
+  }, fields(), error && failure(error), h('div.row.buttons', button('Cancel', close), h('button.main', { type: 'submit' }, 'Show'))));
 }
