@@ -143,6 +143,13 @@ test('a subject is created, checked, compared and deleted', async ({ cluster, op
   await finish(page, cluster, 'Register');
   await page.getByRole('heading', { name: `Schemas / ${shown(subject)}` }).waitFor();
 
+  await page.goBack();
+  await press(page, 'Create subject…');
+  await fill(page, { Subject: subject, Schema: order({ name: 'note', type: 'int', default: 0 }) });
+  await press(dialog, 'Preview');
+  await sees(dialog, 'exists already');
+  await page.goForward();
+
   await press(page, 'New version…');
   await press(dialog, 'Preview');
   await sees(dialog, 'already, as version 1');

@@ -35,6 +35,10 @@ export async function createSubject() {
 export function addVersion(subject, base) {
   const nameOf = (/** @type {Values} */ values) => subject?.subject ?? values.subject?.trim() ?? '';
   const [text, references] = base ? [textOf(base), referenceLines(base).join('\n')] : ['', ''];
+  const checkIsNew = async (/** @type {Values} */ values) => {
+    if (subject || !await unless(ask('GET', `${pathOf('subjects', nameOf(values))}/versions`), 404)) return;
+    throw new Error(`The subject ${shown(nameOf(values))} exists already. To add a version, open it and choose New version.`);
+  };
   return change({
     title: subject ? `New version of ${subject.subject}` : 'Create subject',
     verb: 'Register',
@@ -47,6 +51,7 @@ export function addVersion(subject, base) {
       (base?.metadata ?? base?.ruleSet) && h('p.dim', 'A new version keeps the metadata and rules of the latest one.'),
     ],
     plan: async (values, signal) => {
+      await checkIsNew(values);
       const [name, input] = [nameOf(values), { body: sourceOf(values, base), query: { verbose: true }, signal }];
       /** @type {{ messages: string[], warnings?: string[] }} */
       const { messages, warnings = [] } = await ask('POST', `${pathOf('compatibility/subjects', name)}/versions`, input);
@@ -64,6 +69,7 @@ export function addVersion(subject, base) {
     },
     command: (values) => commandOf(nameOf(values) || 'SUBJECT', values),
     run: async (values) => {
+      await checkIsNew(values);
       /** @type {{ id: number, version: number }} */
       const stored = await ask('POST', `${pathOf('subjects', nameOf(values))}/versions`, { body: sourceOf(values, base) });
       return { ...stored, subject: nameOf(values) };
