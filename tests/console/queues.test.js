@@ -182,6 +182,30 @@ test('a queue is paused, its jobs are changed and its dead letters are retried, 
   }
 });
 
+test('a retry takes the dead letters of its preview, and none that came later', async ({ cluster, open }) => {
+  const [name, topic, dead] = [unique('retried'), await topicWith(cluster, 'first', 'second'), unique('dead')];
+  // More partitions than one request covers.
+  await cluster.api('POST', 'topics', { name: dead, partitions: 17, replication_factor: 1 });
+  await cluster.api('POST', 'queues', { name, topics: [topic], configs: { 'errors.deadletterqueue.topic.name': dead } });
+  await cluster.api('POST', `queues/${name}/take?wait=20s`);
+  const reject = async (offset) => {
+    await cluster.api('POST', `queues/${name}/job`, { action: 'reject', topic, partition: 0, offset });
+    await until(async () => (await cluster.api('POST', `queues/${name}/retry?dry_run=true`, {})).retried === offset + 1, 'the dead letter');
+  };
+  await reject(0);
+  const page = await open(href(['queues', name]));
+  await press(page, 'Retry dead letters…');
+  await press(page, 'Preview');
+  await page.getByText('1 dead letter will be retried.').waitFor();
+  await reject(1);
+  await finish(page, cluster, 'Retry');
+  const { sample } = await cluster.api('POST', `queues/${name}/retry?dry_run=true`, {});
+  assert.deepEqual(sample.map(({ value }) => value), ['second']);
+  await page.close();
+  await cluster.api('DELETE', `queues/${name}?force=true`);
+  await cluster.api('DELETE', `topics/${dead}`);
+});
+
 test('an unknown partition is not shown as empty, and an old cluster shows a hint to upgrade', async ({ cluster, open }) => {
   const [name, topic] = [unique('unknown'), await topicWith(cluster)];
   await cluster.api('POST', 'queues', { name, topics: [topic] });

@@ -24,6 +24,8 @@ const ACTIONS = {
 };
 /** A plan gives the reasons of this many refused letters. */
 const REFUSALS_MAX = 3;
+/** A filter may have 64 conditions. Each partition takes two, and half are left to the user. */
+const PARTITIONS_PER_FILTER = 16;
 
 /** @param {Queue} queue */
 export function pauseOrResume({ name, is_paused: isPaused, hold_bytes: hold }) {
@@ -69,27 +71,58 @@ export function changeJob({ name, topics, dead_letter_topic: dead }, job) {
   });
 }
 
-/** @param {Queue} queue */
-export function retryLetters({ name }) {
-  const path = { queue: name };
+/** Letters that arrive after the preview are not retried. @param {Queue} queue */
+export function retryLetters({ name, dead_letter_topic: dead }) {
   return change({
     title: `Retry the dead letters of ${name}`,
     verb: 'Retry',
     intro: 'Their jobs return to this queue only, with all their attempts. Each letter is retried once, and stays in its topic.',
     fields: () => field('Filter', 'filter', { placeholder: 'All dead letters', hint: 'As in a search of their topic, such as a word of the reason.' }),
     command: ({ filter }) => commandLine('queue retry', [name], { filter }),
-    plan: ({ filter }, signal) => api.post('/queues/{queue}/retry', { path, query: { dry_run: true }, body: { filter }, signal }),
+    plan: async ({ filter = '' }, signal) => {
+      const filters = await untilNow(dead ?? '', filter, signal);
+      return { ...await retry(name, filters, true, signal), filters };
+    },
     showPlan: (plan) => [
       plan.retried > 0 && [h('p', `${plural(plan.retried, 'dead letter')} will be retried.`), sampleTable(plan.sample, 'First dead letters')],
       leftOut(plan),
     ],
     refuse: ({ retried }) => retried === 0 && 'There is nothing to retry.',
-    run: ({ filter }) => api.post('/queues/{queue}/retry', { path, body: { filter } }),
+    run: (_, { filters }) => retry(name, filters, false),
     done: (result) => {
       const text = `Retried ${plural(result.retried, 'dead letter')}`;
       return result.refused === 0 ? text : [h('p', `${text}.`), leftOut(result)];
     },
   });
+}
+
+/**
+ * Returns filters that together select what `filter` selects now, and no later record.
+ * @param {string} topic @param {string} filter @param {AbortSignal} signal
+ */
+async function untilNow(topic, filter, signal) {
+  const { partitions, items: [end] } = await api.get('/topics/{topic}/offsets', { path: { topic }, query: { at: ['end'] }, signal });
+  const bounds = partitions.map((partition, at) => `partition = ${partition} and offset < ${end?.offsets[at]}`);
+  const filters = [];
+  while (bounds.length > 0) filters.push(`${filter.trim() && `(${filter}) and `}(${bounds.splice(0, PARTITIONS_PER_FILTER).join(' or ')})`);
+  return filters;
+}
+
+/** Sums up one request for each filter. @param {string} queue @param {string[]} filters @param {boolean} dryRun @param {AbortSignal} [signal] */
+async function retry(queue, filters, dryRun, signal) {
+  const parts = [];
+  for (const filter of filters) {
+    parts.push(await api.post('/queues/{queue}/retry', { path: { queue }, query: { dry_run: dryRun }, body: { filter }, signal }));
+  }
+  return parts.reduce((sum, part) => ({
+    ...sum,
+    retried: sum.retried + part.retried,
+    retried_before: sum.retried_before + part.retried_before,
+    refused: sum.refused + part.refused,
+    refusals: [...sum.refusals, ...part.refusals],
+    warnings: [...new Set([...sum.warnings, ...part.warnings])],
+    sample: sum.sample.length > 0 ? sum.sample : part.sample,
+  }));
 }
 
 /** @param {Schemas['RetriedLetters']} result */
