@@ -101,6 +101,24 @@ test('a trim removes the records of its preview, and none that came later', asyn
   assert.deepEqual((await stored(cluster, topic)).map(({ value }) => value), ['later']);
 });
 
+test('an open tab neither deletes nor mixes up a topic that was created again', async ({ cluster, open }) => {
+  const topic = await topicWith(cluster, [{ value: 'old' }]);
+  const page = await open(`#/topics/${topic}?record=0:0`);
+  await choose(page, 'Change', 'Delete…');
+  await page.getByText('Deletes 1 partition with 1 record').waitFor();
+  await page.getByLabel('to confirm').fill(topic);
+  // A hidden tab does not poll, so only the button can notice the new topic.
+  await page.evaluate(() => Object.defineProperty(document, 'hidden', { value: true, configurable: true }));
+  await cluster.api('DELETE', `topics/${topic}`);
+  await cluster.api('POST', 'topics', { name: topic, partitions: 1 });
+  await cluster.cli('produce', topic, { input: 'new' });
+  await press(page, 'Delete topic');
+  await page.getByRole('heading', { name: 'Another topic has this name now' }).waitFor();
+  await press(page, 'Close');
+  await becomes(() => page.getByRole('complementary').locator('pre').textContent(), 'new');
+  await becomes(() => page.locator('.record-rows [role=row] > :last-child').allTextContents(), ['new']);
+});
+
 test('the list and the tabs show a topic with its groups and ACLs, and a reader cannot change it', async ({ cluster, open }) => {
   const topic = await topicWith(cluster, [{ value: 'a' }, { value: 'b' }, { value: 'c' }]);
   const group = unique('billing');

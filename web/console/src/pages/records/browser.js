@@ -100,6 +100,14 @@ export class RecordBrowser {
     this.#counted.refresh();
   }
 
+  /** Like `reload`, and the open record is read again too, because it may be gone. */
+  forget() {
+    this.#panel?.end();
+    this.#panel = undefined;
+    this.reload();
+    this.#applyAddress();
+  }
+
   /** @param {Topic['partitions']} described */
   view(described) {
     const [page, reader, partitions] = [this.#page, this.#reader, described.length];

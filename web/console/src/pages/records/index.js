@@ -17,7 +17,7 @@ import { curl } from './tools.js';
 /** @param {Page} page */
 export default function records(page) {
   const [name = ''] = page.path;
-  const described = pollTopic(page, name);
+  const described = pollTopic(page, name, () => browser.forget());
   const isReadOnly = () => Boolean(described.data && !described.data.internal && !isWritable(described.data));
   const isIndexed = () => Boolean(described.data && hasKeyIndex(described.data));
   const browser = new RecordBrowser(page, name, {

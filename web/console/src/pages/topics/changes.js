@@ -57,7 +57,7 @@ export async function createTopic() {
 }
 
 /** @param {Topic} topic */
-export function addPartitions({ name, partitions: { length } }) {
+export function addPartitions({ name, topic_id: id, partitions: { length } }) {
   return change({
     title: `Add partitions to ${name}`,
     verb: 'Add partitions',
@@ -66,14 +66,16 @@ export function addPartitions({ name, partitions: { length } }) {
     fields: () => field('Partitions in total', 'partitions',
       { type: 'number', min: length + 1, value: length + 1, required: true }),
     command: ({ partitions }) => commandLine('topic alter', [name], { partitions }),
-    run: ({ partitions }) => api.patch('/topics/{topic}',
-      { path: { topic: name }, body: { partitions: Number(partitions) } }),
+    run: async ({ partitions }) => {
+      await checkIsSame(name, id);
+      return api.patch('/topics/{topic}', { path: { topic: name }, body: { partitions: Number(partitions) } });
+    },
     done: (_, { partitions }) => `${shown(name)} has ${plural(Number(partitions), 'partition')}`,
   });
 }
 
 /** The change removes exactly the offsets of its preview, even if records have arrived since. @param {Topic} topic */
-export function trimTopic({ name, partitions }) {
+export function trimTopic({ name, topic_id: id, partitions }) {
   const path = { topic: name };
   const choices = [['all', 'All partitions'], ...partitions.map(({ partition }) => [`${partition}`, `${partition}`])];
   /** @param {Values} values */
@@ -115,7 +117,8 @@ export function trimTopic({ name, partitions }) {
     ],
     refuse: (plan) => changed(plan).length === 0 && 'There are no such records.',
     command: (values) => commandLine('topic trim', [name, values.partition ?? 'all', position(values)]),
-    run: (_, plan) => {
+    run: async (_, plan) => {
+      await checkIsSame(name, id);
       const offsets = changed(plan).map(({ partition, to }) => ({ partition, offset: to }));
       return api.post('/topics/{topic}/trim', { path, body: { offsets } });
     },
@@ -124,7 +127,7 @@ export function trimTopic({ name, partitions }) {
 }
 
 /** @param {Topic} topic */
-export async function deleteTopic({ name }) {
+export async function deleteTopic({ name, topic_id: id }) {
   const path = { topic: name };
   const deleted = await change({
     title: `Delete ${name}`,
@@ -142,10 +145,19 @@ export async function deleteTopic({ name }) {
       h('p', undoOutlook('topic', plan)),
     ],
     command: () => commandLine('topic delete', [name]),
-    run: () => api.delete('/topics/{topic}', { path }),
+    run: async () => {
+      await checkIsSame(name, id);
+      return api.delete('/topics/{topic}', { path });
+    },
     done: (deletion) => deletedText(name, deletion),
   });
   if (deleted) leaveDeleted('topic', name, deleted.topic_id, deleted);
+}
+
+/** The API takes only a name, and the page may be seconds old. @param {string} topic @param {string} id */
+async function checkIsSame(topic, id) {
+  const now = await api.get('/topics/{topic}', { path: { topic } });
+  if (now.topic_id !== id) throw new Error(`The topic ${shown(topic)} was deleted and created again. Nothing was changed.`);
 }
 
 /** @param {Values} values */

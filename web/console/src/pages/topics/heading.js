@@ -2,14 +2,15 @@
 
 import { go, href } from '../../kit/address.js';
 import { api, ApiError } from '../../kit/api.js';
-import { menu } from '../../kit/controls.js';
+import { button, menu } from '../../kit/controls.js';
+import { closeDialogs, dialog } from '../../kit/dialog.js';
 import { h } from '../../kit/dom.js';
 import { bytes, compact, duration, plural } from '../../kit/format.js';
 import { card, causes, header, tabs } from '../../kit/layout.js';
 import { refusal } from '../../kit/session.js';
 import { empty, failure, loaded } from '../../kit/states.js';
 import { prose } from '../../kit/prose.js';
-import { sentence } from '../../kit/text.js';
+import { sentence, shown } from '../../kit/text.js';
 import { undoOffer } from '../deleted/undo.js';
 import { queuesLine } from '../queues/of-topic.js';
 import { subjectsLine } from '../schemas/of-topic.js';
@@ -38,9 +39,22 @@ const TABS = [
   ['permissions', 'Permissions'],
 ];
 
-/** @param {Page} page @param {string} topic */
-export function pollTopic(page, topic) {
-  return page.poll((signal) => api.get('/topics/{topic}', { path: { topic }, signal }), { key: () => '' });
+/** @param {Page} page @param {string} topic @param {() => void} [replaced] Called when another topic has taken the name. */
+export function pollTopic(page, topic, replaced) {
+  /** @type {string | undefined} */
+  let id;
+  return page.poll(async (signal) => {
+    const described = await api.get('/topics/{topic}', { path: { topic }, signal });
+    if (id !== undefined && id !== described.topic_id) {
+      closeDialogs();
+      dialog('Another topic has this name now', (close) => h('div.form',
+        h('p', `The topic ${shown(topic)} was deleted and created again. The page shows the new one.`),
+        h('div.row.buttons', button('Close', close, { main: true }))));
+      replaced?.();
+    }
+    id = described.topic_id;
+    return described;
+  }, { key: () => '' });
 }
 
 /**
