@@ -12,6 +12,8 @@ test('keys from a file are found and erased, and the receipt is saved without th
   const topic = unique('people');
   await cluster.api('POST', 'topics', { name: topic, partitions: 1 });
   await cluster.cli('produce', topic, '-k', ':', { input: 'zoë:secret\nzoë:secret\nbob:kept\n' });
+  const reader = await open(href(['topics', topic], { record: '0:0' }));
+  await reader.getByRole('complementary').getByText('secret').waitFor();
   const page = await open(href(['erasures'], { topics: 'other' }));
   await page.getByLabel('Topics').fill(`(${topic}){1,2}`);
   await page.getByLabel('File of keys').setInputFiles({ name: 'keys.csv', mimeType: 'text/csv', buffer: Buffer.from('day;key\r\n1;zoë\r\n2;<b>eve\r\n') });
@@ -35,4 +37,14 @@ test('keys from a file are found and erased, and the receipt is saved without th
   assert.equal(JSON.parse(saved).keys[0].erased_records, 2);
   assert.match(saved, /finds keys, not values or headers/);
   assert.doesNotMatch(saved, /zoë/);
+
+  await reader.getByText('There is no record at this offset').waitFor();
+  await reader.getByRole('gridcell', { name: 'kept' }).waitFor();
+  assert.doesNotMatch(await reader.locator('main').textContent(), /secret/);
+  await reader.close();
+
+  const restored = { topic, kind: 'topic', name: 'restored', records: 'pending', all: 'pending', until_ms: null, detail: '' };
+  await page.route('**/erasures/status', (route) => route.fulfill({ json: { ...JSON.parse(saved), records: 'done', places: [restored] } }));
+  await press(page, 'Show status');
+  await page.locator('dt:text-is("Records") + dd').getByText('may still be read in topic restored').waitFor();
 });

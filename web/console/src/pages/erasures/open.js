@@ -20,7 +20,7 @@ export function openErasures({ items }) {
         { title: 'Topic', cell: (erasure) => shown(erasure.topic) },
         { title: 'Begun', cell: ({ begun_at_ms: at }) => (at === null ? 'unknown' : time(at)) },
         { title: 'Partitions', right: true, wide: true, cell: (erasure) => count(erasure.partitions.length) },
-        { title: 'Records', cell: ({ records }) => (records === 'done' ? 'gone' : flag('warn', records)) },
+        { title: 'Records in this topic', cell: ({ records }) => (records === 'done' ? 'gone' : flag('warn', records)) },
         { title: 'Waits for', wide: true, cell: awaited },
       ],
     }),

@@ -31,7 +31,7 @@ export function receiptView(receipt) {
       ['Checked', time(receipt.checked_at_ms)],
       receipt.key_file && ['File of keys', accountText(receipt.key_file)],
       ['Keys that had records', `${count(keys.filter((it) => it.had_records).length)} of ${count(keys.length)}`],
-      ['Records', !receipt.had_records && receipt.records === 'done' ? 'none found' : state(receipt.records)],
+      ['Records', recordsState(receipt)],
       ['Tombstones', state(receipt.tombstone, receipt.tombstone_until_ms)],
       ['All copies', state(receipt.all_copies, receipt.all_copies_by_ms)],
       ['Out of reach', receipt.out_of_reach.map((text) => h('div', shown(text)))],
@@ -61,6 +61,14 @@ export function receiptView(receipt) {
       ],
     })),
   ];
+}
+
+/** The receipt's `records` covers only the named topics, while a restored topic or a mirror serves its own copy. @param {Receipt} receipt */
+function recordsState({ records, had_records: hadRecords, places }) {
+  if (records !== 'done') return state(records);
+  const serving = places.filter((it) => ['topic', 'mirror'].includes(it.kind) && it.records !== 'done').map((it) => `${it.kind} ${shown(it.name)}`);
+  if (serving.length > 0) return flag('warn', `may still be read in ${[...new Set(serving)].join(', ')}`);
+  return hadRecords ? 'gone' : 'none found';
 }
 
 /** @param {string} name @param {number | null} [until] */

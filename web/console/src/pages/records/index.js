@@ -9,6 +9,7 @@ import { pollTopic, topicPage } from '../topics/heading.js';
 import { hasKeyIndex } from '../topics/key-index.js';
 import { isWritable } from '../topics/writers.js';
 import { RecordBrowser } from './browser.js';
+import { erasureWatch } from './erased.js';
 import { curl } from './tools.js';
 
 /** @import { Page } from '../../kit/page.js' */
@@ -38,8 +39,10 @@ export default function records(page) {
       { main: true, disabled: refusal(topic.allowed, { operation: 'write', topic: name }) },
     ),
   };
+  const watch = erasureWatch(page.signal, () => browser.forget());
   let wasRefused = false;
   return () => {
+    if (described.data) watch(described.data, described.at);
     // A refused read is not repeated by itself, so it begins again when the permission arrives, or the topic is back.
     const isRefused = (described.error instanceof ApiError && [403, 404].includes(described.error.status))
       || described.data?.allowed.includes('read') === false;
