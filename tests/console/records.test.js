@@ -67,6 +67,14 @@ test('a search marks its matches, counts what it cannot decode, and shows a mist
   assert.equal(await page.locator('.filter-mistake u').textContent(), 'status');
   await page.getByRole('alert').getByText('write value.status').waitFor();
 
+  await search(page, 'paid');
+  for (const found of [200, 400]) {
+    await page.getByText(`${found} matches so far`).waitFor();
+    await page.getByRole('button', { name: 'Continue' }).click();
+  }
+  await page.getByText('Searched 600 records').waitFor();
+  assert.equal(await page.locator('.found').textContent(), '596 matches');
+
   await search(page, 'value.status = failed');
   await page.getByText('Searched 600 records').waitFor();
   await page.getByText('3 matches').waitFor();

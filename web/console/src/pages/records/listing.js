@@ -32,6 +32,8 @@ export class Listing {
   isStopped = false;
   /** Sums over all requests for pages. */
   paged = { searched: 0, matches: 0, notDecoded: 0, skipped: 0 };
+  /** Whether a later page may have counted the same records as not decoded. */
+  mayCountTwice = false;
   /** Sums over all requests that followed. */
   followed = { searched: 0, matches: 0, notDecoded: 0, skipped: 0 };
   /** Whether the pages come from the key index, so that other keys are not searched. */
@@ -44,6 +46,8 @@ export class Listing {
   reached = null;
   #rowsWanted = PAGE_ROWS;
   #hasBegun = false;
+  /** About how many records the range had when the first page began. */
+  #total = 0;
   /** @type {Record<Direction, string | undefined>} */
   #cursors = { page: undefined, follow: undefined };
   /** The sums when the current request began. Its progress counts from there. */
@@ -81,6 +85,7 @@ export class Listing {
     const { filter, not_decoded, partition, isolation, from, until, late, order } = this.selection;
     const shared = { filter, not_decoded, partition, isolation, cut: ROW_BYTES, cursor: this.#cursors[direction] };
     this.#before = { ...this.#sums(direction) };
+    this.mayCountTwice ||= direction === 'page' && this.paged.notDecoded > 0;
     if (direction === 'follow') return { ...shared, rate: FOLLOW_RATE };
     return { ...shared, from, until: until ?? 'end', late, order, limit: this.#rowsWanted };
   }
@@ -125,7 +130,10 @@ export class Listing {
    */
   #note(direction, progress) {
     const sums = this.#sums(direction);
-    sums.searched = this.#before.searched + progress.searched;
+    if (direction === 'page' && !this.#hasBegun) this.#total = progress.total;
+    // A page reads beyond its last match, and the next page reads those records again. Its total is what is really left.
+    const before = direction === 'page' ? Math.max(0, this.#total - progress.total) : this.#before.searched;
+    sums.searched = before + progress.searched;
     sums.notDecoded = this.#before.notDecoded + progress.not_decoded;
     sums.skipped = this.#before.skipped + progress.skipped;
     if (direction === 'follow') return;

@@ -18,7 +18,7 @@ const ESTIMATE_AFTER_MS = 1000;
  * @param {Reader} reader
  */
 export function statusView(page, reader) {
-  const { paged, followed, selection } = reader.listing;
+  const { paged, followed, selection, isComplete, mayCountTwice } = reader.listing;
   const found = paged.matches + followed.matches;
   const notDecoded = paged.notDecoded + followed.notDecoded;
   const isSearch = selection.filter && !selection.not_decoded;
@@ -29,12 +29,13 @@ export function statusView(page, reader) {
     // Screen readers get the result, not five updates a second.
     h('b.found', { role: 'status', 'aria-busy': reader.direction !== undefined },
       selection.filter && h('i.match-sign'),
-      isSearch ? plural(found, 'match', 'matches') : isWaiting ? 'Reading records' : plural(found, 'record'), selection.not_decoded && ' not decoded'),
+      isSearch ? plural(found, 'match', 'matches') : isWaiting ? 'Reading records' : plural(found, 'record'), selection.not_decoded && ' not decoded',
+      selection.filter && !isComplete && ' so far'),
     h('span.dim.progress', reader.following === 'off' ? pagesText(reader) : followText(reader)),
     isSearch && notDecoded > 0 && h('a', {
       href: page.href({ not_decoded: true, record: null }),
       title: 'The filter names a field, but these records are not JSON, or have another size than its type',
-    }, flag('warn', `${count(notDecoded)} not decoded`)),
+    }, flag('warn', `${mayCountTwice ? 'Some' : count(notDecoded)} not decoded`)),
     selection.not_decoded && h('a.link', { href: page.href({ not_decoded: null, record: null }) }, 'Show the matches'),
   ];
 }
@@ -69,7 +70,8 @@ function pagesText({ listing, direction, speed }) {
     && ` · ${duration(Math.ceil((remaining * speed.milliseconds) / speed.records / 1000) * 1000)} left`;
   return [
     `Searched ${selection.order === 'newest' ? 'back' : 'up'} to ${moment(reached)}`,
-    h('span.wide', ` · ${compact(paged.searched)} of about ${compact(total)} records`, left, dropped),
+    // A page that has ended has read further than its last match, so its count may be that of the whole range.
+    h('span.wide', direction ? ` · ${compact(paged.searched)} of about ${compact(total)} records` : ' · There may be more', left, dropped),
   ];
 }
 
