@@ -226,6 +226,16 @@ test('an empty topic shows a produced record, and producing it again keeps what 
   assert.deepEqual((await stored(cluster, other)).at(-1), lines(2));
 });
 
+test('local times on both sides of a change of daylight saving have a label that fits both', async ({ cluster, open }) => {
+  const timestamps = ['2026-01-15T12:00Z', '2026-07-15T12:00Z'].map(Date.parse);
+  const topic = await topicWith(cluster, timestamps.map((timestamp) => ({ timestamp, value: 'x' })), '-c', 'retention.ms=-1');
+  const page = await open(`#/topics/${topic}?record=0:1`, { timezoneId: 'Europe/Berlin' });
+  await page.getByLabel('Time zone').selectOption('Local time');
+  await page.getByRole('columnheader', { name: 'Time, Europe/Berlin' }).waitFor();
+  await becomes(() => page.locator('.record-rows [role=row] > :first-child').allTextContents(), ['2026-07-15 14:00:00.000', '2026-01-15 13:00:00.000']);
+  await page.getByRole('complementary').getByText('14:00:00.000 UTC+02:00').waitFor();
+});
+
 test('a user who may not read sees the command that allows it', async ({ cluster, open }) => {
   const topic = await ordersTopic(cluster);
   const user = await cluster.user(unique('ann'), ['describe', '--topic', topic]);

@@ -75,7 +75,7 @@ function readout({ series, from, to, format, marks = [] }, position) {
   const time = from + position * (to - from);
   const values = series.map(({ points }) => valueAt(points, time)).map((value) => (value === null ? '–' : format(value)));
   const mark = marks.find((event) => Math.abs(event.time - time) <= (to - from) * KEY_STEP);
-  return [h('span.big', values.join(' · ')), ' ', h('span.dim', mark?.text ?? `${clock(time)} ${zone()}`)];
+  return [h('span.big', values.join(' · ')), ' ', h('span.dim', mark?.text ?? `${clock(time)} ${zone(time)}`)];
 }
 
 /** @param {PointerEvent} event */

@@ -5,6 +5,7 @@ import { preference } from './preferences.js';
 /** @typedef {number | bigint | null | undefined} Amount */
 
 const UNKNOWN = '–';
+const LOCAL_ZONE = new Intl.DateTimeFormat().resolvedOptions().timeZone;
 const GROUPED = new Intl.NumberFormat('en', { maximumFractionDigits: 0 });
 /** @type {[string, number][]} */
 const TIME_UNITS = [['d', 86_400], ['h', 3600], ['min', 60], ['s', 1]];
@@ -85,8 +86,13 @@ export function clock(moment, precision = 'seconds') {
   return dateAndClock(moment)?.[1]?.slice(0, { minutes: 5, seconds: 8, millis: 12 }[precision]) ?? outOfRange(moment);
 }
 
-/** Names the zone in which times are shown: UTC, or an offset such as UTC+05:30. */
-export function zone(moment = Date.now()) {
+/**
+ * Names the zone in which times are shown: UTC, or for one moment its offset, such as UTC+05:30. A label of several times
+ * gets a name such as Europe/Berlin, because the offset changes with daylight saving.
+ * @param {number} [moment]
+ */
+export function zone(moment) {
+  if (moment === undefined) return preference('zone') === 'local' ? LOCAL_ZONE : 'UTC';
   const minutes = zoneOffset(moment) / 60_000;
   if (!minutes) return 'UTC';
   return `UTC${minutes < 0 ? '-' : '+'}${new Date(Math.abs(minutes) * 60_000).toISOString().slice(11, 16)}`;

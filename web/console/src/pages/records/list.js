@@ -185,7 +185,7 @@ function widths({ columns, hasDays }, rows) {
     if (isNumber) return fixed(width);
     return at === columns.length - 1 ? `minmax(${fixed(6)}, 1fr)` : `minmax(${fixed(Math.min(width, 16))}, ${fixed(width)})`;
   });
-  const time = fixed(hasDays ? 23 : Math.max(12, zone().length + 5));
+  const time = fixed(Math.max(hasDays ? 23 : 12, `Time, ${zone()}`.length));
   return { '--columns': [time, fixed(4), fixed(offsets), ...fields].join(' '), '--offset-width': `${offsets + 7}ch` };
 }
 

@@ -89,5 +89,5 @@ function followText({ listing, following, hasFailed }) {
 
 /** Writes a time, with its date unless that is today. @param {number} time */
 function moment(time) {
-  return `${day(time) === day(Date.now()) ? '' : `${day(time)} `}${clock(time)} ${zone()}`;
+  return `${day(time) === day(Date.now()) ? '' : `${day(time)} `}${clock(time)} ${zone(time)}`;
 }
