@@ -37,7 +37,10 @@ test('a generated password is shown once, also after a late Cancel, and logs in'
   const name = unique('ann');
   const page = await open('#/users', { lateFrames: true });
   await press(page, 'Create user…');
-  await fill(page, { Name: name, Roles: 'viewer' });
+  await fill(page, { Name: name, Roles: 'veiwer' });
+  await press(page, 'Create user');
+  await page.getByRole('alert').getByText('There is no role veiwer').waitFor();
+  await fill(page, { Roles: 'viewer' });
   await page.route('**/api/v1/users', async (route) => {
     await press(page, 'Cancel');
     await page.getByRole('dialog').waitFor({ state: 'detached' });
@@ -68,7 +71,11 @@ for (const way of WAYS) {
     };
     await step('Create user…', { Name: name, Password: 'none' }, 'Create user');
     await visit(page, href(['users', name]));
-    await step('Grant role…', { Role: 'on-call' }, 'Grant role');
+    await press(page, 'Grant role…');
+    await fill(page, { Role: 'on-call' });
+    await press(page, 'Grant role');
+    await page.getByRole('alert').getByText('There is no role on-call').waitFor();
+    await finish(page, cluster, 'Grant role anyway', way);
     await step('Set quota…', { 'Written per second': '1.5MB', Connections: '20' }, 'Set quota');
     await step('Disable…', {}, 'Disable user');
     assert.deepEqual(await listed(), { user: name, principal: `User:${name}`, mechanisms: [], roles: ['on-call'], disabled: true });
@@ -95,8 +102,11 @@ test('ACLs are added and removed, by button and by command', async ({ cluster, o
     const acls = async () => (await json(cluster, 'acl', 'list', who)).map(({ operation, name, prefix }) => [operation, name, prefix]);
     await press(page, 'Add permission…');
     await fill(page, { Who: who, Name: 'orders-*', 'Read records': true, 'In the group': group });
+    await press(page, 'Add permission');
+    await page.getByRole('alert').getByText(`There is no user ${who}`).waitFor();
+    assert.deepEqual(await acls(), []);
     if (way === 'button') await audit(page);
-    await finish(page, cluster, 'Add permission', way);
+    await finish(page, cluster, 'Add permission anyway', way);
     assert.deepEqual((await acls()).sort(), [['read', group, false], ['read', 'orders-', true]]);
     await visit(page, href(['permissions'], { match: who }));
     await press(page, `Remove: User:${who} may read group ${group}`);
@@ -134,6 +144,10 @@ test('a setting is checked, changed and reset, by button and by command', async 
   const key = 'topic.retention.ms';
   const value = async () => (await json(cluster, 'cluster', 'config', 'list')).find((it) => it.key === key).value;
   const page = await open('#/settings');
+  await press(page, 'Change default.replication.factor');
+  await fill(page, { Value: '9' });
+  await press(page, 'Preview');
+  await page.getByRole('alert').getByText('the cluster has 3 brokers').waitFor();
   for (const way of WAYS) {
     await page.reload();
     await press(page, `Change ${key}`);

@@ -4,7 +4,7 @@ import { asError } from './api.js';
 import { button, command } from './controls.js';
 import { drawNow, h, mount, redraw } from './dom.js';
 import { field } from './fields.js';
-import { clusterMark } from './layout.js';
+import { clusterMark, warning } from './layout.js';
 import { refreshAll } from './poll.js';
 import { failure, loading } from './states.js';
 import { shown } from './text.js';
@@ -25,6 +25,7 @@ import { toast } from './toast.js';
  * @property {(plan: Plan, values: Values) => Child} [showPlan]
  * @property {(plan: Plan) => string | false | undefined} [refuse] Returns the reason why this plan cannot be carried out.
  * @property {string | ((plan: Plan) => string | undefined)} [confirm] A name that the user must type, always or for a dangerous plan.
+ * @property {(values: Values) => Promise<string[]>} [doubts] Returns what looks like a mistake. The change then needs a second press.
  * @property {(values: Values, plan: Plan) => Promise<Result>} run
  * @property {(result: Result, values: Values) => Child} [done] A string becomes a toast; anything else stays in the dialog.
  */
@@ -86,6 +87,8 @@ class Steps {
   #busy;
   /** @type {Error | undefined} */
   #error;
+  /** @type {string[]} The doubts about the present values that the user has been shown. */
+  #doubts = [];
   /** @type {Child} What stays in the dialog after the change. */
   #outcome;
 
@@ -124,11 +127,12 @@ class Steps {
     line && h('div.entry', h('span.dim', 'On the command line'), command(line)),
     h('div.form.foot',
       this.#error && failure(this.#error),
+      this.#doubts.length > 0 && h('div', { role: 'alert' }, warning(this.#doubts.join(' '))),
       h('div.row.buttons',
         clusterMark(),
         button('Cancel', close),
         h('button.main', { type: 'submit', class: isDangerous && !needsPlan && 'danger', 'aria-disabled': blocked, 'aria-busy': Boolean(this.#busy) },
-          needsPlan && (spec.fields || refusal || this.#error) ? 'Preview' : spec.verb))));
+          needsPlan && (spec.fields || refusal || this.#error) ? 'Preview' : spec.verb, this.#doubts.length > 0 && ' anyway'))));
   }
 
   async preview() {
@@ -184,6 +188,12 @@ class Steps {
     const values = this.#values;
     [this.#busy, this.#error] = ['running', undefined];
     try {
+      if (this.#spec.doubts && this.#doubts.length === 0) {
+        const doubts = await this.#spec.doubts(values);
+        if (values === this.#values) this.#doubts = doubts;
+        // Nothing is sent yet, so Cancel still holds.
+        if (doubts.length > 0 || !this.#form?.isConnected) return void (this.#busy = undefined);
+      }
       const result = (this.result = await this.#spec.run(values, /** @type {Plan} */ (this.#planned?.plan)));
       const outcome = this.#spec.done?.(result, values) ?? 'Done';
       if (typeof outcome === 'string') {
@@ -212,7 +222,7 @@ class Steps {
   #read() {
     const values = valuesOf(this.#form);
     if (JSON.stringify(Object.entries(values)) === JSON.stringify(Object.entries(this.#values))) return false;
-    this.#values = values;
+    [this.#values, this.#doubts] = [values, []];
     return true;
   }
 

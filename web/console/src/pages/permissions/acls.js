@@ -13,6 +13,7 @@ import { refusal, session } from '../../kit/session.js';
 import { table } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
 import { RESOURCES, aclCommands, aclsOf, kindOf, operationsOf, resourceText } from './rules.js';
+import { unknownPrincipals } from './unknown.js';
 
 /** @import { Child } from '../../kit/dom.js' */
 /** @import { Spec } from '../../kit/table.js' */
@@ -84,6 +85,7 @@ export function grant({ principal = '', resource: first = 'topic', name = '', op
       ];
     },
     command: (values) => aclCommands('add', aclsOf(values)),
+    doubts: async (values) => unknownPrincipals(aclsOf(values).map((acl) => acl.principal)),
     run: async (values) => api.post('/acls', { body: { acls: aclsOf(values) } }),
     done: (_, values) => `${plural(aclsOf(values).length, 'ACL was', 'ACLs were')} added`,
   });

@@ -12,6 +12,7 @@ import { commandLine } from '../../kit/shell.js';
 import { shown } from '../../kit/text.js';
 import { mayNotAdminister } from '../permissions/acls.js';
 import { shortPrincipal } from '../permissions/rules.js';
+import { unknownPrincipals } from '../permissions/unknown.js';
 import { roleName } from './roles.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
@@ -43,6 +44,7 @@ export function createUser() {
       field('Roles', 'roles', { placeholder: 'None', hint: 'admin may do everything, viewer may describe everything. Separate several by commas.' }),
     ],
     command: (values) => values.user && commandLine('user create', [shortPrincipal(principal(values))], { ...passwordFlags(values), role: roles(values) }),
+    doubts: (values) => unknownPrincipals(roles(values).map((role) => `Role:${role}`)),
     run: (values) => api.post('/users', { body: { user: principal(values), roles: roles(values), ...passwordBody(values) } }),
     done: (answer) => shownOnce(answer) ?? `User ${shown(answer.user)} was created`,
   });

@@ -13,6 +13,7 @@ import { commandLine } from '../../kit/shell.js';
 import { shown } from '../../kit/text.js';
 import { mayNotAdminister } from '../permissions/acls.js';
 import { principalOf, shortPrincipal } from '../permissions/rules.js';
+import { unknownPrincipals } from '../permissions/unknown.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Values } from '../../kit/dialog.js' */
@@ -65,6 +66,7 @@ export function grantRole({ role = '', principal = '' }) {
       field('To', 'member', { value: shortPrincipal(principal), required: true, hint: 'A user, or Group:NAME for a group in OIDC tokens. An unknown user is created without a password.' }),
     ],
     command: (values) => values.role && values.member && commandLine('role grant', [read(values).role, shortPrincipal(read(values).member)]),
+    doubts: (values) => unknownPrincipals([`Role:${read(values).role}`, read(values).member]),
     run: (values) => api.post('/roles/{role}/grant', { path: { role: read(values).role }, body: { principals: [read(values).member] } }),
     done: (_, values) => shown(`${read(values).member} has the role ${read(values).role}`),
   });
