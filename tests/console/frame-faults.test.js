@@ -25,8 +25,14 @@ test('with a broker killed the pages name it, and its own console leads through 
   const [other, own] = [await open('#/overview'), await open(view, { broker: 3 })];
   const row = own.getByRole('link', { name: LONG_TOPIC });
   await row.waitFor();
+  const brokers = await open('#/brokers', { broker: 3 });
+  const states = brokers.getByRole('table', { name: 'Brokers' }).locator('tbody td:nth-child(2)');
+  await states.first().waitFor();
   await cluster.kill(3);
   try {
+    await brokers.getByText(/does not answer/).first().waitFor();
+    await until(async () => `${await states.allTextContents()}` === 'Unknown,Unknown,Unknown', 'unknown states');
+    await brokers.close();
     await own.getByText(/does not answer.*These data were loaded .* ago/).waitFor();
     assert(await row.isVisible());
     await other.locator('.causes').getByText(/broker 3/i).first().waitFor();

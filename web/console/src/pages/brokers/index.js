@@ -45,7 +45,7 @@ function listPage(page, health) {
         ...BROKER_ROWS,
         sort: 'id',
         columns: [
-          ...Object.values(brokerColumns(data)),
+          ...Object.values(brokerColumns(data, Boolean(health.error))),
           all.some(({ rack }) => rack) && { title: 'Rack', wide: true, sort: 'rack', by: ({ rack }) => rack, cell: ({ rack }) => shown(rack) },
           new Set(all.map(({ version }) => version)).size > 1 && { title: 'Version', wide: true, cell: ({ version }) => shown(version) },
           { title: '', right: true, wide: true, cell: (broker) => menu('Actions', brokerActions(broker, all), { label: `Actions for broker ${broker.id}` }) },
@@ -71,22 +71,22 @@ function brokerPage(page, health, id) {
       return [header(title, { parent }), card(null, loaded(health, () => empty('There is no such broker', 'It may have been decommissioned.'), { need }))];
     }
     return [
-      header(title, { parent, facts: brokerState(broker, data) },
+      header(title, { parent, facts: brokerState(broker, data, Boolean(health.error)) },
         rangePicker(page, history.data), brokerActions(broker, data.brokers).map((action) => button(...action))),
       causes(causesAt(data, href(['brokers', id]))),
       loaded(history, (series) => trafficCharts(page, series, id)),
-      card('Details', loaded(health, () => details(broker, data), { need })),
+      card('Details', loaded(health, () => details(broker, data, Boolean(health.error)), { need })),
       movesCard(page, moves, data.brokers.map((it) => it.id)),
       mapCard(map, data.brokers, h('a.link', { href: href(['replicas'], { broker: id, internal: true }) }, 'With internal topics')),
     ];
   };
 }
 
-/** @param {Schemas['Broker']} broker @param {Health} health */
-function details(broker, health) {
+/** @param {Schemas['Broker']} broker @param {Health} health @param {boolean} isStale */
+function details(broker, health, isStale) {
   const { disk_free_bytes: free, disk_total_bytes: total } = broker;
   return facts([
-    ['State', brokerState(broker, health)],
+    ['State', brokerState(broker, health, isStale)],
     broker.detail !== '' && ['Problem', shown(broker.detail)],
     broker.replicas !== null && ['Replicas', `${count(broker.replicas)} with those of internal topics; it leads ${count(broker.leaders)}`],
     ['Disk', [disk(broker), Boolean(total) && h('span.dim', ` · ${bytes(free)} of ${bytes(total)} free`)]],

@@ -19,11 +19,11 @@ export const BROKER_ROWS = {
   href: (/** @type {Broker} */ { id }) => href(['brokers', id]),
 };
 
-/** @param {Schemas['Health']} health */
-export function brokerColumns(health) {
+/** @param {Schemas['Health']} health @param {boolean} isStale Whether a later request for the health has failed. */
+export function brokerColumns(health, isStale) {
   return /** @satisfies {Record<string, Column<Broker>>} */ ({
     name: { title: 'Broker', sort: 'id', by: ({ id }) => id, cell: ({ id, address }) => [id, ' ', h('span.dim.wide', shown(address))] },
-    state: { title: 'State', cell: (broker) => brokerState(broker, health) },
+    state: { title: 'State', cell: (broker) => brokerState(broker, health, isStale) },
     replicas: { title: 'Replicas', right: true, wide: true, sort: 'replicas', by: (broker) => broker.replicas, cell: (broker) => count(broker.replicas) },
     leaders: { title: 'Leads', right: true, sort: 'leaders', by: (broker) => broker.leaders, cell: (broker) => count(broker.leaders) },
     written: { title: 'Written', right: true, wide: true, sort: 'in', by: ({ rates }) => rates.bytes_in, cell: ({ rates }) => rate(rates.bytes_in) },
@@ -32,9 +32,9 @@ export function brokerColumns(health) {
   });
 }
 
-/** @param {Broker} broker @param {Schemas['Health']} health */
-export function brokerState(broker, health) {
-  if (broker.state === 'unknown') return h('span.dim', 'Unknown');
+/** @param {Broker} broker @param {Schemas['Health']} health @param {boolean} isStale */
+export function brokerState(broker, health, isStale) {
+  if (isStale || broker.state === 'unknown') return h('span.dim', 'Unknown');
   const maintenance = Boolean(broker.maintenance_until_ms) && [' · ', inMaintenance(broker)];
   if (broker.state === 'dead') {
     return [flag('bad', ['Down', broker.silent_ms !== null && h('span.wide', ` for ${duration(Math.round(broker.silent_ms / 1000) * 1000)}`)]), maintenance];

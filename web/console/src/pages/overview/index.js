@@ -140,7 +140,7 @@ function brokersCard(health) {
   const all = health.data?.brokers ?? [];
   const note = all.length > ROWS ? allLink('brokers', all.length) : h('span.dim', versions(all));
   return cardWith('Brokers', note, loaded(health, (data) => {
-    const { name, state, leaders, written, disk } = brokerColumns(data);
+    const { name, state, leaders, written, disk } = brokerColumns(data, Boolean(health.error));
     const ails = (/** @type {Schemas['Broker']} */ { id }) => Number(data.causes.some(({ broker }) => broker === id));
     const listed = all.length > ROWS ? all.toSorted((a, b) => ails(b) - ails(a)).slice(0, ROWS) : all;
     return table(listed, { ...BROKER_ROWS, columns: [name, state, leaders, written, disk] });
