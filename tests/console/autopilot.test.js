@@ -55,6 +55,7 @@ test('the page shows 100 brokers, an upgrade, a denial, and a cluster without a 
     await page.route('**/api/v1/autopilot', (route) => route.fulfill({ status, json: body }));
     await page.reload();
   };
+  await page.getByText('With 3 brokers it cannot heal a partition that has 3 replicas').waitFor();
   const busy = busyAutopilot(100);
   busy.obstacles[0].what = HOSTILE;
   await answer(200, { ...busy, mode: 'advise', feature_level: 3 });

@@ -1,7 +1,7 @@
 // Says in sentences what the autopilot does, and what holds it up.
 
 import { href } from '../../kit/address.js';
-import { duration } from '../../kit/format.js';
+import { duration, plural } from '../../kit/format.js';
 import { sentence } from '../../kit/text.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
@@ -9,16 +9,22 @@ import { sentence } from '../../kit/text.js';
 
 /** The feature level from which the autopilot acts, and pins and maintenance exist. */
 export const LEVEL = 4;
+/** By default a topic has a replica on every broker, up to this many. */
+const USUAL_REPLICAS = 3;
 
 /** @param {Schemas['Autopilot']} it @returns {[title: string, text: string]} */
-export function modeText({ mode, paused, feature_level: level, dead_after_ms: deadAfter }) {
+export function modeText({ mode, paused, feature_level: level, dead_after_ms: deadAfter, brokers }) {
   if (level < LEVEL) return ['Advises only.', `It can act once the upgrade is finished: that needs feature level ${LEVEL}, and the cluster has ${level}.`];
   const also = paused ? ' It is also paused.' : '';
   if (mode === 'off') return ['Off.', `It neither moves nor advises until the setting autopilot.mode is on.${also}`];
   if (mode === 'advise') return ['Advises only.', `It moves nothing until the setting autopilot.mode is on.${also}`];
   if (mode !== 'on') return ['Unknown mode.', 'The controller runs a newer release than this broker.'];
   if (paused) return ['Paused.', 'It begins nothing, not even for a dead broker. Moves under way continue.'];
-  return ['On.', `It balances load and disks, and replaces the replicas of a broker that is dead for ${duration(deadAfter)}.`];
+  const members = brokers.filter(({ draining }) => !draining).length;
+  const limit = members <= USUAL_REPLICAS
+    ? ` With ${plural(members, 'broker')} it cannot heal a partition that has ${plural(members, 'replica')}: add a broker for that.`
+    : '';
+  return ['On.', `It balances load and disks. If a broker is dead for ${duration(deadAfter)}, it gives its replicas to brokers that lack them.${limit}`];
 }
 
 /** @param {Schemas['AutopilotObstacle']} obstacle @returns {Cause} */
