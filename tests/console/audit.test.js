@@ -14,7 +14,13 @@ test('the audit log shows a denial in its columns, and only to those who may rea
   const page = await open('#/audit?follow=true');
   await search(page, `value.principal = User:${user} and value.operation != Login`);
   const [first] = await until(async () => (await rows(page))[0]?.[2] === `User:${user}` && rows(page), 'the denial');
-  assert.deepEqual(first.slice(3, 7), ['denied', 'Describe', 'topic __audit', '127.0.0.1']);
+  assert.deepEqual(first.slice(3, 7), ['denied', 'Describe', 'topic __audit', '']);
+  assert.equal(first[7], '127.0.0.1');
+  await page.getByRole('columnheader', { name: 'Permission' }).waitFor();
+
+  await search(page, `value.detail contains ${user}`);
+  const detail = page.getByRole('gridcell').filter({ has: page.locator('mark') }).first();
+  await until(() => detail.evaluate((cell) => cell.clientWidth > 200), 'room for the detail');
 
   await choose(page, 'Filtered events', 'Logins');
   await until(async () => new Set((await rows(page)).map((cells) => cells[4])).size === 1 && (await rows(page))[0][4] === 'Login', 'logins');

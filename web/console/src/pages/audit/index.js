@@ -10,13 +10,16 @@ import { RecordBrowser } from '../records/browser.js';
 /** @import { Page } from '../../kit/page.js' */
 
 const TOPIC = '__audit';
-const FIELDS = ['Principal', 'Result', 'Operation', 'Resource', 'Address', 'Count', 'Reason', 'Detail'];
+/** The field `result` tells only whether a request was permitted, so its title must not suggest that a change was made. */
+const TITLES = new Map(Object.entries({
+  principal: 'Principal', result: 'Permission', operation: 'Operation', resource: 'Resource', detail: 'Detail', address: 'Address', count: 'Count', reason: 'Reason',
+}).map(([field, title]) => [`value.${field}`, title]));
 /** @type {Record<string, string>} */
 const TONES = { denied: 'bad', observed: 'warn' };
 /** @type {[string, string][]} */
 const KINDS = [
   ['All events', ''],
-  ['Changes', 'value.result = allowed and value.operation != Login'],
+  ['Requested changes', 'value.result = allowed and value.operation != Login'],
   ['Denied requests', 'value.result != allowed and value.operation != Login'],
   ['Logins', 'value.operation = Login'],
   ['Failed logins', 'value.operation = Login and value.result = denied'],
@@ -34,7 +37,7 @@ export default function audit(page) {
     const kinds = menu(KINDS.find((kind) => kind[1] === filter)?.[0] ?? 'Filtered events', KINDS.map(([text, filter]) => (
       [text, page.href({ filter, not_decoded: null, record: null })])));
     const { data, error } = described;
-    const heading = header('Audit log', { facts: 'Logins, denied requests and changes' }, data && kinds);
+    const heading = header('Audit log', { facts: 'Logins, denied requests and requested changes. An allowed change may still have failed' }, data && kinds);
     if (!data) {
       const isMissing = error instanceof ApiError && error.status === 404;
       const need = { operation: 'read', topic: TOPIC };
@@ -44,7 +47,7 @@ export default function audit(page) {
       placeholder: () => `A word, or value.principal = User:${userName()}`,
       empty: nothing,
       preset: {
-        titles: new Map(FIELDS.map((title) => [`value.${title.toLowerCase()}`, title])),
+        titles: TITLES,
         tone: (name, text) => (name === 'value.result' && Object.hasOwn(TONES, text) ? TONES[text] : undefined),
       },
     });

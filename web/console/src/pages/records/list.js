@@ -177,13 +177,14 @@ function rowPx() {
  * @param {Look} look
  * @param {Row[]} rows
  */
-function widths({ columns, hasDays }, rows) {
+function widths({ columns, hasDays, preset }, rows) {
   /** @param {number} chars */
   const fixed = (chars) => `calc(${chars}ch + var(--cell-gap))`;
   const offsets = Math.max(6, ...rows.map((row) => `${row.offset}`.length + (row.transaction ? MARK_CHARS : 0)));
   const fields = columns.map(({ width, isNumber }, at) => {
-    if (isNumber) return fixed(width);
-    return at === columns.length - 1 ? `minmax(${fixed(6)}, 1fr)` : `minmax(${fixed(Math.min(width, 16))}, ${fixed(width)})`;
+    // A preset has too many columns to share the window, so its list scrolls sideways.
+    if (isNumber || (preset && at < columns.length - 1)) return fixed(width);
+    return at === columns.length - 1 ? `minmax(${fixed(preset ? width : 6)}, 1fr)` : `minmax(${fixed(Math.min(width, 16))}, ${fixed(width)})`;
   });
   const time = fixed(Math.max(hasDays ? 23 : 12, `Time, ${zone()}`.length));
   return { '--columns': [time, fixed(4), fixed(offsets), ...fields].join(' '), '--offset-width': `${offsets + 7}ch` };
