@@ -25,6 +25,9 @@ test('with a broker killed the pages name it, and its own console leads through 
   const [other, own] = [await open('#/overview'), await open(view, { broker: 3 })];
   const row = own.getByRole('link', { name: LONG_TOPIC });
   await row.waitFor();
+  await other.setViewportSize({ width: 1280, height: 900 });
+  const card = other.locator('.two .scroll', { has: other.getByRole('table', { name: 'Brokers' }) });
+  await until(() => card.evaluate((element) => element.scrollWidth <= element.clientWidth), 'all columns of the brokers to fit');
   const brokers = await open('#/brokers', { broker: 3 });
   const states = brokers.getByRole('table', { name: 'Brokers' }).locator('tbody td:nth-child(2)');
   await states.first().waitFor();

@@ -143,7 +143,9 @@ function brokersCard(health) {
     const { name, state, leaders, written, disk } = brokerColumns(data, Boolean(health.error));
     const ails = (/** @type {Schemas['Broker']} */ { id }) => Number(data.causes.some(({ broker }) => broker === id));
     const listed = all.length > ROWS ? all.toSorted((a, b) => ails(b) - ails(a)).slice(0, ROWS) : all;
-    return table(listed, { ...BROKER_ROWS, columns: [name, state, leaders, written, disk] });
+    // Half a page has no room for addresses.
+    const idOnly = { ...name, cell: (/** @type {Schemas['Broker']} */ { id }) => id };
+    return table(listed, { ...BROKER_ROWS, columns: [idOnly, state, leaders, written, disk] });
   }, { need: { operation: 'describe' } }));
 }
 
