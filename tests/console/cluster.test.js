@@ -60,6 +60,20 @@ unit('without a controller, a broker that knows no partition does not suggest th
 
 const placeOf = async (cluster, topic) => (await json(cluster, 'partition', 'list', topic))[0];
 
+test('a move that cuts replicas needs the name of the topic', async ({ cluster, open }) => {
+  const topic = unique('cut');
+  await cluster.api('POST', 'topics', { name: topic, partitions: 1 });
+  const page = await open(href(['replicas'], { topic }));
+  await press(page, `Actions for ${topic} / 0`);
+  await press(page, 'Move…');
+  await fill(page, { Brokers: '2' });
+  await press(page, 'Preview');
+  await page.getByText('This cuts the replicas from 3 to 1.').waitFor();
+  await page.getByRole('button', { name: 'Move partition', disabled: true }).waitFor();
+  await page.getByLabel('to confirm').fill(topic);
+  await page.getByRole('button', { name: 'Move partition', disabled: false }).waitFor();
+});
+
 test('a partition is moved and gets another leader, by button and by command', { long: true }, async ({ cluster, open }) => {
   const page = await open('#/replicas');
   for (const way of WAYS) {
@@ -79,15 +93,6 @@ test('a partition is moved and gets another leader, by button and by command', {
 
     await page.reload();
     await page.locator('.map .cell.synced').waitFor();
-    await press(page, `Actions for ${topic} / 0`);
-    await press(page, 'Move…');
-    await fill(page, { Brokers: `${to}` });
-    await press(page, 'Preview');
-    await page.getByText('This cuts the replicas from 2 to 1.').waitFor();
-    await page.getByRole('button', { name: 'Move partition', disabled: true }).waitFor();
-    await page.getByLabel('to confirm').fill(topic);
-    await page.getByRole('button', { name: 'Move partition', disabled: false }).waitFor();
-    await press(page, 'Cancel');
     await press(page, `Actions for ${topic} / 0`);
     await press(page, 'Change leader…');
     const before = (await placeOf(cluster, topic)).leader_epoch;
