@@ -13,7 +13,9 @@ export async function startProxy(t, target) {
     if (!request.url.startsWith(`${PREFIX}/`)) return response.writeHead(404).end();
     const { method, headers } = request;
     const upstream = forward({ hostname, port, method, headers, path: request.url.slice(PREFIX.length) }, (answer) => {
-      pipeline(answer, response.writeHead(answer.statusCode, answer.headers), () => {});
+      // The browser may have left meanwhile, and `pipeline` throws for a closed stream.
+      if (response.destroyed) answer.destroy();
+      else pipeline(answer, response.writeHead(answer.statusCode, answer.headers), () => {});
     });
     upstream.on('error', () => response.destroy());
     return request.pipe(upstream);
