@@ -30,7 +30,7 @@ pub fn present_state(lake: &Lake, name: &str, version: &Version) -> Result<(Stri
     let source = source(lake, name, version);
 
     let mut query = Query::new(records_with_keys(&source, &changes));
-    let is_unmatched = identity::add(&mut query, &columns.keys(), &changes);
+    let doubtful_keys = identity::add(&mut query, &columns.keys(), &changes);
 
     // Only offsets order the records of one partition, and only times those of two.
     let order = if went_back(&version.progress) { "_time DESC, _offset DESC" } else { "_offset DESC" };
@@ -49,9 +49,7 @@ pub fn present_state(lake: &Lake, name: &str, version: &Version) -> Result<(Stri
         cases.push((is_doubtful.to_owned(), refusal("a row has the time of a TRUNCATE in another partition")));
         cases.push((format!("{place} < _view_truncate"), "false".to_owned()));
     }
-    if let Some(is_unmatched) = is_unmatched {
-        cases.push((is_unmatched, refusal("the fields of the keys have changed, and a row cannot be matched")));
-    }
+    cases.extend(doubtful_keys.into_iter().map(|(condition, cause)| (condition, refusal(cause))));
     let is_tied = "count(*) OVER (PARTITION BY _view_key) > 1";
     cases.push((
         is_tied.to_owned(),

@@ -247,3 +247,35 @@ def view_knows_changes_without_nulls_or_keys_and_with_keys_of_json(context: Cont
     for n, key in enumerate([{"id": 1}, {"id": 1, "zone": "eu"}]):
         _put(cluster, "typed", key, {"id": 1, "zone": "eu", "n": n, "__deleted": "false"}, "--schema", "latest")
     expect_equal(_view(cluster, Table(context, cluster, lake, "typed"), "n"), [(1,)], "rows of an extended key")
+
+
+@check("tables/changes/alike-keys", default=False)
+def view_never_merges_keys_that_differ_in_digits_type_or_namespace(context: Context) -> None:
+    cluster, lake = context.cluster(1), directory(context)
+    cluster.create_topic("digits", 1)
+    # The first key gains a field, which it has in its value.
+    for key, at in [('"id":1', 1), ('"id":1,"at":%s', 1), ('"id":1,"at":%s', 2)]:
+        line = f'{{{key}}}|{{"after":{{"id":1,"at":%s}},"op":"u"}}\n'.replace("%s", f"20270106070000.00000{at}")
+        cluster.cli("produce", "digits", "-k", "|", input=line)
+    expect_equal(_view(cluster, Table(context, cluster, lake, "digits"), "_offset"), [(1,), (2,)], "long decimals")
+
+    def wrapped(name: str) -> dict[str, Any]:
+        return {"schema": {"name": name}, "payload": {"id": 1}}
+
+    for namespace in "old", "new":
+        _register(cluster, namespace, KEYS[0] | {"namespace": namespace})
+    avro = [["--key-schema", "latest", "--key-subject", subject] for subject in ("old", "new")]
+    cases: list[tuple[str, Any, Any, list[list[str]]]] = [
+        ("types", {"id": 1}, {"id": "1"}, [[], []]),
+        ("names", wrapped("customers.Key"), wrapped("orders.Key"), [[], []]),
+        ("namespaces", {"id": 1}, {"id": 1}, avro),
+    ]
+    for name, old_key, new_key, (old_flags, new_flags) in cases:
+        cluster.create_topic(name, 1)
+        table = Table(context, cluster, lake, name)
+        _put(cluster, name, old_key, _change("c", {"id": 1}), *old_flags)
+        _put(cluster, name, new_key, _change("c", {"id": 1}), *new_flags)
+        _expect_refusal(cluster, table, "differs only in a type or in its namespace")
+        _put(cluster, name, old_key, None, *old_flags)
+        _put(cluster, name, new_key, _change("u", {"id": 1}), *new_flags)
+        expect_equal(_view(cluster, table, "_offset"), [(3,)], f"the view of {name}")

@@ -74,19 +74,20 @@ impl<'a> Changes<'a> {
         self.in_json(|value| format!("({})\n      OR {} IS NOT NULL", is_envelope(value), member(value, "__deleted")))
     }
 
-    /// Returns the JSON of the database's row, for a query of the step `from`.
-    pub(super) fn json_row(&self, from: &str) -> String {
-        let mut sources = Vec::from_iter(self.in_json(|value| {
-            let wrapped = format!("CASE WHEN json_exists({value}, '$.schema') THEN {value}->'$.payload' END");
-            format!("coalesce({value}->'$.payload.after', {value}->'$.after', {wrapped}, json({value}))")
-        }));
+    /// Returns the column with values that have no schema.
+    pub(super) fn text(&self) -> Option<&str> {
+        self.text.as_deref()
+    }
+
+    /// Returns the JSON of the database's row, for a query of the step `from`. `text` stands for [`Self::text`].
+    pub(super) fn json_row(&self, text: &str, from: &str) -> String {
+        let mut sources = vec![row_in(text)];
         if self.has_envelopes {
             let columns = self.columns.of_field(&["after"]);
             sources.extend(columns.iter().map(|path| format!("to_json({})", identifier(path[0]))));
         } else if self.are_typed() {
             sources.push(format!("to_json({from})"));
         }
-        sources.push("NULL::JSON".to_owned());
         first_present(sources)
     }
 
@@ -113,6 +114,20 @@ impl<'a> Changes<'a> {
         let value = self.text.as_ref()?;
         Some(format!("CASE WHEN json_valid({value}) THEN\n      {}\n    END", expression(value)))
     }
+}
+
+/// Returns the JSON of the database's row in a text, or null if that is not JSON.
+pub(super) fn row_in(text: &str) -> String {
+    let after = |path: &str| format!("WHEN json_type({text}, '{path}') = 'OBJECT' THEN json_extract({text}, '{path}')");
+    let cases = [
+        format!("WHEN NOT json_valid({text}) THEN NULL"),
+        after("$.payload.after"),
+        after("$.after"),
+        format!(
+            "WHEN json_exists({text}, '$.schema') AND json_exists({text}, '$.payload') THEN json_extract({text}, '$.payload')"
+        ),
+    ];
+    format!("CASE {}\n      ELSE json({text}) END", cases.join("\n      "))
 }
 
 /// Returns the condition that JSON is an envelope of this operation, which leaves no row.

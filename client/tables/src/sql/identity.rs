@@ -5,32 +5,66 @@
 //!
 //! Older keys cannot be matched after a field was renamed or removed, or after a change of the format. So the view
 //! refuses a row whose key differs from the newest key in such a way, until a tombstone has deleted the older key.
+//!
+//! Keys that differ only in a member's JSON type or in their namespace are *alike*. They may be one key whose table was
+//! altered, or two keys. So the view refuses the row of the older one in the same way.
 
+use flowstone_registry::Part;
 use flowstone_table_columns::{Columns, KeyColumns, KeyField};
 use serde_json::Value;
 
 use super::changes::Changes;
-use super::query::{Query, as_text, first_present, identifier, literal};
+use super::query::{Query, as_text, first_present, identifier, literal, with_all_digits};
 
 /// A key without the id of its schema.
 const WITHOUT_ID: &str =
     r"CASE WHEN _key[1:2] = '\x00\x00'::BLOB AND octet_length(_key) > 5 THEN _key[6:] ELSE _key END";
 
-/// Adds the column `_view_key`. Returns the condition that a row's key cannot be compared with the others, if any can.
-pub(super) fn add(query: &mut Query, keys: &KeyColumns, changes: &Changes<'_>) -> Option<String> {
+/// Adds the column `_view_key`. Returns each condition under which a key's newest row may be outdated, with the cause.
+pub(super) fn add(query: &mut Query, keys: &KeyColumns, changes: &Changes<'_>) -> Vec<(String, &'static str)> {
     let bytes = if keys.types.is_some() { "_key" } else { WITHOUT_ID };
-    if keys.is_incomplete {
-        query.add("identified", &[("_view_key", bytes.to_owned())]);
-        return None;
+    let (is_unmatched, spelling) = if keys.is_incomplete {
+        query.add("compared", &[("_view_alike", format!("hex({bytes})"))]);
+        (None, namespace(keys))
+    } else if !keys.fields.is_empty() {
+        (by_columns(query, keys, bytes, changes), namespace(keys))
+    } else if let Some(is_change) = changes.is_change() {
+        (Some(by_json(query, &is_change, changes)), Some(json_spelling()))
+    } else {
+        query.add("compared", &[("_view_alike", "_key".to_owned())]);
+        (None, None)
+    };
+
+    let mut refusals = Vec::new();
+    if let Some(is_unmatched) = is_unmatched {
+        refusals.push((is_unmatched, "the fields of the keys have changed, and a row cannot be matched"));
     }
-    if !keys.fields.is_empty() {
-        return by_columns(query, keys, bytes, changes);
-    }
-    if let Some(is_change) = changes.is_change() {
-        return Some(by_json(query, &is_change, changes));
-    }
-    query.add("identified", &[("_view_key", "_key".to_owned())]);
-    None
+    let Some(spelling) = spelling else {
+        query.add("identified", &[("_view_key", "_view_alike".to_owned())]);
+        return refusals;
+    };
+    query.add("identified", &[("_view_key", format!("concat(_view_alike, ' ', {spelling})"))]);
+    let has_newer_alike = "_view_key <> arg_max(_view_key, (_time, _offset)) OVER (PARTITION BY _view_alike)";
+    refusals.push((has_newer_alike.to_owned(), "a newer key differs only in a type or in its namespace"));
+    refusals
+}
+
+/// Returns what tells keys of different namespaces apart, if there are several. Rows have only their schema's id.
+fn namespace(keys: &KeyColumns) -> Option<String> {
+    keys.namespaces.as_ref()?;
+    let name = literal(Part::Key.header());
+    let in_header = format!("[_view_header.value FOR _view_header IN _headers IF _view_header.key = {name}][-1]");
+    Some(format!("hex(coalesce({in_header}, _key[1:5]))"))
+}
+
+/// Returns what tells JSON keys with equal texts apart: which members are strings, and the name of Connect's schema.
+/// A key without a schema gets the newest name.
+fn json_spelling() -> String {
+    const NAME: &str = "(_view_json->>'$.schema.name')";
+    let kind = "coalesce(json_type(json_extract(_view_own, _view_name)), json_type(json_extract(_view_row, _view_name)))";
+    let strings = format!("[{kind} = 'VARCHAR' FOR _view_name IN _view_names]");
+    let newest_name = format!("arg_max({NAME}, (_time, _offset)) OVER (PARTITION BY _view_alike)");
+    format!("CASE WHEN _view_complete IS NOT NULL THEN {strings}::VARCHAR END,\n      coalesce({NAME}, {newest_name})")
 }
 
 /// Returns why rows of one key may not be recognized.
@@ -58,12 +92,6 @@ pub(super) fn doubts(columns: &Columns) -> Vec<String> {
     if let Some((column, _)) = &keys.types {
         doubts.push(format!("keys have several types, in `{column}`, and the view takes those for different keys"));
     } else {
-        doubts.extend(keys.namespaces.iter().map(|(one, other)| {
-            format!(
-                "keys have the namespaces `{one}` and `{other}`, and the view takes keys with equal fields for the \
-                 same; that is wrong if several tables share the topic"
-            )
-        }));
         for field in keys.fields.iter().filter(|field| is_required_of_some(field)) {
             doubts.push(format!(
                 "only some keys have the field `{}`, so the view takes it from the values of the others; a query fails \
@@ -99,7 +127,7 @@ fn by_columns(query: &mut Query, keys: &KeyColumns, bytes: &str, changes: &Chang
         query.add("completed", &[("_view_complete", complete)]);
         fields = "_view_complete";
     }
-    query.add("identified", &[("_view_key", format!("coalesce(to_json({fields})::VARCHAR, hex(_view_bytes))"))]);
+    query.add("compared", &[("_view_alike", format!("coalesce(to_json({fields})::VARCHAR, hex(_view_bytes))"))]);
 
     let mut signs = Vec::from_iter(has_other_fields(query, keys, changes));
     signs.extend(has_other_format(query, changes));
@@ -169,7 +197,9 @@ fn is_required_of_some(field: &KeyField) -> bool {
 /// Compares the keys of Kafka Connect's JSON by their members, and all other keys by their bytes.
 fn by_json(query: &mut Query, is_change: &str, changes: &Changes<'_>) -> String {
     let is_wrapped = "coalesce(json_exists(_view_json, '$.schema') AND json_exists(_view_json, '$.payload'), false)";
-    query.add("parsed", &[("_view_json", "try(json(decode(_key)))".to_owned())]);
+    query.add("as_text", &[("_view_text", "try(decode(_key))".to_owned())]);
+    query.add("exact", &[("_view_exact", with_all_digits("_view_text"))]);
+    query.add("parsed", &[("_view_json", "try(json(_view_exact))".to_owned())]);
     query.add(
         "unwrapped",
         &[
@@ -188,7 +218,9 @@ fn by_json(query: &mut Query, is_change: &str, changes: &Changes<'_>) -> String 
     let is_short = "_view_is_known AND len(json_keys(_view_own)) < len(_view_names)";
     query.add("measured", &[("_view_is_known", is_known.to_owned()), ("_view_is_short", is_short.to_owned())]);
 
-    let row = newest("_view_is_short", &changes.json_row(query.last()), "PARTITION BY _view_own");
+    let value = changes.text().map_or_else(|| "NULL::VARCHAR".to_owned(), with_all_digits);
+    query.add("with_value", &[("_view_value", format!("CASE WHEN _view_is_short THEN {value} END"))]);
+    let row = newest("_view_is_short", &changes.json_row("_view_value", query.last()), "PARTITION BY _view_own");
     let members = "[coalesce(_view_own->>_view_name, _view_row->>_view_name) FOR _view_name IN _view_names]";
     query.add("with_row", &[("_view_row", row)]);
     query.add(
@@ -198,8 +230,8 @@ fn by_json(query: &mut Query, is_change: &str, changes: &Changes<'_>) -> String 
 
     let unwrapped = format!("CASE WHEN {is_wrapped} THEN _view_own::VARCHAR END");
     query.add(
-        "identified",
-        &[("_view_key", format!("coalesce(to_json(_view_complete)::VARCHAR, {unwrapped}, 'x' || hex(_key))"))],
+        "compared",
+        &[("_view_alike", format!("coalesce(to_json(_view_complete)::VARCHAR, {unwrapped}, 'x' || hex(_key))"))],
     );
     has_other_members(query, changes)
 }

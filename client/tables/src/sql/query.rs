@@ -66,3 +66,17 @@ pub(super) fn as_text(columns: &[Vec<&str>]) -> Option<String> {
 pub(super) fn first_present(values: Vec<String>) -> String {
     if let [only] = &values[..] { only.clone() } else { format!("coalesce({})", values.join(", ")) }
 }
+
+/// The pattern of a string in JSON.
+pub(super) const JSON_STRING: &str = r#""(?:[^"\\]|\\.)*""#;
+
+/// Returns a text of JSON in which each long decimal is a list of its text, since DuckDB would round it to a double.
+pub(super) fn with_all_digits(text: &str) -> String {
+    let tokens = format!(r#"regexp_extract_all({text}, '(?s){JSON_STRING}|[-0-9][-+.eE0-9]*|[^"0-9-]+|"')"#);
+    let is_long = "len(_view_token) > 16 AND regexp_matches(_view_token, '^-?[0-9]+[.eE]')";
+    let kept = format!(r#"CASE WHEN {is_long} THEN '["' || _view_token || '"]' ELSE _view_token END"#);
+    format!(
+        "CASE WHEN regexp_matches({text}, '[-+.eE0-9]{{17}}') THEN array_to_string([{kept}\n      \
+         FOR _view_token IN {tokens}], '') ELSE {text} END"
+    )
+}
