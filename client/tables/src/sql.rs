@@ -3,6 +3,7 @@
 mod changes;
 mod identity;
 mod query;
+mod unchanged;
 
 use flowstone_table_columns::{Columns, printable};
 use flowstone_tables::{Progress, Result, Version};
@@ -31,6 +32,7 @@ pub fn present_state(lake: &Lake, name: &str, version: &Version) -> Result<(Stri
 
     let mut query = Query::new(records_with_keys(&source, &changes));
     let doubtful_keys = identity::add(&mut query, &columns.keys(), &changes);
+    let all_rows = query.last();
 
     // Only offsets order the records of one partition, and only times those of two.
     let order = if went_back(&version.progress) { "_time DESC, _offset DESC" } else { "_offset DESC" };
@@ -39,6 +41,11 @@ pub fn present_state(lake: &Lake, name: &str, version: &Version) -> Result<(Stri
         &format!("row_number() OVER (PARTITION BY _view_key, _partition_id ORDER BY {order}) = 1"),
     );
     query.keep("newest", "rank() OVER (PARTITION BY _view_key ORDER BY _time DESC) = 1");
+
+    // A time that never falls within a partition, so that it keeps the order of the offsets.
+    let rising_time = "max(_time) OVER (PARTITION BY _partition_id ORDER BY _offset)";
+    let time = if went_back(&version.progress) { "_time" } else { rising_time };
+    let is_partial = unchanged::fill(&mut query, &columns, &changes, all_rows, time);
 
     let mut cases = vec![(changes.is_deletion(), "false".to_owned())];
     if let Some(is_truncate) = changes.is_truncate() {
@@ -55,6 +62,9 @@ pub fn present_state(lake: &Lake, name: &str, version: &Version) -> Result<(Stri
         is_tied.to_owned(),
         refusal("the newest records of a key are in two partitions, and have the same time"),
     ));
+    if let Some(is_partial) = is_partial {
+        cases.push((is_partial, refusal("a change leaves out a large value, and no earlier row has it")));
+    }
 
     let view = identifier(&format!("{name}_now"));
     let sql = format!("CREATE OR REPLACE TEMPORARY VIEW {view} AS\n{};", query.finish(&cases));

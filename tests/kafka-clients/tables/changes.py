@@ -279,3 +279,42 @@ def view_never_merges_keys_that_differ_in_digits_type_or_namespace(context: Cont
         _put(cluster, name, old_key, None, *old_flags)
         _put(cluster, name, new_key, _change("u", {"id": 1}), *new_flags)
         expect_equal(_view(cluster, table, "_offset"), [(3,)], f"the view of {name}")
+
+
+@check("tables/changes/large-values", default=False)
+def view_takes_an_unchanged_large_value_from_an_earlier_row(context: Context) -> None:
+    cluster, lake, absent = context.cluster(1), directory(context), "__debezium_unavailable_value"
+    fields = [_field("n", "int"), _field("body", "string"), _field("tags", {"type": "array", "items": "string"})]
+    row = _record("Value", *fields)
+    envelope = _record(
+        "Envelope", _field("before", ["null", row]), _field("after", ["null", "Value"]), _field("op", "string")
+    )
+
+    def as_envelope(row: dict[str, Any]) -> dict[str, Any]:
+        return {"before": None, "after": row, "op": "u"}
+
+    def in_json(path: str) -> str:
+        return f"(value->>'{path}.n')::INT, value->>'{path}.body', value->>'{path}.tags[0]'"
+
+    # The topic, its schema, the value of a row, and the columns of the view.
+    forms: list[tuple[str, Any, Any, str]] = [
+        ("envelopes", envelope, as_envelope, "after.n, after.body, after.tags[1]"),
+        ("flat", row, dict, "n, body, tags[1]"),
+        ("json", None, as_envelope, in_json("$.after")),
+        ("wrapped", None, lambda row: {"schema": {}, "payload": as_envelope(row)}, in_json("$.payload.after")),
+        ("flat_json", None, dict, in_json("$")),
+    ]
+    for name, schema, value_of, columns in forms:
+        cluster.create_topic(name, 1)
+        if schema:
+            _register(cluster, f"{name}-value", schema)
+        flags = ["--schema", "latest"] if schema else []
+        changes = [(1, "old", "x"), (1, 'a "new" text', absent), (2, f"not {absent}", "y"), (1, absent, absent)]
+        for n, (key, body, tag) in enumerate([*changes, changes[-1]]):
+            _put(cluster, name, {"id": key}, value_of({"n": n, "body": body, "tags": [tag]}), *flags)
+        table = Table(context, cluster, lake, name)
+        expect_equal(_view(cluster, table, columns), [(2, f"not {absent}", "y"), (4, 'a "new" text', "x")], name)
+
+        _put(cluster, name, {"id": 1}, None)
+        _put(cluster, name, {"id": 1}, value_of({"n": 5, "body": absent, "tags": []}), *flags)
+        _expect_refusal(cluster, table, "leaves out a large value")

@@ -23,6 +23,11 @@ impl<'a> Changes<'a> {
         Self { columns, has_envelopes: ["op", "before", "after"].into_iter().all(has_had), text }
     }
 
+    /// Returns whether the columns are those of envelopes, which have the database's row in `after`.
+    pub(super) fn has_envelopes(&self) -> bool {
+        self.has_envelopes
+    }
+
     /// Returns whether the owner has dropped a column without which deletions look like other records.
     pub(super) fn has_dropped_marker(&self) -> bool {
         (self.has_envelopes && self.columns.has_dropped("op")) || self.columns.has_dropped("__deleted")

@@ -24,6 +24,12 @@ impl Query {
         self.helpers.extend(columns.iter().map(|(name, _)| *name));
     }
 
+    /// Adds a step that gives columns other values.
+    pub(super) fn replace(&mut self, step: &'static str, columns: &[(String, String)]) {
+        let replaced: Vec<String> = columns.iter().map(|(name, sql)| format!("\n    {sql} AS {name}")).collect();
+        self.steps.push((step, format!("SELECT * REPLACE ({})\n  FROM {}", replaced.join(","), self.last())));
+    }
+
     /// Adds a step that keeps the rows for which a condition with a window holds.
     pub(super) fn keep(&mut self, step: &'static str, condition: &str) {
         self.steps.push((step, format!("SELECT * FROM {}\n  QUALIFY {condition}", self.last())));

@@ -130,6 +130,20 @@ impl Columns {
         found.into_iter().map(|(names, _)| names).collect()
     }
 
+    /// Returns the names of the top-level columns that values fill, or of all members of the struct `inside`. Each
+    /// comes with whether it is a text, bytes, a list or a map, which can have any size.
+    pub fn of_values(&self, inside: Option<&str>) -> Vec<(&str, bool)> {
+        let fields: Vec<&Field> = match inside {
+            None => self.fields.iter().filter(|field| self.origins.is_from(field.id, Source::Value)).collect(),
+            Some(name) => {
+                let found = self.fields.iter().filter(|field| field.name == name && field.kind == Kind::Struct);
+                found.flat_map(|field| &field.children).collect()
+            }
+        };
+        let can_be_large = |kind| matches!(kind, Kind::Scalar(Scalar::String | Scalar::Bytes) | Kind::List | Kind::Map);
+        fields.into_iter().map(|field| (field.name.as_str(), can_be_large(field.kind))).collect()
+    }
+
     /// Returns whether a writer has stored the name of a value's type.
     pub fn knows_a_type(&self) -> bool {
         self.origins.note(self.fixed_id("_schema_id"), Note::FirstType).is_some()
