@@ -37,7 +37,7 @@ impl FromStr for Start {
 pub const ALL_TIMES: Range<i64> = i64::MIN..i64::MAX;
 
 /// Limits `resend` to a range, and returns it with the timestamps to select. With `late`, the range goes on to the end,
-/// and the timestamps stand for its bounds.
+/// and the timestamps stand for its bounds. That is the default if `until` is a time.
 ///
 /// # Errors
 /// A text that says that `late` needs a time in `until`.
@@ -45,8 +45,9 @@ pub fn within(
     resend: Resend,
     from: Option<Start>,
     until: Option<Until>,
-    late: bool,
+    late: Option<bool>,
 ) -> Result<(Resend, Range<i64>), &'static str> {
+    let late = late.unwrap_or(matches!(until, Some(Until::Time(_))));
     let (stop_at, times) = match (late, &from, until) {
         (false, _, None | Some(Until::End)) => (StopAt::End, ALL_TIMES),
         (false, _, Some(Until::Offset(offset))) => (StopAt::Offset(offset), ALL_TIMES),

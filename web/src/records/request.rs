@@ -97,8 +97,9 @@ impl ReadRequest {
             None => query.get("cursor")?,
         };
         let until = query.get("until")?;
-        let mut scanner = Scanner { times: times(query, &from, until)?, ..scanner(query)? };
+        let mut scanner = scanner(query)?;
         let output = output(query, headers, scanner.form)?;
+        scanner.times = times(query, &from, until, output)?;
         // An export is read back by programs that refuse unknown members.
         scanner.shows_decoded |= !matches!(output, Output::Export { .. });
         let limit = match (query.get::<NonZero<u64>>("limit")?.map(NonZero::get), output) {
@@ -155,9 +156,16 @@ pub(super) fn shown(query: &Query) -> Result<Shown, Failure> {
     Ok(Shown { decodes_json: one_of(query, "decode", &[("json", ()), ("schema", ())])?.is_some(), cut_bytes })
 }
 
-/// Returns the timestamps that `late` selects; `None` without that parameter.
-fn times(query: &Query, from: &From, until: Option<position::Until>) -> Result<Option<Range<i64>>, Failure> {
-    match (query.flag("late")?, from, until) {
+/// Returns the wanted timestamps if late records are searched for. Only an export does that by default: the cursor of
+/// another read would pass the later records, which a script that continues at it must get.
+fn times(
+    query: &Query,
+    from: &From,
+    until: Option<position::Until>,
+    output: Output,
+) -> Result<Option<Range<i64>>, Failure> {
+    let by_default = matches!((output, until), (Output::Export { .. }, Some(position::Until::Time(_))));
+    match (query.get::<bool>("late")?.unwrap_or(by_default), from, until) {
         (false, ..) => Ok(None),
         (true, From::Position(position::From::Time(from)), Some(position::Until::Time(until))) => {
             Ok(Some(*from..until))

@@ -29,7 +29,7 @@ struct Selection {
     partitions: Vec<i32>,
     filter: String,
     not_decoded: bool,
-    late: bool,
+    late: Option<bool>,
     placement: Option<String>,
 }
 

@@ -35,7 +35,7 @@ impl Goal {
             None if args.to_end => Goal::End,
             None => Goal::Never,
             Some(Until::End) => Goal::End,
-            Some(Until::Time(_)) if args.late => Goal::End,
+            Some(Until::Time(_)) if args.finds_late_records() => Goal::End,
             Some(Until::Time(ms)) => Goal::Time(ms),
             Some(Until::Offset(offset)) if args.to_end => Goal::OffsetOrEnd(offset),
             Some(Until::Offset(offset)) => Goal::Offset(offset),

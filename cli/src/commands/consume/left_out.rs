@@ -45,7 +45,7 @@ impl LeftOut {
         if self.after_until > 0 {
             say(format_args!(
                 "note: the range ends at the first record with the time of --until. Records that arrived late may be \
-                 among the {} after it; without -g, --late searches those too",
+                 among the {} after it; a read without -g and --late=false searches those too",
                 self.after_until
             ));
         }

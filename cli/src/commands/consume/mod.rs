@@ -76,9 +76,11 @@ pub(crate) struct ConsumeArgs {
     #[arg(long, value_name = "POSITION")]
     until: Option<Until>,
 
-    /// With --until @TIME: read to the end, and print exactly the records of these times, also those that arrived late
-    #[arg(long, requires = "until", conflicts_with = "group")]
-    late: bool,
+    /// With --until @TIME: read to the end, and print exactly the records of these times, also those that arrived late.
+    /// On by default, except with -g. --late=false stops at the first later record, which is faster
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
+          requires = "until", conflicts_with = "group")]
+    late: Option<bool>,
 
     /// Print only the records that match: a word, or comparisons such as "key = o-17" or "value.total > 100 and not
     /// header.source ~ '^test'". -n counts these. With -g, the others are committed too. It sees the fields of
@@ -116,6 +118,13 @@ pub(crate) struct ConsumeArgs {
     other_registry: Box<OtherRegistry>,
 }
 
+impl ConsumeArgs {
+    /// Returns whether the read goes on to the end, and selects by time. A group would commit the later records.
+    fn finds_late_records(&self) -> bool {
+        self.late.unwrap_or(self.group.is_none() && matches!(self.until, Some(Until::Time(_))))
+    }
+}
+
 /// Isolation level chosen with `--isolation`: whether records of open and aborted transactions are read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "snake_case")]
@@ -143,7 +152,7 @@ impl IsolationArg {
 pub(crate) async fn run(args: ConsumeArgs, common: &Common) -> Outcome {
     let form = Form::choose("consume", args.format.clone(), common.output)?;
     let topics = Topics::parse(&args.topics)?;
-    let times = match (args.late, args.from, args.until) {
+    let times = match (args.finds_late_records(), args.from, args.until) {
         (false, ..) => None,
         (true, From::Time(from), Some(Until::Time(until))) => Some(from..until),
         (true, _, Some(Until::Time(until))) => Some(i64::MIN..until),
@@ -347,7 +356,7 @@ async fn print_all(mut reader: Reader, mut ends: Ends, printing: &mut Printing, 
 struct Printing {
     form: Form,
     filter: Option<Filter>,
-    /// The timestamps that `--late` selects.
+    /// The wanted timestamps, if late records are searched for.
     times: Option<Range<i64>>,
     /// `None` without `--decode` and `--filter`.
     schemas: Option<Schemas>,

@@ -41,9 +41,11 @@ pub(crate) struct ResendArgs {
     /// Where to stop: end, an offset or @TIME. The record there is not sent
     #[arg(long, value_name = "POSITION")]
     until: Option<Until>,
-    /// With a time in --until: read on to the end, and also send the records of that time that arrived late
-    #[arg(long, requires = "until")]
-    late: bool,
+    /// With a time in --until: read on to the end, and also send the records of that time that arrived late. On by
+    /// default. --late=false stops at the first later record
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
+          requires = "until")]
+    late: Option<bool>,
     /// Read only this partition; may be given several times
     #[arg(short, long = "partition", value_name = "PARTITION", value_parser = clap::value_parser!(i32).range(0..))]
     partitions: Vec<i32>,

@@ -166,9 +166,13 @@ async fn dead_letters_return_once_with_their_bytes_to_their_partitions() {
     let at = |hour: i64| json!({"value": hour, "timestamp": 1_700_000_000_000 + hour * 3_600_000});
     let readings = topic(&api, 1, json!({"retention.ms": "-1"})).await;
     write(&api, &readings, [0, 2, 9, 3, 1].map(at).into_iter().collect()).await;
-    for (late, expected, warnings) in [(false, json!(["2"]), 1), (true, json!(["2", "3"]), 0)] {
-        let range =
-            json!({"to": orders, "from": "@2023-11-15T00:00:00Z", "until": "@2023-11-15T03:00:00Z", "late": late});
+    for (late, expected, warnings) in
+        [(Some(false), json!(["2"]), 1), (Some(true), json!(["2", "3"]), 0), (None, json!(["2", "3"]), 0)]
+    {
+        let mut range = json!({"to": orders, "from": "@2023-11-15T00:00:00Z", "until": "@2023-11-15T03:00:00Z"});
+        if let Some(late) = late {
+            range["late"] = late.into();
+        }
         let plan = api.post(&format!("topics/{readings}/resend/preview"), range).await.ok();
         assert_eq!(column(&plan["sample"], "value"), expected);
         assert_eq!(plan["warnings"].as_array().map(Vec::len), Some(warnings));

@@ -1,7 +1,7 @@
 //! Tests pages and exports: ranges, orders, filters, large values, transactions and the timeline.
 
 use flowstone_client::{Compression, Record};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{BASE_MS, cursor, name, numbers, read, topic, write_numbers};
 use crate::support::{Cluster, encoded, unique};
@@ -184,7 +184,11 @@ async fn range_of_times_counts_what_it_does_not_search_and_late_searches_it() {
         assert_eq!(numbers(&page), values, "{query}");
         assert_eq!(page["progress"]["left_out"]["after_until"], after_until, "{query}");
     }
-    let export = api.get(&format!("{topic}/records?until=@20&format=jsonl")).await;
+    let whole = api.get(&format!("{topic}/records?from=@5&until=@20&format=jsonl")).await;
+    let values = Vec::from_iter(whole.text().lines().map(|line| line.parse::<Value>().expect("JSON")["value"].clone()));
+    assert_eq!(values, ["10", "11", "12"]);
+    assert_eq!(whole.header("flowstone-left-out"), None);
+    let export = api.get(&format!("{topic}/records?until=@20&format=jsonl&late=false")).await;
     assert_eq!(export.header("flowstone-left-out"), Some("after_until=4, behind_transaction=0"));
     api.get(&format!("{topic}/records?late=true")).await.fails(400, "needs a time");
 }

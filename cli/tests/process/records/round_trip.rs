@@ -184,8 +184,10 @@ fn consume_starts_and_stops_at_given_positions() {
 
     broker.feed(&["produce", "t", "--input", "json"], br#"{"value":"late","timestamp":1700000003500}"#).ok();
     let between = ["--from", "@1700000002000", "--until", "@1700000005000"];
-    let cut = broker.run(&[&["consume", "t"], &between[..]].concat());
-    assert!(cut.stderr.contains("among the 6 after it; without -g, --late"), "{}", cut.stderr);
+    let cut = broker.run(&[&["consume", "t"], &between[..], &["--late=false"]].concat());
+    assert!(cut.stderr.contains("among the 6 after it"), "{}", cut.stderr);
+    assert_eq!(consume(&between), "2 3 4 late ");
+    assert_eq!(consume(&[&between[..], &["-g", "stops"]].concat()), "2 3 4 ");
     assert_eq!(consume(&[&between[..], &["--late"]].concat()), "2 3 4 late ");
 
     broker.run(&["cluster", "config", "set", "cluster.name=prod"]).ok();

@@ -61,7 +61,8 @@ fn namespace(keys: &KeyColumns) -> Option<String> {
 /// A key without a schema gets the newest name.
 fn json_spelling() -> String {
     const NAME: &str = "(_view_json->>'$.schema.name')";
-    let kind = "coalesce(json_type(json_extract(_view_own, _view_name)), json_type(json_extract(_view_row, _view_name)))";
+    let kind =
+        "coalesce(json_type(json_extract(_view_own, _view_name)), json_type(json_extract(_view_row, _view_name)))";
     let strings = format!("[{kind} = 'VARCHAR' FOR _view_name IN _view_names]");
     let newest_name = format!("arg_max({NAME}, (_time, _offset)) OVER (PARTITION BY _view_alike)");
     format!("CASE WHEN _view_complete IS NOT NULL THEN {strings}::VARCHAR END,\n      coalesce({NAME}, {newest_name})")

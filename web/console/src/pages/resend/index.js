@@ -37,7 +37,6 @@ export function openResend({ topic, query }) {
     until: given('until'),
     partitions: query.getAll('partition').flatMap((list) => list.split(',')).filter(Boolean).map(Number),
     filter: given('filter'),
-    late: given('late') === 'true',
     not_decoded: given('not_decoded') === 'true',
   };
   /** @param {Record<string, string>} values @returns {Selection} */
@@ -75,9 +74,9 @@ async function send(topic, { to, ticket }) {
 }
 
 /** @param {string} topic @param {Selection} selection */
-function command(topic, { to, from, until, late, partitions, filter, not_decoded: notDecoded, placement }) {
+function command(topic, { to, from, until, partitions, filter, not_decoded: notDecoded, placement }) {
   return commandLine('topic resend', [topic], {
-    to, from, until: until !== 'end' && until, late, partition: partitions, filter, 'not-decoded': notDecoded, placement: placement !== 'auto' && placement,
+    to, from, until: until !== 'end' && until, partition: partitions, filter, 'not-decoded': notDecoded, placement: placement !== 'auto' && placement,
   });
 }
 
