@@ -4,6 +4,7 @@
 mod csv_lines;
 mod schemas;
 mod sent;
+mod strays;
 
 use crate::command_line::args::{Common, key_value};
 use crate::connect::connect;
@@ -31,6 +32,7 @@ use schemas::{Encoders, SchemaArgs};
 use sent::{End, Pending, Sent};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use strays::Strays;
 
 /// Interval at which acknowledgements are polled while the input is idle. The command polls because awaiting an
 /// acknowledgement would make the producer send its batch before the batch is full.
@@ -82,7 +84,7 @@ pub(crate) struct ProduceArgs {
     key_delimiter: Option<Delimiter>,
 
     /// Store an empty value as null: a tombstone, with which compaction deletes the key. With --input json, write
-    /// "value": null instead
+    /// "value": null instead. Without -p, a tombstone goes to each partition of a compacted topic that has its key
     #[arg(short = 'Z', long)]
     tombstone: bool,
 
@@ -227,7 +229,7 @@ pub(crate) async fn run(args: ProduceArgs, common: &Common) -> Outcome {
     let idempotent = check(&args, common)?;
     // From here on, a signal aborts the transaction. So the transaction does not block readers until its timeout.
     let mut signals = StopSignals::new()?;
-    let Setup { input, client, producer, target, line_bytes_max } = tokio::select! {
+    let Setup { input, client, producer, mut target, line_bytes_max } = tokio::select! {
         biased;
         () = signals.next() => return Err(Failure::failed("interrupted before anything was sent")),
         ready = set_up(&args, common, idempotent) => ready?,
@@ -237,7 +239,7 @@ pub(crate) async fn run(args: ProduceArgs, common: &Common) -> Outcome {
     let lines = args.read_ahead(input, line_bytes_max);
     let mut producer = match producer {
         AnyProducer::Plain(producer) => {
-            let (sent, end) = produce(&Sink::Plain(&producer), &args, &target, common, lines, &mut signals).await;
+            let (sent, end) = produce(&Sink::Plain(&producer), &args, &mut target, common, lines, &mut signals).await;
             // With `--acks none`, only closing the producer shows that the broker has received the records. Failures
             // were reported above. If records are still pending, a second signal has ended the wait for them. The
             // producer must then not store more records than the printed count.
@@ -250,7 +252,7 @@ pub(crate) async fn run(args: ProduceArgs, common: &Common) -> Outcome {
     };
     let id = args.transactional_id.as_deref().unwrap_or_default();
     let transaction = producer.begin().await?;
-    let (sent, end) = produce(&Sink::Transaction(&transaction), &args, &target, common, lines, &mut signals).await;
+    let (sent, end) = produce(&Sink::Transaction(&transaction), &args, &mut target, common, lines, &mut signals).await;
     if !matches!(end, End::Input) || !sent.is_whole() {
         let fate = match transaction.abort().await {
             Ok(()) => "the transaction was aborted; none of its records count".to_owned(),
@@ -294,6 +296,7 @@ struct Target {
     /// Number of partitions of the topic.
     partitions: i32,
     encoders: Encoders,
+    strays: Strays,
 }
 
 enum AnyProducer {
@@ -306,7 +309,8 @@ async fn set_up(args: &ProduceArgs, common: &Common, idempotent: bool) -> Outcom
     let input = waiting_for(|| "waiting for a program that writes to the named pipe".to_owned(), opened).await?;
     let client = connect(common).await?;
     let partitions = check_destination(&client, args).await?;
-    let target = Target { partitions, encoders: args.schemas.load(&args.topic, &client, common).await? };
+    let encoders = args.schemas.load(&args.topic, &client, common).await?;
+    let target = Target { partitions, encoders, strays: Strays::new(&client, &args.topic, common.timeout) };
     let message_bytes_max = message_bytes_max(&client, &args.topic, LIMITS_WITHIN.max(common.timeout / 10)).await;
     let line_bytes_max = line_bytes_max(args, message_bytes_max);
     check_csv_file(args, &input, line_bytes_max)
@@ -408,7 +412,7 @@ impl Sink<'_> {
 async fn produce(
     sink: &Sink<'_>,
     args: &ProduceArgs,
-    target: &Target,
+    target: &mut Target,
     common: &Common,
     mut lines: ReadAhead,
     signals: &mut StopSignals,
@@ -563,7 +567,7 @@ fn kept_partition(parsed: &Parsed, topic: &str, partitions: i32) -> Result<i32, 
 async fn feed(
     sink: &Sink<'_>,
     args: &ProduceArgs,
-    Target { partitions, encoders }: &Target,
+    Target { partitions, encoders, strays }: &mut Target,
     chunk: &Chunk,
     sent: &mut Sent,
 ) -> Result<(), String> {
@@ -574,6 +578,7 @@ async fn feed(
     if args.input == InputForm::Lines {
         sent.carriage_returns_removed += chunk.removed_like_first();
     }
+    strays.expire();
     let csv_lines = args.csv_lines();
     for line in chunk.lines() {
         sent.line += 1;
@@ -645,6 +650,17 @@ async fn feed(
         }
         if let Some(delay) = args.delay {
             record = record.delay(delay);
+        }
+        if let (Some(key), None) = (record.key_bytes(), record.value_bytes())
+            && args.partition.is_none()
+            && !args.keep_partitions
+        {
+            for partition in strays.partitions_of(key).await.map_err(in_line)? {
+                match sink.send(record.clone().partition(partition)).await {
+                    Ok(ack) => sent.pending.push_back(Pending { ack, line: number, bytes: 0, ignored_partition: None }),
+                    Err(error) => sent.failed(number, &error),
+                }
+            }
         }
         let bytes = record.value_bytes().map_or(0, <[u8]>::len);
         match sink.send(record).await {

@@ -101,6 +101,26 @@ fn pipe_warns_of_carriage_returns_at_line_ends() {
 }
 
 #[test]
+fn tombstone_reaches_each_partition_of_a_compacted_topic_that_has_its_key() {
+    let (_folder, broker) = start();
+    // With 7 partitions, the key `a` belongs in partition 5.
+    for (topic, policy, wanted) in [("kept", "cleanup.policy=compact", "145"), ("plain", "cleanup.policy=delete", "5")]
+    {
+        broker.run(&["topic", "create", topic, "-p", "7", "-c", policy]).ok();
+        for (partition, line) in [("1", b"a:1\n"), ("4", b"a:2\n"), ("5", b"a:3\n"), ("2", b"b:4\n")] {
+            broker.feed(&["produce", topic, "-k", ":", "-p", partition], line).ok();
+        }
+        broker.feed(&["produce", topic, "-k", ":", "-Z"], b"a:\n").ok();
+        let records = broker.run(&["consume", topic, "-e", "-o", "json"]).text();
+        let records = records.lines().map(|line| line.parse::<serde_json::Value>().expect("JSON"));
+        let mut partitions =
+            Vec::from_iter(records.filter(|it| it["value"].is_null()).map(|it| it["partition"].to_string()));
+        partitions.sort();
+        assert_eq!(partitions.concat(), wanted, "{policy}");
+    }
+}
+
+#[test]
 fn empty_value_with_flag_is_tombstone() {
     let (_folder, broker) = start();
     broker.run(&["topic", "create", "t"]).ok();
