@@ -16,11 +16,13 @@ pub(super) struct Catalog {
     pub(super) is_away: bool,
     /// Only the token with this number is accepted.
     pub(super) token: u32,
+    /// Whether requests for a token are answered with 501.
+    pub(super) lacks_oauth: bool,
     /// If set, loads hand it out, and commits need it.
     pub(super) table_token: Option<String>,
     /// Statuses with which the next commits are answered, although they are applied.
     pub(super) wrong_answers: Vec<u16>,
-    /// Statuses with which the next commits are refused. 429 comes with `Retry-After: 1`.
+    /// Statuses with which the next commits are refused. 429 and 501 come with `Retry-After: 1`.
     pub(super) refusals: Vec<u16>,
     pub(super) config: Value,
     pub(super) has_namespace: bool,
@@ -51,6 +53,7 @@ impl Catalog {
         match (request, &self.table) {
             // So a proxy answers that has no server.
             _ if self.is_away => (404, Value::Null),
+            ("POST /api/v1/oauth/tokens", _) if self.lacks_oauth => bare(501),
             ("POST /api/v1/oauth/tokens", _) if body.contains("client_id=writer&client_secret=s%26cret&") => {
                 (200, json!({ "access_token": format!("t{}", self.token), "expires_in": 3600 }))
             }
@@ -113,6 +116,6 @@ fn serve(mut socket: TcpStream, catalog: &Mutex<Catalog>) -> io::Result<()> {
     let mut catalog = catalog.lock().expect("no panic");
     let (status, answer) = catalog.answer(&head, &body);
     catalog.answered.push((Instant::now(), status));
-    let wait = if status == 429 { "Retry-After: 1\r\n" } else { "" };
+    let wait = if matches!(status, 429 | 501) { "Retry-After: 1\r\n" } else { "" };
     socket.write_all(format!("HTTP/1.1 {status} X\r\n{wait}Connection: close\r\n\r\n{answer}").as_bytes())
 }

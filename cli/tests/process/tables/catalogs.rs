@@ -33,8 +33,12 @@ impl Served {
 
     /// Runs a writer up to the topic's end. It has no keys for buckets.
     fn copy(&self, flags: &str) -> Ended {
+        self.copy_as(LOGIN, flags)
+    }
+
+    fn copy_as(&self, login: &str, flags: &str) -> Ended {
         let mut command = program();
-        command.args(format!("table run t --once --to {} {LOGIN} {flags}", self.site.lake).split_whitespace());
+        command.args(format!("table run t --once --to {} {login} {flags}", self.site.lake).split_whitespace());
         command.args(["--server", &self.site.broker.server]).current_dir(&self.site.folder);
         command.env_remove("AWS_ACCESS_KEY_ID").env_remove("AWS_SECRET_ACCESS_KEY");
         Running::spawn(command).with_input(b"")
@@ -54,6 +58,17 @@ fn lasting_conflict_stops_the_writer_with_its_reason_and_leaves_the_files_of_one
     assert!((80..98).contains(&served.catalog().refusals.len()));
     assert_eq!(served.files_in("warehouse/data"), 1);
     assert_eq!(served.files_in("warehouse/metadata"), 2);
+}
+
+#[test]
+fn status_501_is_a_refusal_despite_retry_after_and_at_the_token_url() {
+    let served = Served::new();
+    served.catalog().refusals = vec![501; 100];
+    served.copy("--timeout 3s").fails(1, &["501", "remove the cause"]);
+
+    served.catalog().lacks_oauth = true;
+    let by_client = "--namespace a.b --catalog-client-id writer --catalog-secret-file token";
+    served.copy_as(by_client, "--timeout 3s").fails(1, &["501", "without a token"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use flowstone_tables::{Error, ErrorKind, Result};
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 
 /// Number of characters of the server's own words that an error repeats.
@@ -22,13 +22,28 @@ pub(super) struct Answer {
 
 impl Answer {
     /// `secrets` were in the request. They are taken out of the words, since a server may repeat a wrong login.
-    pub(super) fn new(status: StatusCode, retry_after: Option<&str>, body: &[u8], secrets: &[String]) -> Self {
+    pub(super) fn new(status: StatusCode, headers: &HeaderMap, body: &[u8], secrets: &[String]) -> Self {
         let json: Value = serde_json::from_slice(body).unwrap_or_default();
         if status.is_success() {
             return Self { status, json, words: String::new(), retry_after: None };
         }
-        let words = quoted(reason(&json, body), secrets);
-        Self { status, json, words, retry_after: retry_after.and_then(|text| parse_wait(text, SystemTime::now())) }
+        let text_of = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+        // AWS may name the error's type only in this header, and may append a colon and a URL to it.
+        let kind = text_of("x-amzn-errortype").and_then(|text| text.split(':').next());
+        let words = quoted(reason(&json, body, kind), secrets);
+        let retry_after = text_of("retry-after").and_then(|text| parse_wait(text, SystemTime::now()));
+        Self { status, json, words, retry_after }
+    }
+
+    /// Returns whether the server limits the rate of requests. Some of AWS's services do that with the status 400.
+    pub(super) fn is_throttled(&self) -> bool {
+        self.status == StatusCode::TOO_MANY_REQUESTS
+            || (self.status == StatusCode::BAD_REQUEST && self.words.contains("Throttling"))
+    }
+
+    /// Returns whether the server cannot answer now, but may later. 501 says that it never will.
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.is_throttled() || (self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED)
     }
 
     /// Returns whether the login was not accepted. Some servers answer an expired token with 403.
@@ -54,9 +69,8 @@ impl Answer {
             }
             403 => (ErrorKind::Denied, "; the login lacks a permission, or is not valid"),
             404 if !self.is_missing() => (ErrorKind::Unavailable, ""),
-            408 | 425 | 429 => (ErrorKind::Unavailable, ""),
-            // Some of AWS's services limit the rate of requests with this status.
-            400 if self.words.contains("Throttling") => (ErrorKind::Unavailable, ""),
+            408 | 425 => (ErrorKind::Unavailable, ""),
+            _ if self.is_overloaded() => (ErrorKind::Unavailable, ""),
             400..=499 | 501 => (ErrorKind::Refused, ""),
             _ => (ErrorKind::Unavailable, ""),
         };
@@ -67,15 +81,13 @@ impl Answer {
     }
 }
 
-/// Finds the reason in Iceberg's error, in that of AWS's gateway, or in a plain text.
-fn reason(json: &Value, body: &[u8]) -> String {
-    if !json.is_object() {
-        let text = String::from_utf8_lossy(body);
-        let is_page = text.trim_start().starts_with('<');
-        return if is_page || text == "null" { String::new() } else { text.into_owned() };
-    }
+/// Finds the reason in Iceberg's error, in that of AWS's gateway, or in a plain text. `kind` is from a header.
+fn reason(json: &Value, body: &[u8], kind: Option<&str>) -> String {
+    let text = String::from_utf8_lossy(body);
+    let is_plain = !(json.is_object() || text.is_empty() || text.trim_start().starts_with('<') || text == "null");
     let first = |places: &[&str]| places.iter().find_map(|place| json.pointer(place)?.as_str());
-    match (first(&["/error/message", "/message", "/Message", "/error"]), first(&["/error/type", "/__type"])) {
+    let message = if is_plain { Some(&*text) } else { first(&["/error/message", "/message", "/Message", "/error"]) };
+    match (message, kind.or(first(&["/error/type", "/__type"]))) {
         (Some(message), Some(kind)) => format!("{message} ({kind})"),
         (message, kind) => message.or(kind).unwrap_or_default().to_owned(),
     }
@@ -108,7 +120,7 @@ mod tests {
 
     fn error(status: u16, body: &str) -> Error {
         let secrets = ["token-1".to_owned()];
-        Answer::new(StatusCode::from_u16(status).unwrap(), None, body.as_bytes(), &secrets).error("commit")
+        Answer::new(StatusCode::from_u16(status).unwrap(), &HeaderMap::new(), body.as_bytes(), &secrets).error("commit")
     }
 
     #[test]
@@ -125,6 +137,16 @@ mod tests {
             assert_eq!(error.kind(), kind, "{error}");
             assert!(error.to_string().ends_with(end), "{error}");
         }
+    }
+
+    #[test]
+    fn throttling_that_only_a_header_names_is_an_outage() {
+        let mut headers = HeaderMap::new();
+        headers.insert("x-amzn-errortype", http::HeaderValue::from_static("ThrottlingException:http://internal/"));
+        let answer = Answer::new(StatusCode::BAD_REQUEST, &headers, br#"{"message":"Rate exceeded"}"#, &[]);
+        let error = answer.error("commit");
+        assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+        assert!(error.to_string().ends_with(": Rate exceeded (ThrottlingException)"), "{error}");
     }
 
     #[test]
@@ -148,7 +170,9 @@ mod tests {
         for start in 0..whole.len() {
             for end in start..=whole.len() {
                 let piece = &whole[start..end];
-                let answer = Answer::new(StatusCode::CONFLICT, str::from_utf8(piece).ok(), piece, &[]);
+                let wait = http::HeaderValue::from_bytes(piece).ok();
+                let headers = HeaderMap::from_iter(wait.map(|wait| (http::header::RETRY_AFTER, wait)));
+                let answer = Answer::new(StatusCode::CONFLICT, &headers, piece, &[]);
                 assert!(!answer.error("commit").to_string().contains(char::is_control));
             }
         }

@@ -10,7 +10,7 @@ use flowstone_security::small_file;
 use flowstone_security::tls::Roots;
 use flowstone_tables::{Buckets, Error, ErrorKind, Result, Unsigned};
 use http::request::Builder;
-use http::{HeaderMap, Method, Request, StatusCode, Uri, header};
+use http::{HeaderMap, Method, Request, Uri, header};
 use http_body_util::{BodyExt, Limited};
 use serde_json::Value;
 use tokio::sync::Mutex;
@@ -161,7 +161,11 @@ impl Connection {
     }
 
     fn without_token(&self, answer: &Answer) -> Error {
-        let kind = if matches!(answer.status.as_u16(), 400..=404) { ErrorKind::Denied } else { ErrorKind::Unavailable };
+        let kind = match answer.status.as_u16() {
+            400..=404 if !answer.is_throttled() => ErrorKind::Denied,
+            501 => ErrorKind::Refused,
+            _ => ErrorKind::Unavailable,
+        };
         let code = OAUTH_ERRORS.iter().find(|code| answer.json["error"] == **code);
         let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
         let check = "check the client's id and secret, `--catalog-scope` and `--catalog-token-url`";
@@ -177,8 +181,7 @@ impl Connection {
             ErrorKind::Unavailable.because(format!("the catalog cannot be reached: {why}{hint}"))
         })?;
 
-        let is_overloaded = answer.status == StatusCode::TOO_MANY_REQUESTS || answer.status.is_server_error();
-        if let Some(wait) = answer.retry_after.filter(|_| is_overloaded) {
+        if let Some(wait) = answer.retry_after.filter(|_| answer.is_overloaded()) {
             let message =
                 format!("the catalog has answered {}{}; it asks to wait for {wait:?}", answer.status, answer.words);
             *self.pause.lock() = Some((Instant::now() + wait, ErrorKind::Unavailable.because(message)));
@@ -208,8 +211,7 @@ impl Connection {
         let (head, body) = response.into_parts();
         let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
         let body = body.map_err(|error| requests::failed(url, &*error))?.to_bytes();
-        let retry_after = head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
-        Ok(Answer::new(head.status, retry_after, &body, secrets))
+        Ok(Answer::new(head.status, &head.headers, &body, secrets))
     }
 }
 

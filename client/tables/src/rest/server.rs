@@ -144,7 +144,7 @@ impl Server {
 
 fn configuration(url: &str, answer: Answer) -> Result<Value> {
     let Answer { status, words, json, .. } = &answer;
-    let is_wrong_address = matches!(status.as_u16(), 300..=400 | 404 | 405) && !words.contains("Throttling");
+    let is_wrong_address = matches!(status.as_u16(), 300..=400 | 404 | 405) && !answer.is_throttled();
     if is_wrong_address || status.is_success() && !json.is_object() {
         return Err(ErrorKind::Settings.because(format!(
             "{url} does not answer as an Iceberg catalog ({status}{words}); give its URL without /v1, and check `--warehouse`"
