@@ -25,6 +25,8 @@ pub(super) struct Catalog {
     /// Statuses with which the next commits are refused. 429 and 501 come with `Retry-After: 1`.
     pub(super) refusals: Vec<u16>,
     pub(super) config: Value,
+    /// Whether the namespace `a` exists, without which `a.b` cannot be created.
+    pub(super) has_parent: bool,
     pub(super) has_namespace: bool,
     pub(super) table: Option<Metadata>,
     /// Where a new table is, unless its request says so.
@@ -59,7 +61,11 @@ impl Catalog {
             }
             _ if !head.contains(&format!("Bearer {token}\r")) => bare(401),
             ("GET /api/v1/config", _) => (200, self.config.clone()),
-            ("POST /api/v1/p/namespaces", _) => {
+            ("POST /api/v1/p/namespaces", _) if json["namespace"] == json!(["a"]) => {
+                self.has_parent = true;
+                bare(200)
+            }
+            ("POST /api/v1/p/namespaces", _) if self.has_parent => {
                 self.has_namespace = true;
                 bare(200)
             }
@@ -67,7 +73,13 @@ impl Catalog {
                 self.has_namespace = false;
                 bare(200)
             }
-            ("GET /api/v1/p/namespaces/a%1Fb/tables", None) => (200, json!({ "identifiers": [] })),
+            ("DELETE /api/v1/p/namespaces/a", None) if !self.has_namespace => {
+                self.has_parent = false;
+                bare(200)
+            }
+            ("GET /api/v1/p/namespaces/a%1Fb/tables" | "GET /api/v1/p/namespaces/a/tables", None) => {
+                (200, json!({ "identifiers": [] }))
+            }
             ("POST /api/v1/p/namespaces/a%1Fb/tables", None) => self.create(&json),
             ("GET /api/v1/p/namespaces/a%1Fb/tables/t", Some(table)) => {
                 (200, json!({ "metadata": table, "config": { "token": self.table_token } }))

@@ -109,7 +109,7 @@ fn catalog_whose_table_could_not_be_written_keeps_neither_table_nor_namespace() 
     let refuses = |flags: &str, code: i32, says: &str| {
         served.copy(&format!("--timeout 60s {flags}")).fails(code, &[says]);
         let catalog = served.catalog();
-        assert!(catalog.table.is_none() && !catalog.has_namespace, "{says}");
+        assert!(catalog.table.is_none() && !catalog.has_namespace && !catalog.has_parent, "{says}");
     };
     refuses("--location abfss://lake/tables", 2, "cannot write files to `abfss:`");
     refuses("--location token/below", 1, "Not a directory");

@@ -7,7 +7,7 @@ use flowstone_tables::{ErrorKind, NewTable, Result};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::entry::{Entry, ask_for_keys};
+use super::entry::{Entry, ask_for_keys, namespace_url};
 use super::storage::Storage;
 use crate::place::{self, Place};
 
@@ -30,12 +30,12 @@ pub(super) async fn create(entry: &Entry, new: NewTable) -> Result<()> {
         probe(entry, &Value::Null, location).await?;
     }
 
-    let has_new_namespace = namespace.is_none() && create_namespace(entry).await?;
+    let new_levels = if namespace.is_none() { create_namespace(entry).await? } else { Vec::new() };
     let body = request(entry, new, location);
     if can_stage {
         let staged = stage(entry, body.clone()).await;
-        if staged.is_err() && has_new_namespace {
-            remove_empty_namespace(entry).await;
+        if staged.is_err() {
+            remove_empty_namespaces(entry, &new_levels).await;
         }
         staged?;
         // A server that does not know staging may have created the table.
@@ -127,26 +127,51 @@ fn request(entry: &Entry, new: NewTable, location: Option<String>) -> Value {
     body
 }
 
-/// Returns false if another writer has come first.
-async fn create_namespace(entry: &Entry) -> Result<bool> {
-    let body = json!({ "namespace": entry.namespace, "properties": {} });
-    let answer = entry.server.post(&entry.server.namespaces, &body).await?;
-    if answer.status == StatusCode::CONFLICT {
-        return Ok(false);
+/// Creates the namespace, and its parents if the catalog needs them. Returns the depth of each that it has created.
+async fn create_namespace(entry: &Entry) -> Result<Vec<usize>> {
+    let create = |depth: usize| async move {
+        let body = json!({ "namespace": &entry.namespace[..depth], "properties": {} });
+        entry.server.post(&entry.server.namespaces, &body).await
+    };
+    let (depth, mut created) = (entry.namespace.len(), Vec::new());
+    let mut answer = create(depth).await?;
+    // Catalogs differ in their status for a missing parent.
+    if depth > 1 && matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) && !answer.is_throttled() {
+        for parent in 1..depth {
+            // A parent may exist, or be another team's. The answer for the namespace itself decides.
+            let answer = create(parent).await?;
+            if answer.status.is_success() {
+                created.push(parent);
+            } else if answer.is_overloaded() {
+                return Err(answer.error("create the namespace"));
+            }
+        }
+        answer = create(depth).await?;
     }
+
+    // Another writer has come first.
+    if answer.status == StatusCode::CONFLICT {
+        return Ok(Vec::new());
+    }
+    created.push(depth);
     match answer.accepted("create the namespace") {
         Err(error) if error.kind() == ErrorKind::Refused => Err(ErrorKind::Stopped.because(error)),
-        created => created.map(|_| true),
+        accepted => accepted.map(|_| created),
     }
 }
 
-/// Takes back the namespace of a table that cannot be created. If that fails, only an empty namespace is left.
-async fn remove_empty_namespace(entry: &Entry) {
-    // A catalog must refuse to drop a namespace that has tables, but nothing shall depend on that.
-    let listed = entry.server.get(&entry.tables_url()).await;
-    let is_empty = listed.is_ok_and(|answer| answer.json["identifiers"].as_array().is_some_and(Vec::is_empty));
-    if is_empty && let Ok(call) = entry.server.call(Method::DELETE, &entry.namespace_url, None) {
-        let _ = entry.server.ask(&call).await;
+/// Takes back the new namespaces of a table that cannot be created. If that fails, only empty namespaces are left.
+async fn remove_empty_namespaces(entry: &Entry, depths: &[usize]) {
+    for depth in depths.iter().rev() {
+        // A catalog must refuse to drop a namespace that has tables, but nothing shall depend on that.
+        let url = namespace_url(&entry.server, &entry.namespace[..*depth]);
+        let listed = entry.server.get(&format!("{url}/tables")).await;
+        if !listed.is_ok_and(|answer| answer.json["identifiers"].as_array().is_some_and(Vec::is_empty)) {
+            return;
+        }
+        if let Ok(call) = entry.server.call(Method::DELETE, &url, None) {
+            let _ = entry.server.ask(&call).await;
+        }
     }
 }
 

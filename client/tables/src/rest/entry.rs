@@ -26,9 +26,7 @@ impl Entry {
     /// `namespace` has dots between its levels.
     pub(super) fn new(server: Arc<Server>, namespace: &str, name: &str) -> Self {
         let namespace: Vec<String> = namespace.split('.').map(str::to_owned).collect();
-        let levels = Vec::from_iter(namespace.iter().map(|level| Remote::segment(level).to_string()));
-        let separator = server.setting("namespace-separator").unwrap_or("%1F");
-        let namespace_url = format!("{}/{}", server.namespaces, levels.join(separator));
+        let namespace_url = namespace_url(&server, &namespace);
         Self { server, namespace, name: name.to_owned(), namespace_url, token: Mutex::default() }
     }
 
@@ -82,6 +80,13 @@ impl Entry {
             *self.token.lock() = Some(token.to_owned());
         }
     }
+}
+
+/// Returns the address of the namespace with these `levels`.
+pub(super) fn namespace_url(server: &Server, levels: &[String]) -> String {
+    let levels = Vec::from_iter(levels.iter().map(|level| Remote::segment(level).to_string()));
+    let separator = server.setting("namespace-separator").unwrap_or("%1F");
+    format!("{}/{}", server.namespaces, levels.join(separator))
 }
 
 /// Has the answer to `call` include keys for the table's bucket.
