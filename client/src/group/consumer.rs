@@ -40,8 +40,8 @@ use crate::offsets::{LogPosition, Position, check_range};
 /// When partitions move to another member, the program first finishes its current records. The partitions are released
 /// when the program requests the next batch.
 ///
-/// Dropping the consumer leaves the group, even when the program exits. Use [`close`](Self::close) to commit the
-/// offsets of all returned records before leaving.
+/// Dropping the consumer leaves the group, even when the program exits. [`close`](Self::close) also waits for the last
+/// commit. Neither commits the current batch, whose processing may have failed: call [`commit`](Self::commit) for that.
 pub struct GroupConsumer {
     pub(super) shared: Arc<SharedMember>,
     pub(super) coordinator: Arc<Coordinator>,
@@ -538,8 +538,11 @@ impl GroupConsumer {
         self.consumer.position(topic, partition)
     }
 
-    /// Commits the offsets of all returned records (unless commits are manual), leaves the group and waits for the
+    /// Commits the offsets of the processed records (unless commits are manual), leaves the group and waits for the
     /// coordinator's confirmation. A static member's partitions stay reserved for it until its session times out.
+    ///
+    /// The current batch or record does not count as processed, so the next owner reads it again. If the program has
+    /// finished it, call [`commit`](Self::commit) first.
     ///
     /// # Errors
     /// The error of the last commit. `TIMED_OUT` if `timeout` was too short: the commit may or may not have succeeded,
@@ -558,11 +561,8 @@ impl GroupConsumer {
     }
 
     #[inline(never)]
-    fn close_boxed(mut self, timeout: Duration) -> BoxFuture<'static, Result<()>> {
+    fn close_boxed(self, timeout: Duration) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
-            self.current = None;
-            // Do this first, so that the records count as processed even if this future is dropped early.
-            self.finish_processing();
             let unseen = {
                 let state = self.shared.state();
                 if state.auto_commit { ExplicitPositions::unseen(&state) } else { ExplicitPositions::default() }

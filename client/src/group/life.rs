@@ -5,10 +5,9 @@ use crate::error::Error;
 /// Why a member leaves its consumer group: the application either closed or dropped the consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Closing {
-    /// The application dropped the consumer without closing it. The last records that the consumer returned do not
-    /// count as processed.
+    /// The application dropped the consumer without closing it. The member waits only briefly for its last commits.
     Dropped,
-    /// The application closed the consumer. All records that the consumer returned count as processed.
+    /// The application closed the consumer, and waits for the result of its last commits.
     Closed,
 }
 

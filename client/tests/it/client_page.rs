@@ -190,7 +190,8 @@ async fn ending(client: &Client) -> Result {
     let ended = run(&mut group, &failed).await;
     failed.close(Duration::from_secs(10)).await?; // sends what is in the buffer
     ended?; // after an error, the batch stays uncommitted
-    group.close(Duration::from_secs(10)).await?; // commits, and leaves: others take over at once
+    group.commit().await?; // the last batch is done too
+    group.close(Duration::from_secs(10)).await?; // leaves: others take over at once
     Ok(())
 }
 

@@ -62,6 +62,11 @@ async fn read(member: &mut GroupConsumer, count: usize) -> BTreeMap<i32, Vec<u32
     seen
 }
 
+/// Marks the current batch as processed, by asking for the next one. Panics if there is one.
+fn finish(member: &mut GroupConsumer) {
+    assert!(member.next_batch().now_or_never().is_none());
+}
+
 /// Polls until the member has finished rebalancing and owns `partitions` partitions. Panics if it receives a batch.
 async fn settle(member: &mut GroupConsumer, partitions: usize) {
     soon("a settled assignment", async {
@@ -120,16 +125,28 @@ async fn batch_is_committed_when_the_next_one_is_requested() {
 }
 
 #[tokio::test]
-async fn dropped_member_leaves_batch_uncommitted_and_closed_one_commits_it() {
+async fn ending_member_commits_its_batch_only_if_that_is_processed() {
     let (broker, client) = start(1).await;
     produce(&client, 0, 0..5).await;
     let never = Duration::from_secs(3600);
     let mut dropped = member(&client).commit_every(never).join().await.unwrap();
     assert_eq!(read(&mut dropped, 5).await[&0].len(), 5);
     drop(dropped);
+    for leaves in [false, true] {
+        let mut failed = member(&client).commit_every(never).join().await.unwrap();
+        assert_eq!(read(&mut failed, 5).await[&0], [0, 1, 2, 3, 4]);
+        let (end, timeout) = (failed.position("t", 0).unwrap(), Duration::from_secs(30));
+        if leaves {
+            failed.leave(timeout).await.unwrap();
+        } else {
+            failed.close(timeout).await.unwrap();
+        }
+        assert!(committed(&client).await[&0] < end, "leaves: {leaves}");
+    }
     let mut closed = member(&client).commit_every(never).join().await.unwrap();
     assert_eq!(read(&mut closed, 5).await[&0], [0, 1, 2, 3, 4], "again");
     let end = closed.position("t", 0).unwrap();
+    finish(&mut closed);
     closed.close(Duration::from_secs(30)).await.unwrap();
     until_committed(&client, &[(0, end)]).await;
     // With manual commits, closing the member commits nothing.
@@ -287,6 +304,7 @@ async fn timed_out_close_commits_processed_offsets() {
     let mut group = member(&client).commit_every(Duration::from_secs(3600)).join().await.unwrap();
     read(&mut group, 5).await;
     let end = group.position("t", 0).unwrap();
+    finish(&mut group);
     seek_first(&mut group, 1, 1_000_000).await;
     group.close(Duration::ZERO).await.unwrap_err();
     until_committed(&client, &[(0, end)]).await;
@@ -342,6 +360,7 @@ async fn committed_offset_beyond_end_returns_error_or_jumps_as_configured() {
     let mut jumps = member(&client).on_out_of_range(OnOutOfRange::Earliest).join().await.unwrap();
     assert_eq!(read(&mut jumps, 5).await[&0], [0, 1, 2, 3, 4]);
     let end = jumps.position("t", 0).unwrap();
+    finish(&mut jumps);
     jumps.close(Duration::from_secs(30)).await.unwrap();
     assert_eq!(committed(&client).await[&0], end);
     broker.stop().await;
@@ -430,6 +449,7 @@ async fn partition_moves_after_first_member_has_processed_its_batch() {
     }
     assert_eq!(seen[&stays].len(), 20);
     // The second member leaves cleanly. The first one gets the partition back and reads no record twice.
+    finish(&mut second);
     second.close(Duration::from_secs(30)).await.unwrap();
     settle(&mut first, 2).await;
     produce(&client, goes, 400..401).await;
@@ -546,6 +566,7 @@ async fn close_during_coordinator_restart_commits_afterwards() {
     let mut group = member(&client).commit_every(Duration::from_secs(3600)).join().await.unwrap();
     read(&mut group, 5).await;
     let end = group.position("t", 0).unwrap();
+    finish(&mut group);
     let (closed, restarted) =
         tokio::join!(soon("the close", group.close(Duration::from_secs(50))), soon("the restart", broker.restart()));
     restarted.unwrap();
@@ -695,6 +716,7 @@ async fn added_partitions_are_read_from_their_beginning() {
     assert_eq!(seen, BTreeMap::from([(1, (10..15).collect()), (2, (20..25).collect())]));
     assert_eq!(group.assignment().len(), 3);
     let ends = [0, 1, 2].map(|partition| (partition, group.position("t", partition).unwrap()));
+    finish(&mut group);
     group.close(Duration::from_secs(30)).await.unwrap();
     until_committed(&client, &ends).await;
     broker.stop().await;
@@ -707,6 +729,7 @@ async fn group_without_commit_starts_where_configured() {
     let first = async |group: &str, start_at: StartAt| {
         let mut group = client.group(group).topic("t").start_at(start_at).join().await.unwrap();
         let numbers = numbers(&batch(&mut group).await);
+        group.commit().await.unwrap();
         group.close(Duration::from_secs(30)).await.unwrap();
         numbers[0]
     };
