@@ -30,7 +30,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             // Another worker owns the partition now and reads the lines again. This transaction was aborted.
             Err(error) if error.code() == ErrorCode::NotAssigned => {}
             // Stop on any other error. That is safe, because the next worker continues from the committed offset.
-            // Continuing with the next batch would skip this one.
             counted => counted?,
         }
     }

@@ -15,7 +15,7 @@ use crate::cluster::coordinator::Coordinator;
 use crate::consumer::{Cursor, RecordBatch};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::group::member::Member;
-use crate::group::{Lease, Part};
+use crate::group::{Lease, Part, current_batches};
 use crate::locked;
 use crate::producer::{Ack, Identity, Producer, ProducerBuilder};
 use crate::queue::Job;
@@ -86,8 +86,8 @@ impl TransactionalBuilder {
         let identity = id.init().await?;
         let producer = self.producer.start(Some(identity), Some(name));
         let begun = AtomicBool::new(false);
-        let (inherited, retry_for) = (BTreeSet::new(), self.retry_for);
-        Ok(TransactionalProducer { producer, id, identity, open: false, begun, inherited, retry_for })
+        let (inherited, committing, retry_for) = (BTreeSet::new(), Members::new(), self.retry_for);
+        Ok(TransactionalProducer { producer, id, identity, open: false, begun, inherited, committing, retry_for })
     }
 }
 
@@ -231,6 +231,8 @@ pub struct TransactionalProducer {
     begun: AtomicBool,
     /// Topics and partitions that the last commit request has passed on to the transaction after it.
     inherited: BTreeSet<(Arc<str>, i32)>,
+    /// Consumed offsets of the transaction whose commit was requested, until its result is known.
+    committing: Members,
     retry_for: Duration,
 }
 
@@ -251,10 +253,10 @@ impl TransactionalProducer {
     ///   transaction.
     /// - `MESSAGE_TOO_LARGE` and similar fatal errors for a record that no attempt can store.
     ///
-    /// A failed transaction does not advance the group's offsets past the batches passed to `consumed`. If the program
-    /// went on with the next batches, it would skip the failed ones. So run the transaction again, seek back to the
-    /// start of the failed batches, or stop and restart from the group's position. After `NOT_ASSIGNED` none of this is
-    /// necessary, because another member reads the failed batches.
+    /// A group member never commits past the batches of a failed transaction: those passed to `consumed`, and the batch
+    /// that the calling task is processing. So run the transaction again, [seek](crate::GroupConsumer::seek) back to the
+    /// batches or past them, or stop. If the program just goes on, `next_batch`, `commit` or the partition's next
+    /// transaction fails with `INVALID_REQUEST`. After `NOT_ASSIGNED`, another member reads the lost partitions' batches.
     ///
     /// Two kinds of error leave it unknown whether the transaction was committed:
     /// - `TIMED_OUT`: the coordinator did not answer the commit within the [time limit for
@@ -263,6 +265,15 @@ impl TransactionalProducer {
     ///   Then continue with the next batches.
     /// - `PRODUCER_FENCED`, if the answer to the commit was lost before the other producer started. Stop in this case.
     pub async fn transaction<T>(
+        &mut self,
+        body: impl AsyncFnMut(&Transaction<'_>) -> std::result::Result<T, BodyError>,
+    ) -> Result<T> {
+        let ended = self.run_with_retries(body).await;
+        current_batches::transaction_ended(ended.is_ok());
+        ended
+    }
+
+    async fn run_with_retries<T>(
         &mut self,
         mut body: impl AsyncFnMut(&Transaction<'_>) -> std::result::Result<T, BodyError>,
     ) -> Result<T> {
@@ -334,8 +345,11 @@ impl TransactionalProducer {
                 true => self.id.abort(self.identity).await?,
                 false => (self.identity, false),
             };
-            if !is_committed {
+            if is_committed {
+                self.finish_batches();
+            } else {
                 self.inherited.clear();
+                self.committing.clear();
             }
             self.next(identity);
             if is_committed {
@@ -358,6 +372,15 @@ impl TransactionalProducer {
         };
         self.inherited = if written.is_superset(&self.inherited) { written } else { BTreeSet::new() };
         if self.inherited.is_empty() { End::Commit } else { End::CommitAndBegin }
+    }
+
+    /// Tells the group members that the transaction with their offsets is committed.
+    fn finish_batches(&mut self) {
+        for (member, offsets) in std::mem::take(&mut self.committing).into_values() {
+            for (part, progress) in offsets {
+                member.committed(&part, progress.serial, progress.to.offset);
+            }
+        }
     }
 
     /// Records that the current transaction has ended. `identity` is the producer id and epoch for the next one.
@@ -397,16 +420,28 @@ pub struct Transaction<'a> {
     consumed: Mutex<Consumed>,
 }
 
-/// Offsets that a transaction will commit, by consumed partition. Each offset comes with a serial number that
-/// identifies one assignment of the partition to the group member. The number shows whether the member has lost the
-/// partition since it read the records.
-type Offsets = BTreeMap<Part, (Cursor, u64)>;
+/// How far a transaction has consumed one partition.
+#[derive(Clone, Debug)]
+struct Progress {
+    /// Position that the transaction will commit.
+    to: Cursor,
+    /// Number of one assignment of the partition to the group member. It shows whether the member has lost the
+    /// partition since it read the records.
+    serial: u64,
+    /// End offsets of the consumed batches.
+    batch_ends: BTreeSet<i64>,
+}
+
+/// Offsets that a transaction will commit, by consumed partition.
+type Offsets = BTreeMap<Part, Progress>;
+
+/// Consumer offsets, keyed by group name and member id.
+type Members = BTreeMap<(String, String), (Member, Offsets)>;
 
 /// The input that a transaction finishes.
 #[derive(Debug, Default)]
 struct Consumed {
-    /// Consumer offsets, keyed by group name and member id.
-    members: BTreeMap<(String, String), (Member, Offsets)>,
+    members: Members,
     jobs: Claims,
 }
 
@@ -419,7 +454,7 @@ impl Consumed {
 /// Returns the member id and epoch with which a consumer group member may commit `offsets`. Returns `None` if the
 /// member has lost one of the partitions since it read the records.
 fn owner(member: &Member, offsets: &Offsets) -> Option<(String, i32)> {
-    member.owner(offsets.iter().map(|(part, (_, serial))| (part, *serial)))
+    member.owner(offsets.iter().map(|(part, progress)| (part, progress.serial)))
 }
 
 /// The reason why a transaction did not commit.
@@ -481,12 +516,14 @@ impl<'a> Transaction<'a> {
     }
 
     /// Marks `batch` as consumed: committing the transaction advances the consumer group's offset past the batch. From
-    /// now on, the group member that read the batch no longer commits offsets of that partition by itself.
+    /// now on, the group member that read the batch no longer commits offsets of that partition by itself. If this
+    /// transaction does not commit, a later one can pass the batch only by consuming it too, or after a seek.
     ///
     /// Ignores a batch that was not read by a group member, because it has no consumer group.
     pub fn consumed(&self, batch: &RecordBatch) {
         let Some(member) = batch.member() else { return };
         let part = (batch.topic_id().clone(), batch.partition());
+        member.consumed(&part, batch.next_offset());
         self.advance(member, part, Cursor { offset: batch.next_offset(), leader_epoch: -1 });
     }
 
@@ -540,11 +577,13 @@ impl<'a> Transaction<'a> {
         let mut consumed = locked(&self.consumed);
         let (_, offsets) = consumed.members.entry(member.name()).or_insert_with(|| (member.clone(), BTreeMap::new()));
         // If the member owned the partition in two periods, keep the earlier period, which fails the transaction.
-        let (at, serial) = offsets.entry(part).or_insert((to, member.serial()));
-        if to.offset > at.offset {
-            *at = to;
+        let progress =
+            offsets.entry(part).or_insert(Progress { to, serial: member.serial(), batch_ends: BTreeSet::new() });
+        if to.offset > progress.to.offset {
+            progress.to = to;
         }
-        *serial = member.serial().min(*serial);
+        progress.serial = member.serial().min(progress.serial);
+        progress.batch_ends.insert(to.offset);
     }
 
     /// Returns whether the consumer group members that read this transaction's input still own the partitions from
@@ -610,6 +649,7 @@ impl<'a> Transaction<'a> {
             let owned = self.is_owned();
             let producer = self.producer;
             let end = producer.pass_on_partitions(end, &locked(&self.consumed).jobs);
+            producer.committing = std::mem::take(&mut locked(&self.consumed).members);
             let error = match prepared {
                 Err(error) => error,
                 Ok(()) if !producer.begun.load(Ordering::SeqCst) => {
@@ -618,6 +658,7 @@ impl<'a> Transaction<'a> {
                 }
                 Ok(()) => match producer.id.commit(producer.identity, end, deadline).await {
                     Ok(identity) => {
+                        producer.finish_batches();
                         producer.next(identity);
                         return Ok(producer);
                     }
@@ -655,7 +696,11 @@ impl<'a> Transaction<'a> {
             .map(|((group, _), (member, offsets))| (group.clone(), member.clone(), offsets.clone()))
             .collect();
         for (group, member, offsets) in members {
-            self.commit_offsets(group, &member, offsets).await?;
+            self.commit_offsets(group, &member, &offsets).await?;
+            // This comes second, so that the error is `NOT_ASSIGNED` if the member has not noticed a lost partition yet.
+            for (part, progress) in &offsets {
+                member.check_none_skipped(part, progress.to.offset, &progress.batch_ends)?;
+            }
         }
         Ok(())
     }
@@ -670,7 +715,7 @@ impl<'a> Transaction<'a> {
         jobs.accept(self.producer.id.reference(self.producer.identity)).await
     }
 
-    async fn commit_offsets(&self, group: String, member: &Member, offsets: Offsets) -> Result<()> {
+    async fn commit_offsets(&self, group: String, member: &Member, offsets: &Offsets) -> Result<()> {
         self.producer.begun.store(true, Ordering::SeqCst);
         let deadline = Instant::now() + self.producer.id.coordinator.cluster().request_timeout();
         // An earlier commit of the group member must not arrive after this one, or it would reset the position.
@@ -683,7 +728,7 @@ impl<'a> Transaction<'a> {
         }
         let mut backoff = Backoff::default();
         loop {
-            let committed = self.commit_offsets_once(&group, member, &offsets).await;
+            let committed = self.commit_offsets_once(&group, member, offsets).await;
             let wait = jittered(backoff.failed(REQUEST_DELAYS));
             match committed {
                 // Retry after a temporary error. Also retry if the member's epoch is old: the member received more
@@ -704,11 +749,11 @@ impl<'a> Transaction<'a> {
             let message = "the consumed partitions belong to another member now, which reads their records again; continue with the next batch";
             return Err(Error::new(ErrorCode::NotAssigned, message));
         };
-        let offset = |((topic_id, partition), (at, _)): (&Part, &(Cursor, u64))| pb::CommitOffset {
+        let offset = |((topic_id, partition), progress): (&Part, &Progress)| pb::CommitOffset {
             topic_id: topic_id.clone(),
             partition: *partition,
-            offset: at.offset,
-            leader_epoch: at.leader_epoch,
+            offset: progress.to.offset,
+            leader_epoch: progress.to.leader_epoch,
             metadata: String::new(),
         };
         let request = pb::CommitOffsetsRequest {

@@ -8,6 +8,7 @@ use flowstone_protocol::pb::CoordinatorKind;
 use futures::future::BoxFuture;
 
 use super::consumer::GroupConsumer;
+use super::current_batches;
 use super::leases::{self, LeaseHolder};
 use super::leaving;
 use super::membership::Membership;
@@ -265,6 +266,7 @@ impl GroupBuilder {
             let isolation = self.consumer.isolation;
             let consumer = Consumer::of_group(self.consumer)?;
             let shared = SharedMember::new(Membership::new(join, Instant::now()), self.commit_every.is_some());
+            current_batches::register(&shared);
             let coordinator = Arc::new(Coordinator::new(self.cluster.clone(), CoordinatorKind::Group, self.group));
             let session = Session {
                 shared: shared.clone(),

@@ -154,6 +154,7 @@ impl GroupConsumer {
     ///
     /// # Errors
     /// - Any error that ends the membership, such as `FENCED_INSTANCE` if another member took over the instance id.
+    /// - `INVALID_REQUEST` if a [transaction](crate::TransactionalProducer::transaction) for the last batch has failed.
     /// - The errors of [`Consumer::next_batch`]. Each is returned once for the partition that it affects.
     pub async fn next_batch(&mut self) -> Option<Result<RecordBatch>> {
         std::future::poll_fn(|context| self.poll_next_batch(context)).await
@@ -306,6 +307,8 @@ impl GroupConsumer {
     /// - `NOT_ASSIGNED`, `UNKNOWN_MEMBER` if a partition was reassigned: nothing was committed for it, and its new
     ///   owner reads the records again.
     /// - `OFFSET_OUT_OF_RANGE` for a position that the log does not have.
+    /// - `INVALID_REQUEST` if a [transaction](crate::TransactionalProducer::transaction) for a batch has failed: nothing
+    ///   was committed for its partition.
     /// - `SHUTTING_DOWN` if the member has left.
     ///
     /// If no coordinator can be reached, this call waits for one. If that takes longer than the session timeout, the
@@ -322,13 +325,13 @@ impl GroupConsumer {
     pub fn commit_async(&self) -> impl Future<Output = Result<()>> + Send + 'static + use<> {
         let (reply, answered) = oneshot::channel();
         let mut unseen = ExplicitPositions::default();
-        let mut forfeited = None;
+        let mut left_out = None;
         {
             let mut state = self.shared.state();
             if !state.life.is_active() {
                 let _ = reply.send(Err(Error::closed("group's consumer")));
             } else {
-                forfeited = state.take_forfeited();
+                left_out = state.take_forfeited().or_else(|| state.blocked());
                 state.commit_returned(reply);
                 unseen = ExplicitPositions::unseen(&state);
             }
@@ -338,7 +341,7 @@ impl GroupConsumer {
         async move {
             let looked_up = unseen.commit(&shared, &coordinator).await;
             let answered = answered.await.unwrap_or_else(|_| Err(Error::closed("group's consumer")));
-            answered.and(looked_up).and(forfeited.map_or(Ok(()), Err))
+            answered.and(looked_up).and(left_out.map_or(Ok(()), Err))
         }
     }
 

@@ -1,11 +1,13 @@
 //! Identifies the consumer group member that received a batch. A transaction needs this member to commit the batch's
 //! offsets.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::membership::Part;
 use super::shared::SharedMember;
 use crate::cluster::coordinator::Coordinator;
+use crate::error::Result;
 
 /// The group member that received a batch. A transaction needs it to commit the batch's offsets.
 #[derive(Clone, Debug)]
@@ -57,5 +59,21 @@ impl Member {
     /// now on.
     pub(crate) fn in_transactions(&self, part: &Part) {
         self.shared.state().in_transactions(part);
+    }
+
+    /// Keeps other transactions from committing past the batch that ends at `end`, until one has committed that batch.
+    pub(crate) fn consumed(&self, part: &Part, end: i64) {
+        self.shared.state().consumed(part, self.serial, end);
+    }
+
+    /// Fails if a transaction that commits `offset` would skip the batch of another one. `batch_ends` has the end
+    /// offsets of its own batches.
+    pub(crate) fn check_none_skipped(&self, part: &Part, offset: i64, batch_ends: &BTreeSet<i64>) -> Result<()> {
+        self.shared.state().check_none_skipped(part, offset, batch_ends)
+    }
+
+    /// Notes that a transaction has committed `offset`, for the assignment numbered `serial`.
+    pub(crate) fn committed(&self, part: &Part, serial: u64, offset: i64) {
+        self.shared.state().committed_in_transaction(part, serial, offset);
     }
 }

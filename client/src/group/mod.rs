@@ -1,8 +1,10 @@
 //! Consumer groups: members share the partitions of topics, and the cluster stores the positions of the group.
 
 mod builder;
+mod caller;
 mod commits;
 mod consumer;
+pub(crate) mod current_batches;
 mod events;
 mod leases;
 mod leaving;

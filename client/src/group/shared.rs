@@ -21,6 +21,7 @@ use flowstone_protocol::pb;
 use tokio::sync::{Notify, mpsc};
 
 use crate::error::{Error, ErrorCode};
+use crate::group::caller::Caller;
 use crate::group::commits::{Answer, Commits, Offsets, ReplySender};
 use crate::group::life::{Closing, Life};
 use crate::group::membership::{Membership, Part, SessionStatus, Step};
@@ -82,6 +83,9 @@ pub(crate) struct OwnedPartition {
     /// Whether this partition's offsets are committed through transactions. If so, the member's own offset commits must
     /// skip the partition.
     in_transactions: bool,
+    /// End offsets of the batches whose transaction is open or has failed. Only a transaction that has consumed such a
+    /// batch may commit past it. A seek empties the set.
+    unfinished: BTreeSet<i64>,
     /// Whether the application has received records whose offsets have not been submitted for commit yet.
     is_owed: bool,
 }
@@ -103,6 +107,7 @@ impl OwnedPartition {
             revoking: false,
             guards: 0,
             in_transactions: false,
+            unfinished: BTreeSet::new(),
             is_owed: false,
         }
     }
@@ -114,6 +119,19 @@ impl OwnedPartition {
 
     fn is_unseen(&self, place: LogPosition) -> bool {
         self.unseen == Some(place.offset)
+    }
+
+    /// Returns whether the member's own commits would pass the batch of a failed transaction.
+    fn is_blocked(&self) -> bool {
+        !self.in_transactions && !self.unfinished.is_empty()
+    }
+
+    /// Counts all returned records as processed, unless a batch among them is unfinished.
+    fn process_returned(&mut self) {
+        if self.unfinished.is_empty() {
+            self.processed = self.returned;
+        }
+        self.unseen = None;
     }
 }
 
@@ -178,6 +196,8 @@ pub(crate) struct MemberState {
     pub(crate) held: HashMap<Part, OwnedPartition>,
     /// Partition of the records that the program is processing, if there are any.
     processing: Option<Part>,
+    /// Task of the program that has received the last records.
+    receiver: Option<Caller>,
     /// Revoked partitions whose final offset commits are in progress. The member releases each partition to the
     /// coordinator once its commits are answered.
     leaving: BTreeSet<Part>,
@@ -234,6 +254,7 @@ impl SharedMember {
             membership,
             held: HashMap::new(),
             processing: None,
+            receiver: None,
             leaving: BTreeSet::new(),
             beginning: HashMap::new(),
             last_serial: 0,
@@ -595,13 +616,13 @@ impl MemberState {
     }
 
     /// Commits the offsets of all records returned to the application. Skips [seek targets](Self::unseen) that may lie
-    /// beyond the end of the log.
+    /// beyond the end of the log, and [blocked](Self::blocked) partitions.
     pub(crate) fn commit_returned(&mut self, reply: ReplySender) {
         let mut offsets = BTreeMap::new();
         for (part, held) in &self.held {
             // A commit in flight may still fail or contain another position, so the position is sent again.
             let is_there = held.returned.offset == held.acknowledged && held.returned.offset == held.committed;
-            if !held.in_transactions && !is_there && !held.is_unseen(held.returned) {
+            if !held.in_transactions && !held.is_blocked() && !is_there && !held.is_unseen(held.returned) {
                 offsets.insert(part.clone(), held.returned);
             }
         }
@@ -619,6 +640,7 @@ impl MemberState {
         for (part, place) in &offsets {
             if let Some(held) = self.held.get_mut(part) {
                 held.processed = *place;
+                held.unfinished.retain(|end| *end > place.offset);
             }
         }
         self.commit(offsets, Some(reply));
@@ -723,8 +745,10 @@ impl MemberState {
     pub(crate) fn finish_processing(&mut self, now: Instant) -> bool {
         let Some(part) = self.processing.take() else { return false };
         let Some(held) = self.held.get_mut(&part) else { return false };
-        held.processed = held.returned;
-        held.unseen = None;
+        held.process_returned();
+        if held.is_blocked() && held.unfinished.contains(&held.returned.offset) {
+            self.life.fail(skips_batch(&held.topic, part.1));
+        }
         let revoking = held.revoking;
         if revoking {
             self.release(&[part], now);
@@ -754,6 +778,7 @@ impl MemberState {
             self.forfeited = None;
         }
         self.processing = Some(part.clone());
+        self.receiver = Some(Caller::current());
         Some(serial)
     }
 
@@ -775,7 +800,8 @@ impl MemberState {
             return;
         }
         if let Some(held) = self.held.get_mut(part) {
-            (held.processed, held.returned, held.unseen) = (place, place, None);
+            held.returned = place;
+            held.process_returned();
         }
     }
 
@@ -788,6 +814,7 @@ impl MemberState {
             (held.processed, held.returned, held.unseen) = (place, place, (!is_seen).then_some(offset));
             held.committed = -1;
             held.is_owed = false;
+            held.unfinished.clear();
         }
     }
 
@@ -803,6 +830,56 @@ impl MemberState {
         if let Some(held) = self.held.get_mut(part) {
             held.in_transactions = true;
         }
+    }
+
+    /// Notes that a transaction has consumed the batch that ends at `end`, of the assignment numbered `serial`.
+    pub(crate) fn consumed(&mut self, part: &Part, serial: u64, end: i64) {
+        if let Some(held) = self.held.get_mut(part).filter(|held| held.serial == serial) {
+            held.unfinished.insert(end);
+        }
+    }
+
+    /// Fails if a transaction that commits `offset` would pass an unfinished batch. `batch_ends` has the end offsets of
+    /// the batches that this transaction has consumed.
+    pub(crate) fn check_none_skipped(&self, part: &Part, offset: i64, batch_ends: &BTreeSet<i64>) -> Result<(), Error> {
+        match self.held.get(part) {
+            Some(held) if held.unfinished.range(..=offset).any(|end| !batch_ends.contains(end)) => {
+                Err(skips_batch(&held.topic, part.1))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Notes that a transaction has committed `offset`, for the assignment numbered `serial`.
+    pub(crate) fn committed_in_transaction(&mut self, part: &Part, serial: u64, offset: i64) {
+        if let Some(held) = self.held.get_mut(part).filter(|held| held.serial == serial) {
+            held.unfinished.retain(|end| *end > offset);
+            if held.returned.offset == offset {
+                held.processed = held.returned;
+            }
+        }
+    }
+
+    /// Handles the result of a transaction that `caller` has run. If `caller` is processing this member's current
+    /// batch, a failure makes that batch unfinished, whether or not the transaction has consumed it.
+    pub(super) fn transaction_ended(&mut self, caller: Caller, is_committed: bool) {
+        let Some(held) = self.processing.as_ref().and_then(|part| self.held.get_mut(part)) else { return };
+        // A batch that is committed already cannot be skipped.
+        if self.receiver != Some(caller) || held.processed.offset == held.returned.offset {
+            return;
+        }
+        if !is_committed {
+            held.unfinished.insert(held.returned.offset);
+        } else if !held.in_transactions {
+            // The program leaves the offsets to the member, and its next attempt has succeeded.
+            held.unfinished.remove(&held.returned.offset);
+        }
+    }
+
+    /// Returns an error if the member cannot commit a partition, because a transaction for one of its batches has failed.
+    pub(crate) fn blocked(&self) -> Option<Error> {
+        let (part, held) = self.held.iter().find(|(_, held)| held.is_blocked())?;
+        Some(skips_batch(&held.topic, part.1))
     }
 
     /// Returns the partition's serial number. The number changes each time the partition is assigned to this member.
@@ -836,6 +913,14 @@ impl MemberState {
 pub(crate) fn not_assigned(topic: &str, partition: i32) -> Error {
     let message = "the partition may belong to another member now, which continues at the last committed offset";
     Error::new(ErrorCode::NotAssigned, message).at(topic, partition)
+}
+
+/// Builds the error for a program that goes on after a failed transaction. It is fatal, so that a loop which ignores
+/// abortable errors stops.
+fn skips_batch(topic: &str, partition: i32) -> Error {
+    let message = "the transaction of an earlier batch is not committed, and going on would skip that batch; run it again, \
+                   seek back to the batch, or seek past it to skip it";
+    Error::new(ErrorCode::InvalidRequest, message).at(topic, partition)
 }
 
 #[cfg(test)]

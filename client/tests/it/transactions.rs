@@ -6,8 +6,8 @@ use std::num::ParseIntError;
 use std::time::Duration;
 
 use flowstone_client::{
-    Client, Error, ErrorCode, ErrorKind, GroupConsumer, Isolation, NewTopic, Record, Result, StartAt, StopAt,
-    Transaction, TransactionState, TransactionalBuilder, TransactionalProducer,
+    Client, Error, ErrorCode, ErrorKind, GroupConsumer, Isolation, NewTopic, Record, RecordBatch, Result, StartAt,
+    StopAt, Transaction, TransactionState, TransactionalBuilder, TransactionalProducer,
 };
 use flowstone_test_support::{soon, until};
 use futures::{FutureExt, StreamExt};
@@ -465,6 +465,99 @@ async fn consumed_offsets_are_committed_only_with_the_records() {
     let late = soon("the transaction", late).await.unwrap_err();
     assert_eq!((late.code(), late.kind(), runs.get()), (ErrorCode::NotAssigned, ErrorKind::Abortable, 1), "{late}");
     until_committed(&client, &["one", "two"]).await;
+    broker.stop().await;
+}
+
+/// Starts a broker with the topic `in`, and returns its only reader and a producer.
+async fn start_copying() -> (TestBroker, Client, GroupConsumer, TransactionalProducer) {
+    let (broker, client) = start(1).await;
+    client.admin().create_topic(NewTopic::new("in").partitions(1)).await.unwrap();
+    let (group, tx) = (copier(&client).await, build(&client, "copier").await);
+    (broker, client, group, tx)
+}
+
+/// Writes a record to `in`, and returns the member's next batch.
+async fn fed(client: &Client, group: &mut GroupConsumer, value: &str) -> RecordBatch {
+    let source = client.producer().build().await.unwrap();
+    source.send(Record::to("in").value(value)).await.unwrap().await.unwrap();
+    soon("a batch", group.next_batch()).await.unwrap().unwrap()
+}
+
+/// Copies a batch to `t`. At the value `bad`, the closure fails before it calls `consumed`.
+async fn copy(tx: &mut TransactionalProducer, batch: &RecordBatch) -> Result<()> {
+    let copied = tx.transaction(async |t| {
+        for record in batch {
+            if record.value_text() == "bad" {
+                return Err("a bad record".into());
+            }
+            t.send(Record::to("t").value(record.value_bytes().unwrap())).await?;
+        }
+        t.consumed(batch);
+        Ok(())
+    });
+    soon("the copy", copied).await
+}
+
+#[track_caller]
+fn assert_skip_is_refused(error: &Error) {
+    assert_eq!((error.code(), error.kind(), error.topic()), (ErrorCode::InvalidRequest, ErrorKind::Fatal, Some("in")));
+}
+
+#[tokio::test]
+async fn transaction_cannot_pass_an_aborted_batch_until_that_is_committed() {
+    let (broker, client, mut group, mut tx) = start_copying().await;
+    let one = fed(&client, &mut group, "one").await;
+    let open = tx.begin().await.unwrap();
+    open.consumed(&one);
+    soon("the abort", open.abort()).await.unwrap();
+    let two = fed(&client, &mut group, "two").await;
+    assert_skip_is_refused(&copy(&mut tx, &two).await.unwrap_err());
+    assert!(position(&client).await < one.next_offset());
+    for batch in [&one, &two] {
+        copy(&mut tx, batch).await.unwrap();
+    }
+    until_committed(&client, &["one", "two"]).await;
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn transaction_passes_a_batch_whose_closure_failed_only_after_a_seek() {
+    let (broker, client, mut group, mut tx) = start_copying().await;
+    copy(&mut tx, &fed(&client, &mut group, "one").await).await.unwrap();
+    let bad = fed(&client, &mut group, "bad").await;
+    copy(&mut tx, &bad).await.unwrap_err();
+    assert_skip_is_refused(&copy(&mut tx, &fed(&client, &mut group, "two").await).await.unwrap_err());
+    group.seek("in", 0, bad.next_offset()).unwrap();
+    copy(&mut tx, &soon("a batch", group.next_batch()).await.unwrap().unwrap()).await.unwrap();
+    until_committed(&client, &["one", "two"]).await;
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn member_does_not_commit_a_first_batch_whose_closure_failed() {
+    let (broker, client, mut group, mut tx) = start_copying().await;
+    let bad = fed(&client, &mut group, "bad").await;
+    copy(&mut tx, &bad).await.unwrap_err();
+    assert_skip_is_refused(&soon("the error", group.next_batch()).await.unwrap().unwrap_err());
+    fed(&client, &mut group, "two").await;
+    assert!(group.next_batch().now_or_never().is_none());
+    assert_skip_is_refused(&group.commit().await.unwrap_err());
+    group.close(Duration::from_secs(30)).await.unwrap();
+    assert!(position(&client).await < bad.next_offset());
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn member_goes_on_after_a_successful_retry_and_after_the_failure_of_another_task() {
+    let (broker, client, mut group, mut tx) = start_copying().await;
+    let bad = fed(&client, &mut group, "bad").await;
+    copy(&mut tx, &bad).await.unwrap_err();
+    put(&mut tx, 0, "set aside").await.unwrap();
+    let two = fed(&client, &mut group, "two").await;
+    let other = tokio::spawn(async move { tx.transaction(async |_| Err::<(), _>("unrelated".into())).await });
+    other.await.unwrap().unwrap_err();
+    group.commit().await.unwrap();
+    assert_eq!(position(&client).await, two.next_offset());
     broker.stop().await;
 }
 
