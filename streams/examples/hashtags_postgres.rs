@@ -7,7 +7,6 @@
 //! ```
 //!
 //! `FLOWSTONE_SERVER` names the brokers. While the database is away, the counts wait in the topic `mentions`.
-//! After `flowstone-streams reset hashtags`, empty the table `mentions`: its windows are written again.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,6 +14,7 @@ use std::time::Duration;
 use flowstone_streams::{App, BoxError, Client, Row, Sink, Timestamp, Topic, Window, Windowed, json};
 use serde::{Deserialize, Serialize};
 use tokio_postgres::NoTls;
+use tokio_postgres::types::ToSql;
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Post {
@@ -58,12 +58,15 @@ const READ_POSITION: &str = "select next_offset from positions where partition =
 const MOVE_POSITION: &str = "
     insert into positions values ($1, $2)
     on conflict (partition) do update set next_offset = $2 where positions.next_offset = $3";
-const INSERT_MENTIONS: &str = "
+const UPSERT_MENTIONS: &str = "
     insert into mentions
     select hashtag, to_timestamp(end_ms / 1000), mentions
-    from unnest($1::text[], $2::bigint[], $3::bigint[]) as new (hashtag, end_ms, mentions)";
+    from unnest($1::text[], $2::bigint[], $3::bigint[]) as new (hashtag, end_ms, mentions)
+    on conflict (hashtag, window_end) do update set mentions = excluded.mentions";
+const DELETE_WINDOW: &str = "delete from mentions where hashtag = $1 and window_end = to_timestamp($2::bigint / 1000)";
+const DELETE_HASHTAGS: &str = "delete from mentions where hashtag = any($1::text[])";
 
-/// Stores rows and their position in one transaction. No row is written twice, so a plain `insert` is enough.
+/// Stores each change and its position in one transaction, so that none is made twice.
 struct Postgres {
     config: tokio_postgres::Config,
     connection: Option<tokio_postgres::Client>,
@@ -85,6 +88,26 @@ impl Postgres {
         };
         Ok(self.connection.insert(connection))
     }
+
+    /// Runs a statement, and moves the partition's position past the offset `last` in the same transaction.
+    async fn store(
+        &mut self,
+        partition: i32,
+        last: i64,
+        statement: &str,
+        values: &[&(dyn ToSql + Sync)],
+    ) -> Result<(), BoxError> {
+        let (known, next) = (self.positions.get(&partition).copied().flatten(), last + 1);
+        let transaction = self.connected().await?.transaction().await?;
+        // A process may go on after a long pause, in which another one took over its partition. Its write fails here.
+        if transaction.execute(MOVE_POSITION, &[&partition, &next, &known]).await? == 0 {
+            return Err(format!("another process has written partition {partition}").into());
+        }
+        transaction.execute(statement, values).await?;
+        transaction.commit().await?;
+        self.positions.insert(partition, Some(next));
+        Ok(())
+    }
 }
 
 impl Sink<String, Windowed<u64>> for Postgres {
@@ -97,20 +120,32 @@ impl Sink<String, Windowed<u64>> for Postgres {
 
     async fn write(&mut self, rows: &[Row<String, Windowed<u64>>]) -> Result<(), BoxError> {
         let Some(last) = rows.last() else { return Ok(()) };
-        let (partition, next) = (last.partition, last.offset + 1);
-        let known = self.positions.get(&partition).copied().flatten();
-        let hashtags: Vec<&str> = rows.iter().map(|row| row.key.as_str()).collect();
-        let ends: Vec<i64> = rows.iter().map(|row| row.value.end.0).collect();
-        let counts: Vec<i64> = rows.iter().map(|row| row.value.value as i64).collect();
+        // One statement cannot change a row twice, so each window keeps its last count.
+        let newest: HashMap<_, _> =
+            rows.iter().map(|row| ((row.key.as_str(), row.value.end.0), row.value.value)).collect();
+        let (hashtags, ends): (Vec<&str>, Vec<i64>) = newest.keys().copied().unzip();
+        let counts: Vec<i64> = newest.values().map(|count| *count as i64).collect();
+        self.store(last.partition, last.offset, UPSERT_MENTIONS, &[&hashtags, &ends, &counts]).await
+    }
 
-        let transaction = self.connected().await?.transaction().await?;
-        // A process may go on after a long pause, in which another one took over its partition. Its write fails here.
-        if transaction.execute(MOVE_POSITION, &[&partition, &next, &known]).await? == 0 {
-            return Err(format!("another process has written partition {partition}").into());
+    /// A post for a window that the clock has closed gives a new count, which replaces the earlier one.
+    async fn correct(
+        &mut self,
+        earlier: Row<String, Windowed<u64>>,
+        row: Option<Row<String, Windowed<u64>>>,
+    ) -> Result<(), BoxError> {
+        match row {
+            Some(row) => self.write(&[row]).await,
+            None => {
+                self.store(earlier.partition, earlier.offset, DELETE_WINDOW, &[&earlier.key, &earlier.value.end.0])
+                    .await
+            }
         }
-        transaction.execute(INSERT_MENTIONS, &[&hashtags, &ends, &counts]).await?;
-        transaction.commit().await?;
-        self.positions.insert(partition, Some(next));
-        Ok(())
+    }
+
+    async fn delete(&mut self, rows: &[Row<String, ()>]) -> Result<(), BoxError> {
+        let Some(last) = rows.last() else { return Ok(()) };
+        let hashtags: Vec<&str> = rows.iter().map(|row| row.key.as_str()).collect();
+        self.store(last.partition, last.offset, DELETE_HASHTAGS, &[&hashtags]).await
     }
 }

@@ -1,7 +1,6 @@
 //! Sinks: what copies a topic into a database.
 
-use std::sync::atomic::AtomicI64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::fmt;
 
 use crate::error::BoxError;
 use crate::timestamp::Timestamp;
@@ -41,38 +40,38 @@ pub trait Sink<K, V>: Send + 'static {
     /// Handles the [correction](crate::RecordInfo::is_correction) of a result. `earlier` has the value that was written
     /// before, with the place of the correction. `row` is `None` if nothing takes the place of that value.
     ///
-    /// By default, `row` goes to [`write`](Self::write), which is right for upserts, and a withdrawal is ignored.
+    /// By default the app stops, because [`write`](Self::write) may count the result twice, and cannot take one back.
+    /// A sink that upserts passes `row` to `write`, and deletes `earlier` if there is none.
     fn correct(
         &mut self,
         _earlier: Row<K, V>,
-        row: Option<Row<K, V>>,
+        _row: Option<Row<K, V>>,
     ) -> impl Future<Output = Result<(), BoxError>> + Send
     where
         K: Send + Sync,
         V: Send + Sync,
     {
-        async move {
-            match row {
-                Some(row) => self.write(&[row]).await,
-                None => {
-                    ignored_withdrawal(std::any::type_name::<Self>());
-                    Ok(())
-                }
-            }
-        }
+        async { Err(Unhandled { record: "a correction", method: "correct" }.into()) }
     }
 
-    /// Handles tombstones, as [`write`](Self::write) handles values. By default it ignores them.
+    /// Handles tombstones, as [`write`](Self::write) handles values. By default the app stops, because the database
+    /// would keep what was deleted. A sink that must keep such rows returns `Ok(())`.
     fn delete(&mut self, _rows: &[Row<K, ()>]) -> impl Future<Output = Result<(), BoxError>> + Send {
-        async { Ok(()) }
+        async { Err(Unhandled { record: "a tombstone", method: "delete" }.into()) }
     }
 }
 
-/// Tells the log that a sink keeps a result which no longer counts, at most once a minute.
-fn ignored_withdrawal(sink: &str) {
-    static TOLD_AT: AtomicI64 = AtomicI64::new(0);
-    let now = Timestamp::now().0;
-    if TOLD_AT.try_update(Relaxed, Relaxed, |told_at| (now - told_at >= 60_000).then_some(now)).is_ok() {
-        tracing::warn!("the sink `{sink}` keeps a result that was withdrawn; implement `Sink::correct`");
+/// The error of a method that a sink does not implement. The call is not repeated: the app stops before the record.
+#[derive(Debug)]
+pub(crate) struct Unhandled {
+    record: &'static str,
+    method: &'static str,
+}
+
+impl fmt::Display for Unhandled {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "it is {}. Implement `Sink::{}`; the sink then continues with this record", self.record, self.method)
     }
 }
+
+impl std::error::Error for Unhandled {}

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::commit::dead_letter;
 use super::prepare::{is_compacted, record_bytes_max};
-use crate::api::sink::{Row, Sink};
+use crate::api::sink::{Row, Sink, Unhandled};
 use crate::engine::{CORRECTION, OwnedRecord, Raw, catching};
 use crate::error::{BoxError, Error, ErrorKind, Result, panic_message};
 use crate::key::{self, Key};
@@ -182,6 +182,9 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
                 None => self.deliver_alike(first, &mut records).await,
             };
             if let Err(error) = written {
+                if error.is::<Unhandled>() {
+                    return Err(self.cannot_take(first, &error.to_string()));
+                }
                 self.wait_after(error).await;
                 return Ok(first.offset());
             }
@@ -252,15 +255,20 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
         })
     }
 
+    /// Returns the error with which the app stops at a record.
+    fn cannot_take(&self, record: RecordRef<'_>, reason: &str) -> Error {
+        let (sink, topic, partition, offset) = (&self.name, record.topic(), record.partition(), record.offset());
+        let message = format!(
+            "sink `{sink}` cannot take the record at offset {offset} of partition {partition} of topic `{topic}`: {reason}"
+        );
+        Error::new(ErrorKind::BadRecord, message)
+    }
+
     async fn reject(&mut self, record: RecordRef<'_>, reason: &str) -> Result<()> {
         let (step, topic, partition) = (format!("sink `{}`", self.name), record.topic(), record.partition());
         let Some(dead_letters) = &self.plan.settings.dead_letters else {
-            let message = format!(
-                "{step} cannot take the record at offset {} of partition {partition} of topic `{topic}`: {reason}. Mend the \
-                 program, or set such records aside with `dead_letters`",
-                record.offset()
-            );
-            return Err(Error::new(ErrorKind::BadRecord, message));
+            let reason = format!("{reason}. Mend the program, or set such records aside with `dead_letters`");
+            return Err(self.cannot_take(record, &reason));
         };
         let letter = OwnedRecord::from(record).into_dead_letter(Some((topic, partition)), &step, reason);
         let limit = record_bytes_max(&self.client, dead_letters).await;

@@ -60,6 +60,26 @@ async fn hashtags_equal_a_recount_after_an_outage_a_restored_backup_and_a_kill()
     let _worker = start_worker();
     posts.send(&brokers).await;
     posts.until_recounted(&database).await;
+
+    let connection = database.connect().await;
+    let count = |value: u64| {
+        json!(Windowed { start: Timestamp(0), end: Timestamp(WINDOW_MS), value, is_final: true }).to_string()
+    };
+    let record = || Record::to("mentions").partition(0).key("late");
+    for (record, wanted) in [
+        (record().value(count(1)), Some(1)),
+        (record().value(count(2)).header("flowstone.correction", count(1)), Some(2)),
+        (record().header("flowstone.correction", count(2)), None),
+        (record().value(count(3)), Some(3)),
+        (record(), None),
+    ] {
+        brokers.send([record]).await;
+        until("a row that follows corrections and tombstones", async || {
+            let row = connection.query_opt("select mentions from mentions where hashtag = 'late'", &[]).await.unwrap();
+            row.map(|row| row.get::<_, i64>(0)) == wanted
+        })
+        .await;
+    }
 }
 
 /// Returns the rows that are only in the table or only in the recount of the posts `$1` and `$2`, up to the time `$3`.

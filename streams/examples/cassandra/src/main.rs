@@ -42,6 +42,7 @@ async fn main() -> Result<(), BoxError> {
     let node = std::env::args().nth(1).ok_or("name a node of Cassandra, such as localhost:9042")?;
     let session = SessionBuilder::new().known_node(node).build().await?;
     let insert = session.prepare(INSERT).await?;
+    let delete = session.prepare(DELETE).await?;
     let client = Client::connect(std::env::var("FLOWSTONE_SERVER").unwrap_or("localhost:7070".into())).await?;
 
     let app = App::new("hashtags");
@@ -56,20 +57,22 @@ async fn main() -> Result<(), BoxError> {
         .window(Window::tumbling(Duration::from_secs(5)).grace(Duration::from_secs(5)))
         .count("windows")
         .to(MENTIONS);
-    app.sink("cassandra", MENTIONS, Cassandra { session, insert });
+    app.sink("cassandra", MENTIONS, Cassandra { session, insert, delete });
     Ok(app.run(&client).await?)
 }
 
 const INSERT: &str = "insert into hashtags.mentions (hashtag, window_end, mentions) values (?, ?, ?)";
+const DELETE: &str = "delete from hashtags.mentions where hashtag = ? and window_end = ?";
 /// Most inserts that are under way at a time.
 const INSERTS_MAX: usize = 64;
 
-/// A row may be written again after a fault. That changes nothing: a window has one result, and an `insert` replaces
-/// the row with its key. A counter column would count it twice.
+/// A row may be written again after a fault. That changes nothing: an `insert` replaces the row with its key. A
+/// counter column would count it twice.
 struct Cassandra {
     /// It reconnects by itself.
     session: Session,
     insert: PreparedStatement,
+    delete: PreparedStatement,
 }
 
 impl Sink<String, Windowed<u64>> for Cassandra {
@@ -78,6 +81,19 @@ impl Sink<String, Windowed<u64>> for Cassandra {
             let values = rows.iter().map(|row| (&row.key, CqlTimestamp(row.value.end.0), row.value.value as i64));
             try_join_all(values.map(|values| self.session.execute_unpaged(&self.insert, values))).await?;
         }
+        Ok(())
+    }
+
+    /// A post for a window that the clock has closed gives a new count, which replaces the earlier one.
+    async fn correct(
+        &mut self,
+        earlier: Row<String, Windowed<u64>>,
+        row: Option<Row<String, Windowed<u64>>>,
+    ) -> Result<(), BoxError> {
+        if let Some(row) = row {
+            return self.write(&[row]).await;
+        }
+        self.session.execute_unpaged(&self.delete, (&earlier.key, CqlTimestamp(earlier.value.end.0))).await?;
         Ok(())
     }
 }

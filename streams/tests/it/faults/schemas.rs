@@ -31,6 +31,10 @@ impl Sink<String, Value> for Collected {
         self.0.lock().unwrap().extend(rows.iter().map(|row| row.value.to_string()));
         Ok(())
     }
+
+    async fn correct(&mut self, _: Row<String, Value>, row: Option<Row<String, Value>>) -> Result<(), BoxError> {
+        self.write(row.as_slice()).await
+    }
 }
 
 fn topic(name: &'static str, schema: Schema) -> Topic<String, Value> {
