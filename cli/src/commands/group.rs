@@ -107,7 +107,7 @@ pub(crate) struct SeekArgs {
     shift_by: Option<i64>,
     /// Change the position only in this topic, or in the topics that a regular expression such as 'orders.*' matches;
     /// may be given several times. The group need not have read the topic before. Without this flag, the position
-    /// changes in all partitions with a committed offset
+    /// changes in all topics with a committed offset
     #[arg(long = "topic", value_name = "TOPIC")]
     topics: Vec<String>,
     /// Change the position only in this partition of each topic; may be given several times

@@ -92,7 +92,7 @@ async fn shift_and_resend_count_only_what_a_committed_reader_gets() {
         let plan = api.post(&dry, json!({"to": to})).await.ok();
         assert!(plan["notes"].to_string().contains(note), "{plan}");
     }
-    assert_eq!(api.post(&dry, json!({"to": "7"})).await.ok()["notes"], json!([]));
+    assert_eq!(api.post(&dry, json!({"to": "7", "partitions": [0]})).await.ok()["notes"], json!([]));
 
     let plan = api.post(&format!("topics/{topic}/resend/preview"), json!({"to": topic})).await.ok();
     assert_eq!(column(&plan["sample"], "value"), json!(["a", "b", "c"]));
@@ -120,7 +120,7 @@ async fn offsets_are_copied_from_a_group_that_exists() {
     let plan = api.post(&reset, json!({"to": format!("group:{old}")})).await.ok();
     assert_eq!(column(&plan["items"], "stopped_at"), json!([null, "start"]));
     assert_eq!(column(&plan["untouched"], "partition"), json!([2]));
-    assert_eq!(column(&api.get(&format!("groups/{new}")).await.ok()["offsets"], "offset"), json!([3, 2]));
+    assert_eq!(column(&api.get(&format!("groups/{new}")).await.ok()["offsets"], "offset"), json!([3, 2, null]));
     let end = api.post(&reset, json!({"shift_by": 2})).await.ok();
     assert_eq!(column(&end["items"], "stopped_at"), json!(["end", null]));
 }

@@ -40,8 +40,8 @@ pub struct PartitionLag {
 type Committed<'a> = (&'a str, i32, Option<i64>);
 
 impl Admin {
-    /// Returns how far a consumer group is behind, sorted by topic and partition. The result has the partitions with a
-    /// committed offset and the partitions assigned to members. Control records are not counted. Check
+    /// Returns how far a consumer group is behind, sorted by topic and partition. The result has all partitions of each
+    /// topic that has a committed offset or is assigned to a member. Control records are not counted. Check
     /// [`PartitionLag::subscribed`] before you add up lags.
     ///
     /// # Errors
@@ -83,15 +83,23 @@ impl Admin {
         })
     }
 
-    /// Returns the partitions that have a committed offset or a member, sorted. Leaves out deleted topics.
+    /// Returns all partitions of the topics that have a committed offset or a member, sorted. Leaves out deleted topics.
     async fn read_partitions<'a>(&self, described: &'a GroupDescription) -> Vec<Committed<'a>> {
         let targets = described.members.iter().flat_map(|member| &member.target);
         let mut positions: BTreeMap<_, _> = targets.map(|it| ((it.topic.as_str(), it.partition), None)).collect();
         positions.extend(described.offsets.iter().map(|it| ((it.topic.as_str(), it.partition), Some(it.offset))));
         let topics: HashSet<&str> = positions.keys().map(|(topic, _)| *topic).collect();
         for topic in topics {
-            if self.cluster.topic(topic).await.is_err_and(|error| error.is_not_found()) {
-                positions.retain(|(other, _), _| *other != topic);
+            match self.cluster.topic(topic).await {
+                // Kafka's consumers commit only in the partitions from which they have got records.
+                Ok(known) => {
+                    for partition in 0..known.partition_count() {
+                        positions.entry((topic, partition)).or_insert(None);
+                    }
+                }
+                Err(error) if error.is_not_found() => positions.retain(|(other, _), _| *other != topic),
+                // The requests to the leaders report it.
+                Err(_) => {}
             }
         }
         positions.into_iter().map(|((topic, partition), committed)| (topic, partition, committed)).collect()

@@ -76,7 +76,7 @@ impl Admin {
     /// group may have members. Give the changes' [positions](OffsetChange::position) to
     /// [`reset_offsets`](Self::reset_offsets) to carry them out.
     ///
-    /// The plan covers all partitions of `topics`, or those with a committed offset if `topics` is empty. If
+    /// The plan covers all partitions of `topics`, or of the topics with a committed offset if `topics` is empty. If
     /// `partitions` is not empty, it covers only the partitions with these numbers.
     ///
     /// # Errors
@@ -109,13 +109,15 @@ impl Admin {
             };
             let committed: BTreeMap<(&str, i32), i64> =
                 offsets.iter().map(|it| ((it.topic.as_str(), it.partition), it.offset)).collect();
-            let mut places: BTreeSet<(&str, i32)> = BTreeSet::new();
-            if topics.is_empty() {
-                places.extend(committed.keys());
+            let mut names: BTreeSet<&str> = topics.iter().map(String::as_str).collect();
+            if names.is_empty() {
+                // A deleted topic has no name.
+                names.extend(committed.keys().map(|(topic, _)| *topic).filter(|topic| !topic.is_empty()));
             }
-            for topic in topics {
+            let mut places: BTreeSet<(&str, i32)> = BTreeSet::new();
+            for topic in names {
                 let count = self.cluster.ask_for_topic(topic).await?.partition_count();
-                places.extend((0..count).map(|partition| (topic.as_str(), partition)));
+                places.extend((0..count).map(|partition| (topic, partition)));
             }
             select(group, &mut places, partitions)?;
             let spec = match to {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_client::{Client, ErrorCode, NewTopic, Position, WaitFor};
+use flowstone_client::{Client, ErrorCode, NewTopic, Position, ResetTo, WaitFor};
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::groups_client::GroupsClient;
 use flowstone_protocol::pb::transactions_client::TransactionsClient;
@@ -212,5 +212,24 @@ async fn lag_marks_topics_without_subscription() {
     .await;
     group.close(Duration::from_secs(30)).await.unwrap();
     assert!(subscribed().await.iter().all(|(_, subscribed)| *subscribed), "who knows what starts next");
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn lag_and_reset_cover_partitions_without_a_commit() {
+    let (broker, client) = start(3).await;
+    for partition in 0..3 {
+        produce(&client, partition, 0..10).await;
+    }
+    let admin = client.admin();
+    let end = admin.topic_offsets("t", flowstone_client::OffsetSpec::End).await.unwrap()[0].offset;
+    admin.reset_offsets("g", &[Position::new("t", 0, end)], false).await.unwrap();
+    let lag = admin.group_lag("g").await.unwrap();
+    assert_eq!(
+        lag.iter().map(|it| (it.committed, it.lag)).collect::<Vec<_>>(),
+        [(Some(end), 0), (None, 10), (None, 10)]
+    );
+    let plan = admin.plan_reset("g", ResetTo::Start, &[], &[]).await.unwrap();
+    assert_eq!(plan.iter().map(|it| (it.from, it.to)).collect::<Vec<_>>(), [(Some(end), 0), (None, 0), (None, 0)]);
     broker.stop().await;
 }
