@@ -50,5 +50,5 @@ fn each_kind_of_record_without_effect_has_a_line() {
     assert_lines(|_, stream| drop(stream.try_map(|_| Err::<(), _>("no"))), "0 a x", &["goes to `dead`: no"]);
     let lookup = |app: &App, stream: Texts| drop(stream.lookup(&app.table(OTHER), |_, _| ()));
     assert_lines(lookup, "5 a x, 50 a x, >1 a p", &["raise `lookup_history`"]);
-    assert_lines(lookup, ">50 a p, 5 a x", &["use `lookup_newest`"]);
+    assert_lines(lookup, ">50 a p, 5 a x", &["use `lookup_by`"]);
 }
