@@ -19,6 +19,8 @@ pub struct Doubt {
 struct Details {
     /// Brokers that were dead while this one last ran, as a witness says.
     dead: BTreeSet<BrokerId>,
+    /// Replicas that the directory knew to be gone for good.
+    gone: HashSet<ReplicaId>,
     /// Brokers whose records an operator has given up.
     given_up: BTreeSet<BrokerId>,
     awaited: Vec<BrokerId>,
@@ -64,6 +66,11 @@ impl Doubt {
         self.details().dead.extend(dead);
     }
 
+    /// Sets the replicas that were gone for good before anything that an unproven directory has forgotten.
+    pub fn set_gone(&self, gone: impl IntoIterator<Item = ReplicaId>) {
+        self.details().gone = gone.into_iter().collect();
+    }
+
     /// Lets the replicas go on without those of `broker`. Returns whether they might have waited for it.
     pub fn give_up(&self, broker: BrokerId) -> bool {
         let exists = self.exists();
@@ -94,12 +101,13 @@ impl Doubt {
         self.is_outdated() && self.details().inherited.contains(&replica)
     }
 
-    /// Returns whether nobody waits for a voter on `broker`. That is `None` if the metadata no longer lists the voter.
-    pub(crate) fn excuses(&self, broker: Option<BrokerId>) -> bool {
+    /// Returns whether nobody waits for `voter` on `broker`. That is `None` if the metadata no longer lists the voter.
+    pub(crate) fn excuses(&self, voter: ReplicaId, broker: Option<BrokerId>) -> bool {
         let details = self.details();
-        let Some(broker) = broker else { return !details.given_up.is_empty() };
-        // An outdated directory may be from a time at which the dead ones still ran.
-        details.given_up.contains(&broker) || (details.dead.contains(&broker) && !self.is_outdated())
+        let is_given_up = broker.map_or(!details.given_up.is_empty(), |broker| details.given_up.contains(&broker));
+        let has_left_first = details.gone.contains(&voter) || broker.is_some_and(|it| details.dead.contains(&it));
+        // An outdated directory may have forgotten what it did with the dead brokers, or with a voter's successor.
+        is_given_up || (has_left_first && !self.is_outdated())
     }
 
     fn details(&self) -> MutexGuard<'_, Details> {
@@ -111,16 +119,32 @@ impl Doubt {
 mod tests {
     use super::*;
 
+    const VOTER: ReplicaId = ReplicaId::new(11);
+
+    #[test]
+    fn gone_voter_is_excused_without_its_broker_and_only_for_an_unproven_directory() {
+        let (doubt, broker) = (Doubt::default(), Some(BrokerId::new(1)));
+        doubt.set_unproven();
+        doubt.set_gone([VOTER]);
+        assert!(doubt.excuses(VOTER, broker) && !doubt.excuses(ReplicaId::new(12), broker));
+        doubt.set_outdated();
+        assert!(!doubt.excuses(VOTER, broker));
+    }
+
     #[test]
     fn witness_excuses_only_for_an_unproven_directory_and_an_operator_for_any() {
         let (doubt, broker) = (Doubt::default(), BrokerId::new(1));
         doubt.set_unproven();
         doubt.note_dead([broker]);
-        assert!(doubt.excuses(Some(broker)) && !doubt.excuses(Some(BrokerId::new(2))) && !doubt.excuses(None));
+        assert!(
+            doubt.excuses(VOTER, Some(broker))
+                && !doubt.excuses(VOTER, Some(BrokerId::new(2)))
+                && !doubt.excuses(VOTER, None)
+        );
         doubt.set_outdated();
-        assert!(!doubt.excuses(Some(broker)));
+        assert!(!doubt.excuses(VOTER, Some(broker)));
         assert!(doubt.give_up(broker));
-        assert!(doubt.excuses(Some(broker)) && doubt.excuses(None));
+        assert!(doubt.excuses(VOTER, Some(broker)) && doubt.excuses(VOTER, None));
     }
 
     #[test]
@@ -133,6 +157,6 @@ mod tests {
         doubt.end(true);
         assert!(!doubt.give_up(broker));
         doubt.set_outdated();
-        assert!(!doubt.excuses(Some(broker)));
+        assert!(!doubt.excuses(VOTER, Some(broker)));
     }
 }

@@ -147,6 +147,7 @@ impl Starting {
             let places =
                 table.entries().filter(|(_, tp, _)| *tp != METADATA_PARTITION).flat_map(|(.., it)| it.places());
             doubt.inherit(places.filter(|place| place.directory == data_dir.id()).map(|place| place.replica));
+            soft_state.follow(table, data_dir.id());
         });
         self.life.background.push(controller);
         let stops = self.life.drain.subscribe();

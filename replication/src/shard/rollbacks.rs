@@ -21,7 +21,7 @@ pub(super) fn pass_doubt<M: Machine>(doubt: &Doubt, places: &Places, replica: &m
     let exists = doubt.exists();
     replica.set_directory_in_doubt(exists);
     if exists && !replica.is_confirmed() {
-        let excused = replica.membership().all_voters().filter(|&voter| doubt.excuses(places.broker_of(voter)));
+        let excused = replica.membership().all_voters().filter(|&voter| doubt.excuses(voter, places.broker_of(voter)));
         let excused = excused.collect();
         replica.excuse(excused);
     }

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_broker_net::peer::PeerBook;
+use flowstone_coordination::metadata::table::{MetadataTable, ReplicaLocation};
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_levels::gates;
-use flowstone_protocol::{Advice, BrokerId, Error, ErrorCode, advice, pb};
+use flowstone_protocol::{Advice, BrokerId, DirectoryId, Error, ErrorCode, ReplicaId, advice, pb};
 use flowstone_replication::{Doubt, Shards};
 use flowstone_storage::DataDir;
 use flowstone_storage::data_dir::Standing;
@@ -111,6 +112,20 @@ pub async fn show_wait(
 pub(super) fn witness(control: &ControllerClient, proven: Option<BrokerId>) {
     let dead = control.table.with(|table| table.brokers().filter(|it| it.fenced).map(|it| it.id).collect());
     control.book.generations().witness(proven, dead);
+}
+
+/// Returns the replicas that are leaving the partitions of `directory` and do not run any more: their own directories
+/// were replaced, or belong to their successors. They stay voters until these have caught up.
+pub(super) fn gone_replicas(table: &MetadataTable, directory: DirectoryId) -> BTreeSet<ReplicaId> {
+    let mut gone = BTreeSet::new();
+    for (_, entry) in table.changing().filter(|(_, entry)| entry.places().any(|place| place.directory == directory)) {
+        let is_gone = |place: &&ReplicaLocation| {
+            table.broker(place.broker).is_none_or(|broker| broker.directory != place.directory)
+                || entry.replicas().iter().any(|other| other.directory == place.directory && other != *place)
+        };
+        gone.extend(entry.leaving().iter().filter(is_gone).map(|place| place.replica));
+    }
+    gone
 }
 
 /// Answers `StopWaiting` on a broker that has started.

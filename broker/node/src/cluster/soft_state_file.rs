@@ -16,12 +16,14 @@ use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_levels::gates;
 use flowstone_protocol::peer::{ReplicaSoftState, SoftStateFile as Content};
-use flowstone_protocol::{BrokerId, RaftIndex, ReplicaId, Term};
+use flowstone_protocol::{BrokerId, DirectoryId, RaftIndex, ReplicaId, Term};
 use flowstone_replication::{Shards, SoftState};
 use flowstone_storage::DataDir;
 use futures::future::BoxFuture;
 use prost::Message;
 use tokio::sync::watch;
+
+use super::doubt::gone_replicas;
 
 /// Minimum interval between two writes of the file.
 const WRITE_EVERY: Duration = Duration::from_secs(1);
@@ -37,6 +39,8 @@ pub struct SoftStateFile {
     promises: u64,
     /// What the anchor was last told about other brokers.
     has_peers: Option<bool>,
+    /// Replicas that were gone at a time when the directory had forgotten nothing, and still are. Sorted.
+    gone: Vec<u64>,
 }
 
 impl SoftStateFile {
@@ -60,7 +64,21 @@ impl SoftStateFile {
                  replicas of their partition run; start all brokers"
             );
         }
-        Self { book, stored, promises: 0, has_peers: None }
+        let gone = stored.gone_replica_ids.clone();
+        generations.doubt.set_gone(gone.iter().copied().map(ReplicaId::new));
+        Self { book, stored, promises: 0, has_peers: None, gone }
+    }
+
+    /// Learns from `table` which replicas are gone. First called before the partitions of `directory` are opened.
+    pub fn follow(&mut self, table: &MetadataTable, directory: DirectoryId) {
+        let (doubt, gone) = (&self.book.generations().doubt, gone_replicas(table, directory));
+        if doubt.exists() {
+            // A replica that has left since the last run may share what the directory has forgotten.
+            self.gone.retain(|&replica| gone.contains(&ReplicaId::new(replica)));
+            doubt.set_gone(self.gone.iter().copied().map(ReplicaId::new));
+        } else if gates::UNPROVEN_REPLICAS.is_open_at(table.feature_level()) {
+            self.gone = gone.into_iter().map(ReplicaId::get).collect();
+        }
     }
 
     /// Returns the stored soft states of the replicas.
@@ -127,6 +145,7 @@ impl SoftStateFile {
                         self.keep_anchor(&data_dir, brokers > 1).await;
                     }
                 }
+                table.with(|table| self.follow(table, data_dir.id()));
                 // Only the promises show the writes to partitions that have no other replica.
                 let has_advanced =
                     replicas != self.stored.replicas || (!replicas.is_empty() && data_dir.promises() != self.promises);
@@ -134,6 +153,7 @@ impl SoftStateFile {
                 if has_advanced
                     || generations.is_outdated() != self.stored.is_outdated
                     || generations.all() != self.stored.known
+                    || self.gone != self.stored.gone_replica_ids
                 {
                     self.store(&data_dir, replicas.clone(), has_advanced).await;
                 }
@@ -167,8 +187,13 @@ impl SoftStateFile {
         let generations = self.book.generations();
         let generation = generations.own() + u64::from(has_advanced);
         let promises = if has_advanced { data_dir.promises() } else { self.promises };
-        let content =
-            Content { generation, is_outdated: generations.is_outdated(), known: generations.all(), replicas };
+        let content = Content {
+            generation,
+            is_outdated: generations.is_outdated(),
+            known: generations.all(),
+            replicas,
+            gone_replica_ids: self.gone.clone(),
+        };
         let (data_dir, body) = (Arc::clone(data_dir), content.encode_to_vec());
         match tokio::task::spawn_blocking(move || data_dir.set_soft_state(&body)).await {
             Ok(Ok(())) => {

@@ -244,6 +244,34 @@ async fn cluster_with_a_dead_broker_survives_reboots_of_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn partition_survives_a_reboot_while_another_broker_copies_it_to_a_new_disk() {
+    let (mut world, topic) = cluster().await;
+    for _ in 0..8 {
+        world.produce(&topic, 0, &"x".repeat(500_000)).await;
+    }
+    // A stop writes the checkpoint below which a new replica copies at the limited rate.
+    for id in 1..=3 {
+        world.stop(id).await;
+    }
+    world.start_all(&[2, 3]).await;
+    world.produce(&topic, 0, "second").await;
+    world.wipe(1);
+    world.set(1, "limits.pull_bytes_per_second", "16 KiB");
+    world.start(1).await;
+    let is_copying = async |world: &World| {
+        let moves = world.client(3).moves().await.map_err(|error| error.to_string())?;
+        if moves.iter().any(|it| it.topic == "orders") { Ok(()) } else { Err(format!("{moves:?}")) }
+    };
+    until("the copy", async || is_copying(&world).await).await;
+    world.produce(&topic, 0, "third").await;
+    world.stop(3).await;
+    reboot(&mut world, 3);
+    world.start(3).await;
+    world.produce(&topic, 0, "fourth").await;
+    until("the same copy", async || is_copying(&world).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn partition_whose_two_brokers_were_down_together_waits_until_an_operator_ends_that() {
     let mut world = World::of(3).await;
     world.add_place(4).await;
