@@ -42,11 +42,19 @@ impl<M: Machine> Replica<M> {
     /// Returns the voters that a suspect replica waits for, if the others could elect a leader without them.
     pub fn awaited(&self) -> Vec<ReplicaId> {
         let Some(inquiry) = self.guard.inquiry() else { return Vec::new() };
-        let runs = |voter: ReplicaId| voter == self.config.replica || inquiry.log_end_of(voter).is_some();
-        if self.has_heard_enough(inquiry, runs) || !self.members.current().has_majority(runs) {
+        let is_heard = |voter: ReplicaId| inquiry.log_end_of(voter).is_some() && inquiry.has_answered(voter);
+        let runs = |voter: ReplicaId| {
+            voter == self.config.replica || (is_heard(voter) && inquiry.is_running(voter, self.raft.ticks()))
+        };
+        if self.raft.leader().is_some() || !self.members.current().has_majority(runs) {
             return Vec::new();
         }
-        self.other_voters().filter(|&voter| !runs(voter) && !inquiry.excused.contains(&voter)).collect()
+        let running = self.other_voters().filter(|&voter| runs(voter));
+        let longest = running.filter_map(|voter| inquiry.log_end_of(voter)).fold(self.log_end(), Ord::max);
+        let needs_more = !self.has_heard_enough(inquiry, is_heard);
+        let is_needed =
+            |voter: ReplicaId| (needs_more && !is_heard(voter)) || inquiry.log_end_of(voter) > Some(longest);
+        self.other_voters().filter(|&voter| is_needed(voter) && !inquiry.excused.contains(&voter)).collect()
     }
 
     /// Learns from `message`, and returns false if a suspect replica must ignore it.
@@ -54,12 +62,16 @@ impl<M: Machine> Replica<M> {
         let (own_term, now) = (self.raft.term(), self.raft.ticks());
         let Some(inquiry) = self.guard.inquiry_mut() else { return true };
         let is_voter = self.members.current().votes(message.from);
+        let is_question = matches!(message.body, PeerBody::Vote { .. }) && message.term == CREATION_TERM;
+        if is_voter && !is_question {
+            inquiry.note_running(message.from, now);
+        }
         match message.body {
             PeerBody::Vote { last_index, last_term, .. } => {
                 if is_voter {
                     inquiry.note_log_end(message.from, (last_term, last_index));
                 }
-                message.term == CREATION_TERM || self.may_win((last_term, last_index))
+                is_question || self.may_win((last_term, last_index))
             }
             PeerBody::VoteResponse { reject, .. } => {
                 // Raft adopts the term of a refusal. A consent has the term of the request, and the voter's is no higher.
@@ -101,8 +113,11 @@ impl<M: Machine> Replica<M> {
     /// Returns whether a log that ends at `end` has all committed entries that this replica may have forgotten.
     fn may_win(&self, end: LogEnd) -> bool {
         let Some(inquiry) = self.guard.inquiry().filter(|_| !is_injected(Bug::VoteInDoubt)) else { return true };
+        // An excused voter with a longer log wins only as long as it runs.
+        let counts =
+            |voter: &ReplicaId| !inquiry.excused.contains(voter) || inquiry.is_running(*voter, self.raft.ticks());
         self.has_heard_enough(inquiry, |voter| inquiry.log_end_of(voter).is_some())
-            && self.other_voters().filter_map(|voter| inquiry.log_end_of(voter)).all(|theirs| theirs <= end)
+            && self.other_voters().filter(counts).all(|voter| inquiry.log_end_of(voter) <= Some(end))
     }
 
     /// Returns whether this replica cannot have helped to depose `leader`, which leads in `term`.

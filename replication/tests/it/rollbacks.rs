@@ -245,6 +245,26 @@ fn suspect_replica_votes_without_an_excused_voter() {
 }
 
 #[test]
+fn voter_that_dies_after_showing_the_longest_log_is_awaited_until_it_is_excused() {
+    let mut group = Group::new();
+    group.commit_and_restore(0);
+    group.start(&[A, C]);
+    for at in [A, C] {
+        group.shell(at).replica.set_directory_in_doubt(true);
+    }
+    group.run(ELECTIONS);
+    group.kill(&[A]);
+    group.start(&[B]);
+    group.run(ELECTIONS);
+    let absent = vec![ReplicaId::new(VOTERS[A])];
+    assert_eq!((group.leader(), group.shell(C).replica.awaited()), (None, absent.clone()));
+    group.shell(C).replica.excuse(absent);
+    group.run(ELECTIONS);
+    let leader = group.leader().unwrap();
+    group.write(leader, 1);
+}
+
+#[test]
 fn suspect_replica_does_not_answer_a_leader_that_it_has_deposed() {
     let mut group = Group::new();
     let (copy, sleeper) = (group.copy(C), group.running[A].take());

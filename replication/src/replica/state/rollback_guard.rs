@@ -10,6 +10,8 @@ pub(crate) type LogEnd = (Term, RaftIndex);
 
 /// Ticks between a suspect replica's questions for the terms of the other voters.
 const ASK_EVERY_TICKS: u64 = 2;
+/// Ticks of silence after which a voter no longer counts as running. Without a leader, it campaigns much more often.
+const SILENT_TICKS: u64 = 50;
 /// Unanswered heartbeats after which their sender must have found a majority without this replica.
 const UNANSWERED_HEARTBEATS: u64 = 14;
 /// Heartbeats that arrive closer together than this have waited on their way, and count as one.
@@ -43,6 +45,8 @@ pub(crate) struct Inquiry {
     answered: Vec<ReplicaId>,
     /// Log ends of the other voters, from their requests for votes.
     log_ends: Vec<(ReplicaId, LogEnd)>,
+    /// Tick at which each voter last took part in Raft.
+    heard_at: Vec<(ReplicaId, u64)>,
     /// Tick from which it may ask again.
     asks_at: u64,
     /// The newest term of a heartbeat that it has not answered, their number, and the tick of the last one.
@@ -159,6 +163,16 @@ impl Inquiry {
     /// Returns whether the leader of `term` has outlasted a check of its quorum without this replica.
     pub(crate) fn leads_unaided(&self, term: Term) -> bool {
         self.unanswered.0 <= term && self.unanswered.1 >= UNANSWERED_HEARTBEATS
+    }
+
+    /// Records that `voter` takes part in Raft at the tick `now`.
+    pub(crate) fn note_running(&mut self, voter: ReplicaId, now: u64) {
+        self.heard_at.retain(|(other, _)| *other != voter);
+        self.heard_at.push((voter, now));
+    }
+
+    pub(crate) fn is_running(&self, voter: ReplicaId, now: u64) -> bool {
+        self.heard_at.iter().any(|&(other, at)| other == voter && now < at + SILENT_TICKS)
     }
 
     /// Records where the log of `voter` ends.
