@@ -66,6 +66,7 @@ use self::journal_queue::JournalQueue;
 use self::state::compaction::Compacting;
 use self::state::file_watch::FileWatch;
 use self::state::flushes::LogFlushes;
+use self::state::lost_log::LostLog;
 use self::state::outbox::Outbox;
 use self::state::polling::{POLL_MAX, Polling};
 use self::state::quiescence::{HeartbeatSessions, QuiescedState};
@@ -127,6 +128,7 @@ pub(crate) struct Shard<M: Machine> {
     slots: Vec<ReplicaSlot<M>>,
     free: Vec<u32>,
     by_partition: HashMap<TopicPartition, u32>,
+    lost_logs: HashMap<TopicPartition, LostLog>,
     new_replicas: Arc<NewReplicas<M>>,
     touched: Vec<u32>,
     flushes: LogFlushes,
@@ -187,6 +189,7 @@ impl<M: Machine> Shard<M> {
             slots: Vec::new(),
             free: Vec::new(),
             by_partition: HashMap::default(),
+            lost_logs: HashMap::default(),
             touched: Vec::new(),
             flushes: LogFlushes::default(),
             journal,

@@ -9,6 +9,7 @@ use flowstone_protocol::{Error, ErrorCode, Offset, Term, TopicPartition};
 use flowstone_storage::{HardState, ReplicaIdentity, StorageError};
 
 use super::peers::NEVER;
+use super::state::lost_log::LostLog;
 use super::state::places::Places;
 use super::state::slot::{ReplicaSlot, State, is_in_doubt};
 use super::{Shard, gone};
@@ -42,6 +43,10 @@ impl<M: Machine> Shard<M> {
             return;
         }
         let tp = spec.tp;
+        // A lost replica that is opened again may run, if its files are back.
+        if self.lost_logs.get(&tp).is_some_and(|lost| lost.replica == spec.replica) {
+            self.lost_logs.remove(&tp);
+        }
         let places = Places::new(Arc::clone(&spec.peers));
         let slot = ReplicaSlot {
             life: 0,
@@ -267,12 +272,7 @@ impl<M: Machine> Shard<M> {
                 self.show(key.index);
                 self.begin_install(key.index, install, kept);
             }
-            Opened::Lost(lost) => {
-                let message = &lost.message;
-                tracing::error!(tp = %slot.spec.tp, reason = message, "a replica is lost and must be replaced");
-                slot.state = State::Lost(lost);
-                self.show(key.index);
-            }
+            Opened::Lost(lost) => self.set_lost(key.index, lost),
             Opened::Quarantined { message } => {
                 tracing::error!(tp = %slot.spec.tp, reason = %message, "a replica is quarantined");
                 slot.state = State::Quarantined { message };
@@ -386,6 +386,20 @@ impl<M: Machine> Shard<M> {
         self.set_failed(index, machine, message);
     }
 
+    /// Marks a replica as lost, and keeps the end of its log for suspect replicas if that is known.
+    fn set_lost(&mut self, index: u32, lost: Lost) {
+        let spec = &self.slots[index as usize].spec;
+        let (tp, replica, last_term, last_index) = (spec.tp, spec.replica, lost.last_term, lost.last_index);
+        tracing::error!(%tp, reason = lost.message, "a replica is lost and must be replaced");
+        let hard_state = self.hard_states_of(tp).state(replica);
+        if last_index.get() > 0 && !hard_state.is_some_and(|state| state.is_lost()) {
+            let term = hard_state.map_or(last_term, |state| state.term.max(last_term));
+            self.lost_logs.insert(tp, LostLog { replica, term, last_term, last_index, is_asked: false });
+        }
+        self.slots[index as usize].state = State::Lost(lost);
+        self.show(index);
+    }
+
     /// Gives up repairing a replica's damaged log and marks the replica as lost. A lost replica takes no further part
     /// in its Raft group, and must be replaced by a new one.
     pub(super) fn lose(&mut self, index: u32) {
@@ -393,10 +407,8 @@ impl<M: Machine> Shard<M> {
         slot.repair = None;
         match std::mem::replace(&mut slot.state, State::Ending) {
             State::Mending { replica, message } => {
-                tracing::error!(tp = %slot.spec.tp, reason = message, "a replica is lost and must be replaced");
                 let (last_term, last_index) = (replica.log().last_term(), replica.log().last_index());
-                slot.state = State::Lost(Lost { message, lost_memory: false, last_term, last_index });
-                self.show(index);
+                self.set_lost(index, Lost { message, lost_memory: false, last_term, last_index });
             }
             state => slot.state = state,
         }
@@ -512,6 +524,7 @@ impl<M: Machine> Shard<M> {
         slot.jobs -= 1;
         let (tp, replica) = (slot.spec.tp, slot.spec.replica);
         self.hard_states_of(tp).forget(replica);
+        self.lost_logs.remove(&tp);
         self.free_slot(key.index);
     }
 

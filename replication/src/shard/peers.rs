@@ -162,6 +162,9 @@ impl<M: Machine> Shard<M> {
                 }
                 _ => {}
             }
+            if let Some(message) = self.lost_logs.get_mut(&tp).and_then(|lost| lost.answer(&message)) {
+                self.outbox.push(from, GroupMessage { tp, message });
+            }
             let Some(&index) = self.by_partition.get(&tp) else { continue };
             if self.handle_while_quiesced(index, from, tp, &message) {
                 continue;

@@ -6,6 +6,7 @@ pub(crate) mod confirmations;
 pub(crate) mod copy_flushes;
 pub(crate) mod file_watch;
 pub(crate) mod flushes;
+pub(crate) mod lost_log;
 pub(crate) mod outbox;
 pub(crate) mod places;
 pub(crate) mod polling;

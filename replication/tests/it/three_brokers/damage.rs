@@ -75,3 +75,22 @@ fn voter_without_its_first_segment_is_lost_and_its_files_are_set_aside_once_it_i
     assert_eq!(cluster.status(at).log_start, Offset::ZERO);
     assert!(aside.join(segments[1].file_name().unwrap()).exists());
 }
+
+#[test]
+fn suspect_voters_elect_a_leader_beside_a_lost_one_also_after_its_replacement() {
+    let mut cluster = Cluster::bootstrapped(ShardsConfig { checkpoint_entries: 10, ..config() }, small_segments());
+    cluster.write_below_checkpoints();
+    let segments = cluster.segments(0);
+    cluster.kill(0, true);
+    cluster.write();
+    (1..3).for_each(|at| cluster.kill(at, false));
+    std::fs::remove_file(&segments[0]).unwrap();
+    cluster.config.doubt.set_unproven();
+    (0..3).for_each(|at| cluster.restart(at));
+    cluster.open_initial_voter(0);
+    assert!(matches!(cluster.status(0).health, Health::Lost { .. }));
+    ask(|closed| cluster.brokers[0].as_ref().unwrap().shards.close(TP, false, closed));
+    cluster.open(0, 99, Start::Learner, &initial_voters());
+    (1..3).for_each(|at| cluster.open_initial_voter(at));
+    cluster.write();
+}
