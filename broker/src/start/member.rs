@@ -141,7 +141,7 @@ impl Starting {
         self.gate.serve_recovery(&joining.joined);
         let (metadata, control, controller) = tokio::select! {
             entered = joining.enter(&shards, &data_dir, &mut identity, recover, &mut recoveries) => entered?,
-            never = doubt::show_wait(&doubt, &shards, me, &joining.readiness) => match never {},
+            never = doubt::show_wait(&doubt, &shards, &network, me, &joining.readiness) => match never {},
         };
         metadata.table.with(|table| {
             let places =

@@ -30,8 +30,8 @@ pub(super) enum Cause {
     MajorityLost,
     /// Running replicas on the broker have damaged records that are not repaired.
     Unreadable(BrokerId),
-    /// The second broker does not vote without the first, because its own data directory is in doubt.
-    Awaited(BrokerId, BrokerId),
+    /// The broker `waiting` does not vote without `awaited`, because its own data directory is in doubt.
+    Awaited { awaited: BrokerId, waiting: BrokerId, is_alive: bool },
     /// The broker is down, and replicas are still assigned to it.
     Down(BrokerId),
     /// The broker is down, and moves that replace its replicas are under way.
@@ -95,7 +95,7 @@ impl Cause {
             | Self::Replaced(broker)
             | Self::CutBothWays(_, broker)
             | Self::Cut(_, broker)
-            | Self::Awaited(broker, _)
+            | Self::Awaited { awaited: broker, .. }
             | Self::Outdated(broker)
             | Self::DiskHangs(broker)
             | Self::UnusedDiskHangs(broker)
@@ -160,7 +160,7 @@ impl Cause {
                  replica nor a backup is left; stop brokers whose disks fail first"
                 ),
             ),
-            Self::Awaited(awaited, waiting) => doubt::explain(*waiting, *awaited),
+            Self::Awaited { awaited, waiting, is_alive } => doubt::explain(*waiting, *awaited, *is_alive),
             Self::Outdated(broker) => (
                 format!("the data directory of broker {broker} is an older copy"),
                 advice!(

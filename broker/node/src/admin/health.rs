@@ -167,8 +167,9 @@ fn add_reported_causes(causes: &mut Causes, node: &Node, reports: &Reports) {
         if report.is_outdated {
             causes.holds(Cause::Outdated(broker));
         }
-        for &awaited in &report.awaited_broker_ids {
-            causes.holds(Cause::Awaited(BrokerId::new(awaited), broker));
+        for awaited in report.awaited_broker_ids.iter().copied().map(BrokerId::new) {
+            let is_alive = node.table.with(|table| table.broker(awaited).is_some_and(|known| !known.fenced));
+            causes.holds(Cause::Awaited { awaited, waiting: broker, is_alive });
         }
     }
 }

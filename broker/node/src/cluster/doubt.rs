@@ -6,10 +6,11 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_broker_net::peer::PeerBook;
+use flowstone_broker_net::peer::{PeerBook, PeerNetwork};
 use flowstone_coordination::metadata::table::{MetadataTable, ReplicaLocation};
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_levels::gates;
+use flowstone_protocol::peer::HelloRequest;
 use flowstone_protocol::{Advice, BrokerId, DirectoryId, Error, ErrorCode, ReplicaId, advice, pb};
 use flowstone_replication::{Doubt, Shards};
 use flowstone_storage::DataDir;
@@ -27,7 +28,7 @@ use crate::readiness::Readiness;
 pub const CONCERN: &str = "data directory";
 /// Interval at which a starting broker looks for whom it waits.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Timeout for passing an operator's word on to another broker.
+/// Timeout for a call to another broker.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// Puts the data directory of the broker `me` in doubt, or else casts its anchor, as its `standing` says. Called
@@ -72,16 +73,23 @@ pub fn begin(
     Ok(())
 }
 
-/// Says why the broker `waiting` waits for the broker `awaited`, and what to do.
-pub(crate) fn explain(waiting: BrokerId, awaited: BrokerId) -> (String, Advice) {
+/// Says why the broker `waiting` waits for the broker `awaited`, and what to do. `is_alive` is said of the latter.
+pub(crate) fn explain(waiting: BrokerId, awaited: BrokerId, is_alive: bool) -> (String, Advice) {
     let what = format!(
         "broker {waiting} waits for broker {awaited} before it votes: its data directory may be an older copy, and \
          lack records that only broker {awaited} has"
     );
-    let remedy = advice!(
-        diverged_replicas_are_saved_and_deleted,
-        "start broker {awaited}; only if its data is gone for good: flowstone cluster stop-waiting {awaited}"
-    );
+    let remedy = if is_alive {
+        advice!(
+            wait_for_a_missing_replica_of_a_live_broker_is_ended,
+            "let broker {awaited} open its replicas; if this stays, it has lost one, so go on without that: flowstone cluster stop-waiting {awaited}"
+        )
+    } else {
+        advice!(
+            diverged_replicas_are_saved_and_deleted,
+            "start broker {awaited}; only if its data is gone for good: flowstone cluster stop-waiting {awaited}"
+        )
+    };
     (what, remedy)
 }
 
@@ -89,6 +97,7 @@ pub(crate) fn explain(waiting: BrokerId, awaited: BrokerId) -> (String, Advice) 
 pub async fn show_wait(
     doubt: &Doubt,
     shards: &Shards<PartitionMachine>,
+    network: &PeerNetwork,
     me: BrokerId,
     readiness: &Readiness,
 ) -> Infallible {
@@ -100,12 +109,20 @@ pub async fn show_wait(
             readiness.release(CONCERN);
             continue;
         };
-        let (what, remedy) = explain(me, awaited);
+        let (what, remedy) = explain(me, awaited, answers(network, awaited).await);
         if logged.insert(awaited) {
             tracing::info!("{what}; {remedy}");
         }
         readiness.hold(CONCERN, format!("{what}; {remedy}"));
     }
+}
+
+/// Returns whether `broker` runs. Without a controller, the metadata cannot tell.
+async fn answers(network: &PeerNetwork, broker: BrokerId) -> bool {
+    let Some(entry) = network.book().get(broker) else { return false };
+    let (client, probe) = (network.client(), HelloRequest { is_probe: true, ..HelloRequest::default() });
+    let answer = tokio::time::timeout(ANSWER_MAX, client.hello(&entry.address, probe, ANSWER_MAX)).await;
+    matches!(answer, Ok(Ok(answer)) if answer.answerer.as_ref().is_some_and(|it| it.broker_id == broker.get()))
 }
 
 /// Notes which brokers are dead at a heartbeat. `proven` is its other end, if that one's directory is not in doubt.

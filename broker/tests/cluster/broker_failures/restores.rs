@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use flowstone_protocol::pb;
 use flowstone_protocol::peer::SoftStateFile;
+use flowstone_protocol::{TopicId, pb};
 use prost::Message;
 
 use crate::cluster::world::{Client, Topic, World, batch, error_of, free_address, soon, until};
@@ -293,6 +293,27 @@ async fn partition_whose_two_brokers_were_down_together_waits_until_an_operator_
     assert_eq!(stop_waiting(&mut world.client(1), 3).await, Ok(vec![4]));
     world.produce(&topic, 0, "second").await;
     assert_eq!(world.values(&topic, 0).await, ["first", "second"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_for_a_missing_replica_of_a_live_broker_is_ended() {
+    let (mut world, topic) = cluster().await;
+    for id in 1..=3 {
+        world.stop(id).await;
+        reboot(&mut world, id);
+    }
+    let id = TopicId::from_slice(&topic.id).expect("an id");
+    std::fs::remove_dir_all(world.places[&3].dir.join("topics").join(id.to_string())).expect("removed");
+    world.start_all(&[1, 2, 3]).await;
+    until("the advice", async || {
+        let said = format!("{:?}", world.any().health().await);
+        let is_told = said.contains("waits for broker 3") && said.contains("open its replicas; if this stays");
+        if is_told && !said.contains("start broker 3") { Ok(()) } else { Err(said) }
+    })
+    .await;
+    stop_waiting(&mut world.client(1), 3).await.expect("an answer");
+    causes(&world, &[]).await;
+    assert_eq!(world.copy(3, &topic, 0).await, ["first"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
