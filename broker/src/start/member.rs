@@ -128,6 +128,7 @@ impl Starting {
             .await
             .map_err(|error| StartError::System(error.to_string()))?
             .map_err(|reason| StartError::DataDir { path: config.node.data_dir.clone(), reason })?;
+        self.spawn(doubt::keep_stamping(Arc::downgrade(&data_dir)));
         doubt.inherit(identity.metadata_replica);
         let busy_poll = config.storage.busy_poll && cpu_quota::allows_polling(shard_count(config));
         let clock = ClusterClock::undecided();

@@ -6,11 +6,14 @@
 //!
 //! ```text
 //! progress:  | token: u64 | count: u64 |
-//! anchor:    | token: u64 | count: u64 | has peers: u8 | boot id | "\n" | path of the directory |
+//! anchor:    | token: u64 | count: u64 | has peers: u8 | stamp: u64 | boot id | "\n" | path of the directory |
 //! ```
 //!
 //! The token is random, and changes whenever the directory gets an anchor without having been proven. So a count that
 //! was reached on another machine proves nothing here.
+//!
+//! The stamp is the second of the boot clock at which the broker last ran. An anchor proves only a short absence,
+//! because a copy of the directory may have run on another machine meanwhile.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder};
@@ -20,6 +23,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use flowstone_protocol::Timestamp;
 
@@ -30,6 +34,10 @@ use crate::disk::{Disk, DiskFile, OpenMode, RealDisk, small_file};
 
 const PROGRESS_NAME: &str = "progress";
 const PROGRESS_BYTES: usize = 16;
+/// Position of the stamp in an anchor.
+const STAMP_AT: u64 = PROGRESS_BYTES as u64 + 1;
+/// Longest time without a broker after which an anchor still proves its directory.
+const ABSENCE_MAX: Duration = Duration::from_secs(120);
 /// Start of the name of an empty file which says that a directory was taken from its running broker.
 const AWAY_PREFIX: &str = "away-";
 /// Time for which the anchor of a missing directory is kept, since an older copy may be about to take its place.
@@ -42,7 +50,7 @@ pub enum Standing {
     New,
     /// The directory has all that its broker has ever promised.
     Proven,
-    /// Nothing here knows, as after a reboot, in a new container, or at another path.
+    /// Nothing here knows, as after a reboot, in a new container, at another path, or after a long absence.
     Unproven,
     /// The directory has never had an anchor.
     NeverAnchored,
@@ -59,12 +67,13 @@ pub struct Anchors {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
     boot_id: String,
+    boot_clock: fn() -> Duration,
 }
 
 impl Anchors {
     /// Returns the anchors in `folder`, which exists. Those of another `boot_id` count as missing.
-    pub fn new(disk: Arc<dyn Disk>, folder: PathBuf, boot_id: String) -> Self {
-        Self { disk, folder, boot_id }
+    pub fn new(disk: Arc<dyn Disk>, folder: PathBuf, boot_id: String, boot_clock: fn() -> Duration) -> Self {
+        Self { disk, folder, boot_id, boot_clock }
     }
 
     /// Returns the anchors of this machine and user, and creates their folder.
@@ -82,7 +91,7 @@ impl Anchors {
         if !found.is_dir() || found.uid() != user || found.mode() & 0o022 != 0 {
             return Err(io::Error::other(format!("another user may write to {}", folder.display())));
         }
-        Ok(Self::new(Arc::new(RealDisk::new(0)), folder, boot_id))
+        Ok(Self::new(Arc::new(RealDisk::new(0)), folder, boot_id, flowstone_platform::machine::boot_clock))
     }
 
     /// Fails if `path` on `disk` has no data directory because that was moved or unmounted under its broker.
@@ -113,10 +122,17 @@ impl Anchors {
 
     fn read(&self, anchor: &Path) -> Option<Anchor> {
         let file = small_file::read_file(&self.disk, anchor).ok()?;
-        let (has_peers, text) = file.get(PROGRESS_BYTES..)?.split_first()?;
+        let (has_peers, rest) = file.get(PROGRESS_BYTES..)?.split_first()?;
+        let (stamp, text) = rest.split_first_chunk::<8>()?;
+        let absence = (self.boot_clock)().checked_sub(Duration::from_secs(u64::from_le_bytes(*stamp)));
+        let is_recent = absence.is_some_and(|absence| absence <= ABSENCE_MAX);
         let path = text.strip_prefix(self.boot_id.as_bytes())?.strip_prefix(b"\n")?;
         let path = PathBuf::from(OsStr::from_bytes(path));
-        Some(Anchor { progress: Progress::decode(&file)?, has_peers: *has_peers != 0, path })
+        Some(Anchor { progress: Progress::decode(&file)?, has_peers: *has_peers != 0, is_recent, path })
+    }
+
+    fn stamp(&self) -> [u8; 8] {
+        (self.boot_clock)().as_secs().to_le_bytes()
     }
 }
 
@@ -140,6 +156,7 @@ impl Progress {
 struct Anchor {
     progress: Progress,
     has_peers: bool,
+    is_recent: bool,
     path: PathBuf,
 }
 
@@ -187,7 +204,9 @@ impl DataDir {
             (Some(own), Some(anchor)) if own.count < anchor.progress.count => {
                 (Standing::Outdated { had_peers: anchor.has_peers }, token)
             }
-            (Some(own), Some(anchor)) if own.token == anchor.progress.token => (Standing::Proven, own.token),
+            (Some(own), Some(anchor)) if own.token == anchor.progress.token && anchor.is_recent => {
+                (Standing::Proven, own.token)
+            }
             (None, None) if is_missing => (Standing::NeverAnchored, token),
             _ => (Standing::Unproven, token),
         };
@@ -205,6 +224,16 @@ impl DataDir {
         match self.write_anchor(&mut state) {
             Ok(()) => self.anchoring.is_cast.store(true, Ordering::SeqCst),
             Err(error) => self.lift_anchor(&mut state, &error),
+        }
+    }
+
+    /// Records in the anchor that the broker still runs. Called every few seconds. Never waits for the disk.
+    pub fn stamp_anchor(&self) {
+        if let Ok(state) = self.anchoring.state.try_lock()
+            && let (Some([_, anchor]), Some(anchors)) = (&state.files, self.anchoring.anchors.get())
+        {
+            // With an older stamp, the anchor only proves less.
+            drop(anchor.write_at(&anchors.stamp(), STAMP_AT));
         }
     }
 
@@ -278,8 +307,14 @@ impl DataDir {
         own.write_at(&progress.encode(), 0)?;
         let Some(anchors) = self.anchoring.anchors.get() else { return Ok(()) };
         let (dir, has_peers) = (absolute(&self.path), [u8::from(state.has_peers)]);
-        let parts: [&[u8]; 5] =
-            [&progress.encode(), &has_peers, anchors.boot_id.as_bytes(), b"\n", dir.as_os_str().as_bytes()];
+        let parts: [&[u8]; 6] = [
+            &progress.encode(),
+            &has_peers,
+            &anchors.stamp(),
+            anchors.boot_id.as_bytes(),
+            b"\n",
+            dir.as_os_str().as_bytes(),
+        ];
         let anchor = small_file::replace_file(&anchors.disk, &self.anchor_path(anchors), &parts.concat())?;
         (state.written, state.files) = (progress.count, Some([own, anchor]));
         Ok(())

@@ -1,5 +1,6 @@
 //! Tests what the anchor says about a data directory after restarts, reboots and restores.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,6 +10,15 @@ use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{DataDir, Disk, RealDisk, SimDisk};
 
 const PROGRESS: &str = "/data/progress";
+
+thread_local! {
+    /// Seconds since the machine was started.
+    static UPTIME: Cell<u64> = const { Cell::new(0) };
+}
+
+fn boot_clock() -> Duration {
+    Duration::from_secs(UPTIME.get())
+}
 
 /// A disk, and the memory of the machine that it is in.
 struct Machine {
@@ -32,7 +42,7 @@ impl Machine {
         self.disk.restart(Crash::Process);
         self.starts += 1;
         let dir = DataDir::open_or_create(self.disk.shared(), Path::new(path), DirectoryId::new(7), 1).unwrap();
-        let anchors = Anchors::new(self.memory.shared(), "/anchors".into(), self.boot.to_owned());
+        let anchors = Anchors::new(self.memory.shared(), "/anchors".into(), self.boot.to_owned(), boot_clock);
         assert_eq!(dir.check_anchor(Some(anchors), self.starts), expected);
         dir
     }
@@ -75,6 +85,24 @@ fn directory_is_unproven_after_a_reboot_and_after_a_run_elsewhere() {
 }
 
 #[test]
+fn anchor_proves_only_a_short_absence_but_exposes_a_copy_after_any() {
+    let mut machine = Machine::new();
+    let copy = machine.run();
+    let dir = machine.start("/data", Standing::Proven);
+    dir.cast_anchor();
+    UPTIME.set(1_000);
+    dir.stamp_anchor();
+    drop(dir);
+    UPTIME.set(1_120);
+    machine.start("/data", Standing::Proven);
+    UPTIME.set(1_121);
+    machine.start("/data", Standing::Unproven).stamp_anchor();
+    machine.start("/data", Standing::Unproven);
+    machine.disk.set_bytes(Path::new(PROGRESS), copy);
+    machine.start("/data", Standing::Outdated { had_peers: true });
+}
+
+#[test]
 fn start_at_another_path_ends_the_proof_for_the_first() {
     let mut machine = Machine::new();
     machine.disk.rename(Path::new("/data"), Path::new("/other")).unwrap();
@@ -100,7 +128,7 @@ fn only_old_anchors_of_missing_directories_are_swept() {
     let (home, disk) = (tempfile::tempdir().unwrap(), RealDisk::new(8));
     let folder = home.path().join("anchors");
     std::fs::create_dir(&folder).unwrap();
-    let anchors = Anchors::new(std::sync::Arc::new(disk.clone()), folder.clone(), "boot".to_owned());
+    let anchors = Anchors::new(std::sync::Arc::new(disk.clone()), folder.clone(), "boot".to_owned(), boot_clock);
     for id in [1, 2] {
         let path = home.path().join(id.to_string());
         let dir = DataDir::open_or_create(std::sync::Arc::new(disk.clone()), &path, DirectoryId::new(id), 1).unwrap();

@@ -308,7 +308,8 @@ impl SimBroker {
         let doubt = Doubt::default();
         let Some(memory) = &self.memory else { return doubt };
         memory.create_dir_all(Path::new(ANCHORS_DIR)).expect("the memory does not fail");
-        let anchors = Anchors::new(memory.shared(), ANCHORS_DIR.into(), format!("boot {}", self.boots));
+        let anchors =
+            Anchors::new(memory.shared(), ANCHORS_DIR.into(), format!("boot {}", self.boots), Duration::default);
         match data_dir.check_anchor(Some(anchors), self.life) {
             Standing::New | Standing::Proven => data_dir.cast_anchor(),
             Standing::Unproven | Standing::NeverAnchored => doubt.set_unproven(),

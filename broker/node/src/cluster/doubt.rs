@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use flowstone_broker_net::beat;
 use flowstone_broker_net::peer::{PeerBook, PeerNetwork};
 use flowstone_coordination::metadata::table::{MetadataTable, ReplicaLocation};
 use flowstone_coordination::partition_machine::PartitionMachine;
@@ -28,6 +29,8 @@ use crate::readiness::Readiness;
 pub const CONCERN: &str = "data directory";
 /// Interval at which a starting broker looks for whom it waits.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Interval at which a broker records in its anchor that it runs.
+const STAMP_EVERY: Duration = Duration::from_secs(5);
 /// Timeout for a call to another broker.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
@@ -71,6 +74,15 @@ pub fn begin(
         data_dir.cast_anchor();
     }
     Ok(())
+}
+
+/// Stamps the anchor of `data_dir` for as long as the directory is open.
+pub async fn keep_stamping(data_dir: Weak<DataDir>) {
+    loop {
+        tokio::time::sleep_until(beat::after(STAMP_EVERY)).await;
+        let Some(data_dir) = data_dir.upgrade() else { return };
+        data_dir.stamp_anchor();
+    }
 }
 
 /// Says why the broker `waiting` waits for the broker `awaited`, and what to do. `is_alive` is said of the latter.

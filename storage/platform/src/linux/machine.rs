@@ -1,6 +1,7 @@
 //! The machine, and how much of it this process may use.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 
@@ -13,6 +14,11 @@ const MEMORY_LIMITS: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_
 /// Returns a text that changes with every start of the machine; `None` if the system does not tell it.
 pub fn boot_id() -> Option<String> {
     Some(std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
+}
+
+/// Returns the whole seconds since the machine was started, including those in which it slept.
+pub fn boot_clock() -> Duration {
+    Duration::from_secs(rustix::system::sysinfo().uptime.try_into().unwrap_or(0))
 }
 
 /// Returns a folder in memory in which all users may create files.

@@ -1,6 +1,7 @@
 //! The machine, and how much of it this process may use.
 
 use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
 
 use rustix::process::{Resource, getrlimit};
 
@@ -12,6 +13,11 @@ const OPEN_MAX: u32 = 10_240;
 /// Returns a text that changes with every start of the machine; `None` if the system does not tell it.
 pub fn boot_id() -> Option<String> {
     Some(String::from_utf8(sysctl(c"kern.bootsessionuuid")?).ok()?.trim_end_matches('\0').to_owned())
+}
+
+/// Returns the time on the wall clock, which all processes share and which goes on while the machine sleeps.
+pub fn boot_clock() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 /// Returns the folder for temporary files, since there is none in memory.
