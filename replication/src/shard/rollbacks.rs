@@ -39,7 +39,7 @@ impl<M: Machine> Shard<M> {
         self.hard_states_of(tp).mark(replica, HardState::LOST, now);
         Some(
             "the partition's only replica is in an older copy of its data directory, and may lack acknowledged \
-             records; put the newer directory back, or go on without them: flowstone partition recover --all"
+             records; if you have the newer directory, put it back first; then run: flowstone partition recover --all"
                 .to_owned(),
         )
     }

@@ -174,6 +174,15 @@ async fn move_to(world: &World, brokers: &[i32]) {
     .await;
 }
 
+/// Recovers the partition of `orders` from the replica of a broker.
+async fn recover_from(world: &World, from_broker_id: i32) {
+    let request = pb::RecoverPartitionRequest { topic: "orders".into(), from_broker_id, ..Default::default() };
+    until("the recovery", async || {
+        world.any().admin.recover_partition(request.clone()).await.map(drop).map_err(|status| status.to_string())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_replica_that_was_the_only_one_does_not_elect_itself() {
     let (mut world, topic) = cluster().await;
@@ -347,14 +356,32 @@ async fn only_replica_that_went_back_takes_no_records_until_it_is_recovered() {
             world.stop(3).await;
         }
         world.start(3).await;
-        let request = pb::RecoverPartitionRequest { topic: "orders".into(), from_broker_id: 3, ..Default::default() };
-        until("the recovery", async || {
-            world.any().admin.recover_partition(request.clone()).await.map(drop).map_err(|status| status.to_string())
-        })
-        .await;
+        recover_from(&world, 3).await;
         world.produce(&topic, 0, "new").await;
         assert_eq!(world.values(&topic, 0).await, ["first", "new"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_replica_keeps_its_records_if_the_newer_directory_is_put_back_and_recovered() {
+    let (mut world, topic) = cluster().await;
+    move_to(&world, &[3]).await;
+    world.stop(3).await;
+    let (old, newer) = (copy(&world, 3), world.home.path().join("newer"));
+    world.start(3).await;
+    world.produce(&topic, 0, "second").await;
+    world.stop(3).await;
+    copy_folder(&world.places[&3].dir, &newer);
+    put_back(&world, 3, &old);
+    world.start(3).await;
+    let refusal = world.client(3).produce(&topic, 0, batch(&["new"])).await.expect_err("it is quarantined");
+    assert!(refusal.message.contains("put it back first; then run: flowstone partition recover"), "{refusal}");
+    knows_later_state(&world, 2, 3, &newer).await;
+    world.stop(3).await;
+    put_back(&world, 3, &newer);
+    world.start(3).await;
+    recover_from(&world, 3).await;
+    assert_eq!(world.values(&topic, 0).await, ["first", "second"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
