@@ -25,7 +25,15 @@ struct Details {
     given_up: BTreeSet<BrokerId>,
     awaited: Vec<BrokerId>,
     /// Replicas that the directory had been assigned when the broker started.
-    inherited: HashSet<ReplicaId>,
+    inherited: BTreeSet<ReplicaId>,
+    /// Those of the earlier run that found the directory outdated. `None` if this run has, or if they are unknown.
+    recalled: Option<BTreeSet<ReplicaId>>,
+}
+
+impl Details {
+    fn older_replicas(&self) -> &BTreeSet<ReplicaId> {
+        self.recalled.as_ref().unwrap_or(&self.inherited)
+    }
 }
 
 impl Doubt {
@@ -44,8 +52,16 @@ impl Doubt {
         self.is_unproven.store(true, Ordering::SeqCst);
     }
 
-    /// Records that the directory is an older copy.
+    /// Records that the directory is an older copy, with all replicas that it had when the broker started.
     pub fn set_outdated(&self) {
+        self.recall_outdated([]);
+    }
+
+    /// Records that an earlier run has found the directory to be an older copy. `replicas` were its
+    /// [`Self::gone_back`]. Younger ones have forgotten nothing.
+    pub fn recall_outdated(&self, replicas: impl IntoIterator<Item = ReplicaId>) {
+        let replicas: BTreeSet<ReplicaId> = replicas.into_iter().collect();
+        self.details().recalled = (!replicas.is_empty()).then_some(replicas);
         self.is_outdated.store(true, Ordering::SeqCst);
     }
 
@@ -57,7 +73,10 @@ impl Doubt {
             self.is_outdated.store(false, Ordering::SeqCst);
         }
         if !self.exists() {
-            *self.details() = Details::default();
+            let mut details = self.details();
+            // Nobody has confirmed the only replicas, and a late broker may still expose the directory.
+            let inherited = if was_outdated { BTreeSet::new() } else { std::mem::take(&mut details.inherited) };
+            *details = Details { inherited, ..Details::default() };
         }
     }
 
@@ -98,7 +117,12 @@ impl Doubt {
 
     /// Returns whether `replica` has gone back with an outdated directory.
     pub(crate) fn has_gone_back(&self, replica: ReplicaId) -> bool {
-        self.is_outdated() && self.details().inherited.contains(&replica)
+        self.is_outdated() && self.details().older_replicas().contains(&replica)
+    }
+
+    /// Returns the replicas that have gone back with an outdated directory, sorted.
+    pub fn gone_back(&self) -> Vec<ReplicaId> {
+        if self.is_outdated() { self.details().older_replicas().iter().copied().collect() } else { Vec::new() }
     }
 
     /// Returns whether nobody waits for `voter` on `broker`. That is `None` if the metadata no longer lists the voter.
@@ -145,6 +169,16 @@ mod tests {
         assert!(!doubt.excuses(VOTER, Some(broker)));
         assert!(doubt.give_up(broker));
         assert!(doubt.excuses(VOTER, Some(broker)) && doubt.excuses(VOTER, None));
+    }
+
+    #[test]
+    fn replica_that_is_younger_than_the_finding_goes_back_only_with_another_one() {
+        let (doubt, younger) = (Doubt::default(), ReplicaId::new(12));
+        doubt.recall_outdated([VOTER]);
+        doubt.inherit([VOTER, younger]);
+        assert_eq!(doubt.gone_back(), [VOTER]);
+        doubt.set_outdated();
+        assert_eq!(doubt.gone_back(), [VOTER, younger]);
     }
 
     #[test]

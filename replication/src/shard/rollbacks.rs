@@ -46,8 +46,10 @@ impl<M: Machine> Shard<M> {
 
     /// Marks a replica as lost that has forgotten entries. The other replicas in its directory are as old.
     pub(super) fn on_outdated(&mut self, index: u32, replica: &Replica<M>, message: String) {
-        self.shared.config.doubt.set_outdated();
-        let slot = &mut self.slots[index as usize];
+        let (doubt, slot) = (&self.shared.config.doubt, &mut self.slots[index as usize]);
+        if !doubt.has_gone_back(slot.spec.replica) {
+            doubt.set_outdated();
+        }
         tracing::error!(tp = %slot.spec.tp, reason = message, "a replica is lost and must be replaced");
         let (last_term, last_index) = (replica.log().last_term(), replica.log().last_index());
         slot.state = State::Lost(Lost { message, lost_memory: false, last_term, last_index });

@@ -58,6 +58,8 @@ pub fn begin(
         Standing::Outdated { .. } if is_alone => {
             tracing::warn!("this data directory is an older copy: the records that were written since are lost");
         }
+        // The anchor says the same at each start until the doubt ends.
+        Standing::Outdated { .. } if doubt.is_outdated() => {}
         Standing::Outdated { .. } => {
             tracing::error!(
                 "this data directory is older than this machine has seen it, as after a restore from a copy: its \

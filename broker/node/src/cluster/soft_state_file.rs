@@ -41,6 +41,8 @@ pub struct SoftStateFile {
     has_peers: Option<bool>,
     /// Replicas that were gone at a time when the directory had forgotten nothing, and still are. Sorted.
     gone: Vec<u64>,
+    /// Replicas that have gone back with the directory. Sorted.
+    outdated: Vec<u64>,
 }
 
 impl SoftStateFile {
@@ -58,7 +60,7 @@ impl SoftStateFile {
         generations.stored(stored.generation);
         generations.note(stored.known.iter().cloned());
         if stored.is_outdated {
-            generations.doubt.set_outdated();
+            generations.doubt.recall_outdated(stored.outdated_replica_ids.iter().copied().map(ReplicaId::new));
             tracing::warn!(
                 "this data directory is an older copy and has not caught up yet: its replicas vote only while all \
                  replicas of their partition run; start all brokers"
@@ -66,17 +68,22 @@ impl SoftStateFile {
         }
         let gone = stored.gone_replica_ids.clone();
         generations.doubt.set_gone(gone.iter().copied().map(ReplicaId::new));
-        Self { book, stored, promises: 0, has_peers: None, gone }
+        Self { book, stored, promises: 0, has_peers: None, gone, outdated: Vec::new() }
     }
 
-    /// Learns from `table` which replicas are gone. First called before the partitions of `directory` are opened.
+    /// Updates the lists of replicas that are gone or have gone back. First called before the partitions of `directory`
+    /// are opened.
     pub fn follow(&mut self, table: &MetadataTable, directory: DirectoryId) {
+        if !gates::UNPROVEN_REPLICAS.is_open_at(table.feature_level()) {
+            return;
+        }
         let (doubt, gone) = (&self.book.generations().doubt, gone_replicas(table, directory));
+        self.outdated = doubt.gone_back().into_iter().map(ReplicaId::get).collect();
         if doubt.exists() {
             // A replica that has left since the last run may share what the directory has forgotten.
             self.gone.retain(|&replica| gone.contains(&ReplicaId::new(replica)));
             doubt.set_gone(self.gone.iter().copied().map(ReplicaId::new));
-        } else if gates::UNPROVEN_REPLICAS.is_open_at(table.feature_level()) {
+        } else {
             self.gone = gone.into_iter().map(ReplicaId::get).collect();
         }
     }
@@ -154,6 +161,7 @@ impl SoftStateFile {
                     || generations.is_outdated() != self.stored.is_outdated
                     || generations.all() != self.stored.known
                     || self.gone != self.stored.gone_replica_ids
+                    || self.outdated != self.stored.outdated_replica_ids
                 {
                     self.store(&data_dir, replicas.clone(), has_advanced).await;
                 }
@@ -193,6 +201,7 @@ impl SoftStateFile {
             known: generations.all(),
             replicas,
             gone_replica_ids: self.gone.clone(),
+            outdated_replica_ids: self.outdated.clone(),
         };
         let (data_dir, body) = (Arc::clone(data_dir), content.encode_to_vec());
         match tokio::task::spawn_blocking(move || data_dir.set_soft_state(&body)).await {

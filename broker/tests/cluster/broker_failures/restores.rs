@@ -162,7 +162,11 @@ async fn restored_broker_that_a_peer_recognizes_waits_for_the_longer_log() {
 
 /// Moves the partition of `orders` to `brokers`, and waits for the end of the move.
 async fn move_to(world: &World, brokers: &[i32]) {
-    let request = pb::MovePartitionRequest { topic: "orders".into(), brokers: brokers.into(), ..Default::default() };
+    move_topic_to(world, "orders", brokers).await;
+}
+
+async fn move_topic_to(world: &World, topic: &str, brokers: &[i32]) {
+    let request = pb::MovePartitionRequest { topic: topic.into(), brokers: brokers.into(), ..Default::default() };
     until("the move", async || {
         world.any().admin.move_partition(request.clone()).await.map(drop).map_err(|status| status.to_string())
     })
@@ -382,6 +386,32 @@ async fn only_replica_keeps_its_records_if_the_newer_directory_is_put_back_and_r
     world.start(3).await;
     recover_from(&world, 3).await;
     assert_eq!(world.values(&topic, 0).await, ["first", "second"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovered_only_replica_survives_a_restart_while_its_directory_is_still_outdated() {
+    let (mut world, topic) = cluster().await;
+    move_to(&world, &[3]).await;
+    // Without broker 4, the replica of `pair` on broker 3 cannot be confirmed.
+    world.add_place(4).await;
+    world.start(4).await;
+    world.any().create("pair", 1, 2).await.expect("created");
+    move_topic_to(&world, "pair", &[3, 4]).await;
+    world.stop(4).await;
+    world.stop(3).await;
+    let old = copy(&world, 3);
+    world.start(3).await;
+    world.produce(&topic, 0, "lost").await;
+    world.stop(3).await;
+    put_back(&world, 3, &old);
+    world.start(3).await;
+    recover_from(&world, 3).await;
+    world.produce(&topic, 0, "second").await;
+    world.stop(3).await;
+    assert!(soft_state(&world.places[&3].dir).is_outdated);
+    world.start(3).await;
+    world.produce(&topic, 0, "third").await;
+    assert_eq!(world.values(&topic, 0).await, ["first", "second", "third"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
