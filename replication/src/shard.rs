@@ -296,7 +296,10 @@ impl<M: Machine> Shard<M> {
             Message::Fetched { slot, fetched } => self.report(slot, Event::Fetched(fetched)),
             Message::Counted { slot, counted } => self.report(slot, Event::Counted(counted)),
             Message::Noted { slot, relaxed } => self.on_noted(slot, relaxed),
-            Message::SoftStates { reply } => reply.send(self.soft_states()),
+            Message::SoftStates { reply } => {
+                self.stop_those_gone_back();
+                reply.send(self.soft_states());
+            }
             Message::Shutdown { done } => self.on_shutdown(done),
         }
     }

@@ -50,6 +50,7 @@ impl<M: Machine> Shard<M> {
         let places = Places::new(Arc::clone(&spec.peers));
         let slot = ReplicaSlot {
             life: 0,
+            began_alone: !spec.has_peers(),
             spec,
             status: Arc::new(StatusCell::new(Arc::clone(&self.shared.changes))),
             state: State::Free,
@@ -210,7 +211,7 @@ impl<M: Machine> Shard<M> {
         self.on_opened_outcome(key, outcome);
     }
 
-    fn on_opened_outcome(&mut self, key: SlotKey, outcome: Opened<M>) {
+    pub(super) fn on_opened_outcome(&mut self, key: SlotKey, outcome: Opened<M>) {
         let slot = &mut self.slots[key.index as usize];
         match outcome {
             // If the hard-state file failed meanwhile, this replica would never learn that its states are durable.

@@ -3,12 +3,14 @@
 
 use std::sync::Arc;
 
+use flowstone_protocol::Timestamp;
 use flowstone_storage::HardState;
 
 use super::Shard;
 use super::state::places::Places;
-use super::state::slot::State;
+use super::state::slot::{ReplicaSlot, State};
 use crate::doubt::Doubt;
+use crate::effects::Ended;
 use crate::opening::{Lost, Opened};
 use crate::port::Message;
 use crate::replica::Replica;
@@ -25,6 +27,11 @@ pub(super) fn pass_doubt<M: Machine>(doubt: &Doubt, places: &Places, replica: &m
         let excused = excused.collect();
         replica.excuse(excused);
     }
+}
+
+/// Returns whether the replica in `slot` has gone back, and no other replica can have confirmed it since.
+fn has_gone_back_alone<M: Machine>(doubt: &Doubt, slot: &ReplicaSlot<M>) -> bool {
+    slot.began_alone && !slot.spec.has_peers() && doubt.has_gone_back(slot.spec.replica)
 }
 
 impl<M: Machine> Shard<M> {
@@ -44,8 +51,28 @@ impl<M: Machine> Shard<M> {
         )
     }
 
-    /// Marks a replica as lost that has forgotten entries. The other replicas in its directory are as old.
+    /// Quarantines the only replicas that were already running when their directory was found to be outdated.
+    pub(super) fn stop_those_gone_back(&mut self) {
+        for index in 0..self.slots.len() as u32 {
+            let slot = &mut self.slots[index as usize];
+            if has_gone_back_alone(&self.shared.config.doubt, slot)
+                && let State::Running(replica) = &mut slot.state
+            {
+                let end = replica.log().end_offset();
+                let mut fx = replica.fail(Ended::Outdated { end });
+                // Events that waited for a step get the same error.
+                fx.answers.append(&mut replica.step(std::mem::take(&mut slot.events), Timestamp::NONE).answers);
+                self.perform(index, fx);
+            }
+        }
+    }
+
+    /// Marks a replica as lost that has forgotten entries, or quarantines it if it is the only one. The other replicas
+    /// in its directory are as old.
     pub(super) fn on_outdated(&mut self, index: u32, replica: &Replica<M>, message: String) {
+        if let Some(message) = self.quarantine_if_gone_back(index) {
+            return self.on_opened_outcome(self.key(index), Opened::Quarantined { message });
+        }
         let (doubt, slot) = (&self.shared.config.doubt, &mut self.slots[index as usize]);
         if !doubt.has_gone_back(slot.spec.replica) {
             doubt.set_outdated();
@@ -83,7 +110,10 @@ impl<M: Machine> Shard<M> {
     }
 
     pub(super) fn soft_states(&self) -> SoftStates {
-        let mut all = SoftStates { replicas: Vec::new(), are_confirmed: true, awaited: Vec::new() };
+        // The doubt must last until the only replicas that are not open yet are quarantined.
+        let mut opening = self.slots.iter().filter(|slot| matches!(slot.state, State::Opening | State::Failed { .. }));
+        let are_confirmed = !opening.any(|slot| has_gone_back_alone(&self.shared.config.doubt, slot));
+        let mut all = SoftStates { replicas: Vec::new(), are_confirmed, awaited: Vec::new() };
         for slot in self.slots.iter().filter(|slot| slot.spec.has_peers()) {
             let (state, is_confirmed) = match &slot.state {
                 State::Free | State::Quarantined { .. } => continue,

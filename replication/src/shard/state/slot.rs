@@ -52,6 +52,8 @@ pub(crate) struct ReplicaSlot<M: Machine> {
     pub(crate) repair: Option<Box<Repairing>>,
     /// Whether the log has just been copied from other replicas.
     pub(crate) is_copied: bool,
+    /// Whether the partition had no other replica when this one was assigned to the slot.
+    pub(crate) began_alone: bool,
     /// Id of an earlier replica whose files are still in this replica's directory. The files are removed once the
     /// current replica has received its snapshot.
     pub(crate) replaces: Option<ReplicaId>,

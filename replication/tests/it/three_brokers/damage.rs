@@ -94,3 +94,18 @@ fn suspect_voters_elect_a_leader_beside_a_lost_one_also_after_its_replacement() 
     (1..3).for_each(|at| cluster.open_initial_voter(at));
     cluster.write();
 }
+
+#[test]
+fn running_only_replica_is_quarantined_when_its_directory_is_found_outdated() {
+    let mut cluster = Cluster::new(config(), LogConfig::default());
+    let (doubt, replica) = (Arc::clone(&cluster.config.doubt), replica_id(11));
+    doubt.set_unproven();
+    doubt.inherit([replica]);
+    cluster.open(0, 11, Start::alone(replica), &[(replica, broker_id(0))]);
+    cluster.write();
+    doubt.end(false);
+    doubt.set_outdated();
+    wait(cluster.brokers[0].as_ref().unwrap().shards.soft_states().remove(0));
+    let health = cluster.status(0).health;
+    assert!(matches!(&health, Health::Quarantined { message } if message.contains("older copy")), "{health:?}");
+}
