@@ -78,6 +78,11 @@ impl<M: Machine> ReplicaHandle<M> {
         self.status.lacks_first_segments()
     }
 
+    /// Returns how many bytes of the log's segments lie below its start.
+    pub fn trimmed_bytes(&self) -> u64 {
+        self.status.trimmed_bytes()
+    }
+
     /// Returns whether the disk is slow: a recent or ongoing flush, for any replica on the same shard thread, has taken
     /// about as long as an election. While the disk is slow, leadership should not be moved back to this replica.
     pub fn is_disk_slow(&self, now: Instant) -> bool {

@@ -48,6 +48,7 @@ pub(crate) struct StatusCell {
     erasures: Mutex<Erasures>,
     // Notified at every change of `erasures`.
     erased: Notify,
+    trimmed_bytes: AtomicU64,
     // `Log::reads_erased_to`.
     reads_erased_to: AtomicU64,
     // Lowest and highest offset at which damage was found and not repaired. Locked only for a copy.
@@ -107,6 +108,7 @@ impl StatusCell {
             progressed: Notify::new(),
             erasures: Mutex::default(),
             erased: Notify::new(),
+            trimmed_bytes: AtomicU64::new(0),
             reads_erased_to: AtomicU64::new(0),
             damage: Mutex::new(None),
             checked_at: Mutex::new(None),
@@ -230,6 +232,14 @@ impl StatusCell {
 
     pub(crate) fn set_lacks_first_segments(&self, lacks: bool) {
         self.lacks_first_segments.store(lacks, Ordering::Relaxed);
+    }
+
+    pub(crate) fn trimmed_bytes(&self) -> u64 {
+        self.trimmed_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_trimmed_bytes(&self, bytes: u64) {
+        self.trimmed_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns the clock tick since which the replica's Raft group has been quiesced (idle, without heartbeats of its

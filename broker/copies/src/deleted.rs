@@ -78,7 +78,8 @@ fn dead_letter_kin(table: &MetadataTable, name: &str) -> Vec<Arc<DeletedTopic>> 
 pub(crate) fn place(table: &MetadataTable, deleted: &DeletedTopic, caller: &Caller) -> CopyPlace {
     let topic = &deleted.topic;
     let mut detail = "a deleted topic that this user may not describe may have the records".to_owned();
-    if caller.may(Operation::Describe, Resource::Topic(&topic.name)) {
+    let is_reachable = flowstone_broker_node::admin::deleted::may_reach(table, caller, &topic.name, &deleted.deletion);
+    if is_reachable && caller.may(Operation::Describe, Resource::Topic(&topic.name)) {
         detail = format!(
             "the deleted topic `{0}` may have the records; `flowstone topic purge {0} --id {1} --yes` removes it now",
             topic.name, topic.id

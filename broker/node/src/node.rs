@@ -41,6 +41,8 @@ use crate::vanished::VanishedFiles;
 
 /// State and components of one broker that its services use.
 pub struct Node {
+    /// For a call between brokers that starts a task.
+    pub this: Weak<Node>,
     pub config: Config,
     pub id: BrokerId,
     /// Advertised address (`HOST:PORT`) of the admin HTTP server.

@@ -17,7 +17,7 @@ const PINNED: &str = "
     ListOffsets ListOffsetsOnceNew LocalRecords MaintainBroker MetadataEnd MovePartition PauseAutopilot ProbeArchive
     Rebalance RecoverMetadata RecoverPartition ReleaseHold ReplaceBroker ReportMirror ResolveSchemas RestoreCluster
     RestoreOffsets RestoreSchemas RestoreTopic SettleWriters StopWaiting SurveyReplica TrimPartition UnpinPartitions
-    GiveWay KeptReplicas OweMarkers PurgeTopic StoreCopiedEnds UndeleteTopic
+    GiveWay KeptReplicas OweMarkers PurgeTopic RemoveReaders StoreCopiedEnds UndeleteTopic
     AddLogouts AlterOwnAcls AlterSpace CopySpaces CountSpaces CreateSpace DeleteSpace
     VerifyBackup queues.abort queues.change queues.copy queues.job queues.letters queues.name queues.offsets
     queues.progress queues.reopen queues.stalls queues.states

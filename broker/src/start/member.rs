@@ -294,7 +294,8 @@ impl Starting {
         self.spawn(reconciler.run());
         self.spawn(driver.run());
 
-        Ok(Arc::new(Node {
+        Ok(Arc::new_cyclic(|this| Node {
+            this: this.clone(),
             config: config.clone(),
             id: config.node.id,
             admin_address,

@@ -22,6 +22,7 @@ mod shares;
 mod spaces;
 mod topics;
 mod transactions;
+mod undeleting;
 mod usage;
 
 use flowstone_test_worlds::{cluster, secured, single as world};

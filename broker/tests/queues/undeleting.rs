@@ -231,22 +231,6 @@ async fn deleted_topic_gives_way_to_a_full_disk() {
 }
 
 #[tokio::test]
-async fn deleted_topic_gives_way_to_the_limit_on_partitions_with_a_line_in_the_audit_log() {
-    let world = cluster(1, &[KEEPS, ("limits.partitions", "2")]).await;
-    let orders = create_topic(&world, "orders", 2, &[]).await;
-    world.any().delete("orders").await.expect("deleted");
-    create_topic(&world, "living", 1, &[]).await;
-    files_are_gone(&world, &orders).await;
-    until("the audit log's line", async || {
-        let audit = world.any().describe("__audit").await.map_err(|error| error.to_string())?;
-        let lines = world.values(&Topic { name: audit.name, id: audit.topic_id }, 0).await;
-        let is_told = lines.iter().any(|line| line.contains("topic orders") && line.contains("limits.partitions"));
-        if is_told { Ok(()) } else { Err(format!("{lines:?}")) }
-    })
-    .await;
-}
-
-#[tokio::test]
 async fn topic_without_its_files_is_incomplete_and_returns_with_a_lost_range() {
     let mut world = cluster(1, &[KEEPS]).await;
     let orders = create_topic(&world, "orders", 2, &[]).await;

@@ -33,6 +33,7 @@ const _: fn(&Record) -> &[Kind] = |record| match record {
     Record::QueueChanged(_) | Record::QueueRemoved(_) => &[Kind::Queues],
     Record::TopicKept(_)
     | Record::TopicUndeleted(_)
+    | Record::AbsenceMadeUp(_)
     | Record::TopicPurged(_)
     | Record::ErasureMissed(_)
     | Record::OwedMarkersChanged(_)

@@ -25,5 +25,6 @@ mod spaces;
 mod start_stop;
 mod timestamps;
 mod topics;
+mod undeleting;
 
 use flowstone_test_worlds::{secured, single as world};

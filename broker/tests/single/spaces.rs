@@ -117,7 +117,7 @@ async fn reader_cannot_take_a_deleted_topic_or_queue_out_of_its_space() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_space_fills_its_disk_while_the_other_writes_and_its_deleted_topic_gives_way() {
+async fn one_space_fills_its_disk_while_the_other_writes_and_its_deleted_topic_stays() {
     let mut world = World::with(&[]).await;
     let window = pb::AlterClusterConfigRequest { set: entries(&[("undelete.window", "1d")]), ..Default::default() };
     world.admin.alter_cluster_config(window).await.expect("set");
@@ -136,13 +136,14 @@ async fn one_space_fills_its_disk_while_the_other_writes_and_its_deleted_topic_g
     world.produce(&other, 0, batch(&["x"])).await.expect("the other space takes records");
     assert_eq!(world.values(&large, 0, 0).await.len(), 1);
 
-    world.admin.delete_topic(pb::DeleteTopicRequest { name: large.name, now: false }).await.expect("deleted");
+    world.admin.delete_topic(pb::DeleteTopicRequest { name: large.name.clone(), now: false }).await.expect("deleted");
     until("room", async || world.produce(&small, 0, batch(&["x"])).await.is_ok()).await;
-    until("the purge", async || {
-        let deleted = world.admin.list_deleted_topics(pb::ListDeletedTopicsRequest::default()).await;
-        answer(deleted).expect("listed").topics.is_empty()
-    })
-    .await;
+    // The space fills once more, so the controller has counted it several times beside the deleted topic.
+    world.produce(&small, 0, batch(&["x".repeat(600_000).as_str()])).await.expect("the space is not full yet");
+    until("a refusal", async || world.produce(&small, 0, batch(&["x"])).await.err()).await;
+    let undelete = pb::UndeleteTopicRequest { name: large.name.clone(), ..Default::default() };
+    world.admin.undelete_topic(undelete).await.expect("back");
+    assert_eq!(world.values(&large, 0, 0).await.len(), 1);
     world.stop().await;
 }
 

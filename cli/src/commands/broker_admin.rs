@@ -11,7 +11,7 @@ use crate::output::moves::{self, Awaited};
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Format, List};
 use clap::{Args, Subcommand};
-use deleted::warn_of_deleted_topics;
+use deleted::check_deleted_topics;
 use flowstone_client::Admin;
 use known::known;
 
@@ -142,6 +142,7 @@ async fn drain(admin: &Admin, args: &DrainArgs, format: Format) -> Outcome {
         say(format_args!("broker {id} is being drained; `flowstone partition list --moving` shows the progress"));
     } else {
         moves::wait(admin, Awaited::Emptied(id)).await?;
+        check_deleted_topics(admin, id).await?;
         say(format_args!(
             "broker {id} has no replicas any more; `flowstone broker-admin decommission {id}` removes it from the cluster"
         ));
@@ -154,7 +155,6 @@ async fn decommission(admin: &Admin, args: &DecommissionArgs, format: Format) ->
     let broker = known(admin, id).await?;
     // Report a refusal before asking for confirmation.
     admin.plan_decommission(id).await?;
-    warn_of_deleted_topics(admin, id).await;
     if args.dry_run {
         say(format_args!("broker {id} at {} would be removed", broker.address));
         return output::print_done(format, &List(vec![broker]));
@@ -193,7 +193,6 @@ async fn replace(admin: &Admin, args: &ReplaceArgs, format: Format) -> Outcome {
     known(admin, old).await?;
     known(admin, new).await?;
     let planned = admin.plan_replace(old, new).await?;
-    warn_of_deleted_topics(admin, old).await;
     output::full_disks::warn(admin, &planned).await;
     if args.dry_run {
         return moves::show_plan(planned, format);

@@ -90,7 +90,7 @@ impl Thing {
         match deletion.kept {
             Kept::No => {}
             Kept::Until(time_ms) => {
-                let condition = if self == Thing::Topic { ", unless a disk or a limit runs short before" } else { "" };
+                let condition = if self == Thing::Topic { ", unless a disk runs short before" } else { "" };
                 say(format_args!("note: {}{condition}", self.way_back(name, time_ms, common)));
             }
             _ => say(format_args!(

@@ -41,7 +41,7 @@ pub struct Deletion {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kept {
-    /// It is kept until this time, in milliseconds since 1970. A topic goes earlier if a disk or a limit runs short.
+    /// It is kept until this time, in milliseconds since 1970. A topic goes earlier if a disk runs short.
     Until(i64),
     /// It is gone for good.
     No,
@@ -73,7 +73,7 @@ pub struct DeletedTopic {
     pub partitions: i32,
     /// Time of the deletion, in milliseconds since 1970.
     pub deleted_at_ms: i64,
-    /// When the files are removed, in milliseconds since 1970. They go earlier if a disk or a limit runs short.
+    /// When the files are removed, in milliseconds since 1970. They go earlier if a disk runs short.
     pub kept_until_ms: i64,
     /// The principal that has deleted the topic.
     pub deleted_by: String,
@@ -184,7 +184,7 @@ impl Admin {
     /// [come back](Self::undelete_topic) for the time of the cluster's setting `undelete.window`.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `INTERNAL_TOPIC`.
+    /// `UNKNOWN_TOPIC`, `INTERNAL_TOPIC`, and those of [`check_undoable`](Self::check_undoable).
     pub async fn delete_topic(&self, name: &str) -> Result<()> {
         self.send_topic_deletion(&DeleteTopic::new(name).0).await.map(drop)
     }
@@ -279,6 +279,20 @@ impl Admin {
             Ok(listed) => Ok(Duration::from_millis(listed.window_ms.try_into().unwrap_or(0))),
             // COMPAT(0.4.0): It keeps no deleted topics.
             Err(error) if error.code() == ErrorCode::Unsupported => Ok(Duration::ZERO),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Checks that the cluster has the room to keep the topic `name` if it is deleted now. Passes in a cluster that keeps
+    /// no deleted topics.
+    ///
+    /// # Errors
+    /// `INVALID_REQUEST` if the deletion would be final, so that it needs [`DeleteTopic::now`].
+    pub async fn check_undoable(&self, name: &str) -> Result<()> {
+        match self.kept_topics(name).await {
+            Ok(listed) if listed.why_final.is_empty() => Ok(()),
+            Ok(listed) => Err(Error::new(ErrorCode::InvalidRequest, listed.why_final).at_topic(name)),
+            Err(error) if error.code() == ErrorCode::Unsupported => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -54,7 +54,7 @@ pub struct SpaceUse {
     pub queues: u64,
     /// Local bytes of all replicas, without those of deleted topics.
     pub disk_bytes: Option<u64>,
-    /// Local bytes of the deleted topics that can still come back. They give way when the space needs the room.
+    /// Local bytes of the deleted topics that can still come back. They do not count for the limit.
     pub deleted_bytes: Option<u64>,
     /// Number of consumer groups.
     pub groups: Option<u64>,

@@ -211,6 +211,7 @@ fn topics(admin: Admin) {
         admin.delete_topic_with(flowstone_client::DeleteTopic::new(&name)).await?;
         admin.trim_as_copier("m", &name, 0, 0).await?;
         admin.undelete_window().await?;
+        admin.check_undoable("t").await?;
         admin.list_deleted_topics(Some(&name)).await?;
         admin.undelete_topic(flowstone_client::UndeleteTopic::new(&name)).await?;
         admin.purge_topic(&name, None).await?;

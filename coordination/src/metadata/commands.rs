@@ -56,7 +56,7 @@ pub use archive::ArchiveCommand;
 pub use autopilot::AutopilotCommand;
 pub use brokers::maybe_copy;
 pub use copied_access::{check_access_copy, may_copy_access};
-pub use deleted::{DeletedCommand, check_may_return, unknown_deleted_topic};
+pub use deleted::{DeletedCommand, check_may_be_kept, check_may_return, final_deletion, unknown_deleted_topic};
 pub use denials::check_keeps_denials;
 pub use empty_recovery::check_may_be_emptied;
 pub use lost_ranges::{LossCommand, after_loss, check_loss_level};

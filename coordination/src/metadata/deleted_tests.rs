@@ -7,21 +7,22 @@ use flowstone_deliveries::QueueId;
 use flowstone_protocol::internal::{ConfigValue, QueueAction, QueueRequest, QueueTopic};
 use flowstone_protocol::{
     BrokerId, ClusterId, Error, ErrorCode, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp,
-    TopicId, TopicPartition,
+    TopicId, TopicPartition, pb,
 };
 
-use super::commands::{AlterClusterConfig, CreateTopic, DeletedCommand, MetadataCommand, MetadataRules};
+use super::commands::{AlterClusterConfig, CreateTopic, DeletedCommand, MetadataCommand, MetadataRules, SpaceCommand};
 use super::deletion::Deletion;
-use super::give_way::{self, Candidate, DiskShortage, Purge, Reason};
+use super::give_way::{self, Candidate, Purge, Reason};
 use super::owed_markers::OwedMarker;
 use super::records::show_topic;
 use super::table::{FEATURE_LEVEL, MetadataTable};
 use super::testing::{Cluster, rules};
 use super::upkeep;
 use super::usage::{DiskUsage, Usage};
-use super::wholeness::{FoundReplicas, Wholeness};
+use super::wholeness::{self, FoundReplicas, Wholeness};
 use crate::access::Authority;
 use crate::config::queue::HOLD_BYTES;
+use crate::config::topic::TopicConfig;
 use crate::coordinator::StateMachine;
 use crate::transactions::state::Decision;
 
@@ -56,7 +57,11 @@ impl Cluster {
             let copied = copy.deleted_topics().get(deleted.topic.id).expect("kept");
             assert_eq!(copied.topic.partitions, deleted.topic.partitions);
             assert_eq!((&copied.deletion, copied.missed_erasure_at), (&deleted.deletion, deleted.missed_erasure_at));
-            assert_eq!(copied.readers, deleted.readers);
+            assert_eq!((&copied.readers, &copied.inherited), (&deleted.readers, &deleted.inherited));
+            assert_eq!((copied.is_unpromised, copied.is_name_reused), (deleted.is_unpromised, deleted.is_name_reused));
+        }
+        for topic in self.table().topics() {
+            assert_eq!(copy.topic(topic.id).expect("stored").absence, topic.absence);
         }
         Ok(())
     }
@@ -69,6 +74,28 @@ impl Cluster {
         let topic = self.topic(name).id;
         self.run_deleted(DeletedCommand::Delete { topic, by: by.to_owned() }).expect("deleted");
         topic
+    }
+
+    fn delete_promised(&mut self, name: &str) -> Result<TopicId, Error> {
+        let topic = self.topic(name).id;
+        self.run_deleted(DeletedCommand::DeleteNamed { name: name.to_owned(), by: "User:ann".to_owned() })?;
+        Ok(topic)
+    }
+
+    /// Makes `ads.` a space, in place of the one that it is.
+    fn put_space(&mut self, owner: &str, limit: u64, rules: &[&str]) {
+        if self.table().spaces().named("ads").is_some() {
+            self.run_all(vec![MetadataCommand::Space(Box::new(SpaceCommand::Delete("ads".to_owned())))]);
+        }
+        let space = pb::Space {
+            name: "ads".into(),
+            prefix: "ads.".into(),
+            owner: owner.into(),
+            limits: Some(pb::SpaceLimits { partitions: Some(limit), groups: Some(limit), ..Default::default() }),
+            rules: rules.iter().map(|rule| (*rule).to_owned()).collect(),
+            ..Default::default()
+        };
+        self.run_all(vec![MetadataCommand::Space(Box::new(SpaceCommand::Create(space)))]);
     }
 
     fn undelete(&mut self, topic: TopicId, name: &str) -> Result<(), Error> {
@@ -186,22 +213,125 @@ fn deleted_topic_expires_only_on_the_earliest_clock() {
 }
 
 #[test]
-fn limit_takes_the_deleted_topics_of_the_user_who_has_most() {
+fn lowered_limits_of_the_cluster_neither_purge_nor_refuse_a_deleted_topic() {
     let mut cluster = keeping(1);
-    cluster.run_all(vec![set("limits.partitions", "10")]);
-    cluster.create("precious", 2, 1);
-    let precious = cluster.delete_by("precious", "User:ann");
-    for _ in 0..20 {
-        cluster.create("scratch", 3, 1);
-        let due = give_way::due(cluster.table(), None);
-        assert!(due.iter().all(|purge| purge.reason == Reason::PartitionLimit));
-        cluster.run_deleted(DeletedCommand::Purge(due.iter().map(|purge| purge.topic).collect())).expect("purged");
-        cluster.delete_by("scratch", "User:bob");
-        assert!(cluster.table().deleted_topics().partition_count() <= 10);
+    for name in ["orders", "bills", "living"] {
+        cluster.create(name, 2, 1);
     }
-    assert!(cluster.table().deleted_topics().get(precious).is_some());
-    cluster.create("large", 9, 1);
-    assert_eq!(cluster.undelete(precious, "precious").expect_err("no room").code, ErrorCode::InvalidPartitions);
+    let (orders, bills) = (cluster.delete_promised("orders").expect("kept"), cluster.delete_by("bills", "User:ann"));
+    cluster.run_all(vec![set("limits.partitions", "1"), set("limits.topics", "1")]);
+    assert_eq!(give_way::due(cluster.table(), None), []);
+    cluster.undelete(orders, "orders").expect("back");
+    cluster.undelete(bills, "bills").expect("back");
+}
+
+#[test]
+fn too_many_deletions_are_refused_if_promised_and_cost_only_unpromised_ones_otherwise() {
+    let rules = MetadataRules { partitions_per_topic_max: 10_000, partitions_max: 20_000, ..rules() };
+    let mut cluster = Cluster::with_rules(&[""], rules);
+    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel, set("undelete.window", "1h")]);
+    cluster.create("precious", 1, 1);
+    cluster.delete_by("precious", "User:ann");
+    let mut delete = |is_promised| {
+        cluster.create("scratch", 10_000, 1);
+        let (topic, by) = (cluster.topic("scratch").id, "User:bob".to_owned());
+        let command = match is_promised {
+            true => DeletedCommand::DeleteNamed { name: "scratch".to_owned(), by },
+            false => DeletedCommand::Delete { topic, by },
+        };
+        cluster.run(MetadataCommand::Deleted(command)).expect("deleted");
+        topic
+    };
+    let [_, _, topic, _] = [true, true, false, false].map(&mut delete);
+    assert_eq!(give_way::due(cluster.table(), None), [Purge { topic, reason: Reason::TooMany }]);
+    cluster.create("one-more", 1, 1);
+    let refusal = cluster.delete_promised("one-more").expect_err("refused");
+    assert!(refusal.message.contains("--now"), "{refusal}");
+}
+
+#[test]
+fn topics_and_queues_return_to_their_space_under_a_lowered_limit_and_a_newer_rule() {
+    let mut cluster = keeping(1);
+    for name in ["ads.a", "ads.b", "outside"] {
+        cluster.create(name, 3, 1);
+    }
+    cluster.put_space("", 2, &[]);
+    cluster.run_queue(QueueAction::Create, "ads.mail", 1, &["outside"]).expect("created");
+    cluster.run_queue(QueueAction::Create, "ads.post", 2, &["outside"]).expect("created");
+    cluster.run_queue(QueueAction::Delete, "ads.mail", 1, &[]).expect("deleted");
+    let [a, b, outside] = ["ads.a", "ads.b", "outside"].map(|name| cluster.delete_promised(name).expect("kept"));
+    cluster.put_space("", 1, &["replicas>=3"]);
+    cluster.undelete(a, "ads.a").expect("back");
+    cluster.undelete(b, "ads.old").expect("back");
+    cluster.run_queue(QueueAction::Undelete, "ads.mail", 1, &[]).expect("back");
+    assert_eq!(cluster.undelete(outside, "ads.new").expect_err("new there").code, ErrorCode::PolicyViolation);
+}
+
+#[test]
+fn returns_fill_a_space_to_at_most_twice_its_limit() {
+    let mut cluster = keeping(1);
+    cluster.put_space("", 2, &[]);
+    let deleted = ["ads.a", "ads.b", "ads.c"].map(|name| {
+        cluster.create(name, 2, 1);
+        (cluster.delete_promised(name).expect("kept"), name)
+    });
+    let refusals = deleted.map(|(topic, name)| cluster.undelete(topic, name).err().map(|refusal| refusal.code));
+    assert_eq!(refusals, [None, None, Some(ErrorCode::PolicyViolation)]);
+}
+
+#[test]
+fn topic_returns_with_its_earlier_value_of_a_default_that_would_now_delete_records() {
+    let mut cluster = keeping(1);
+    cluster.create("orders", 1, 1);
+    let topic = cluster.delete_by("orders", "User:ann");
+    cluster.run_all(vec![set("topic.retention.ms", "1h"), set("topic.delete.retention.ms", "30d")]);
+    cluster.undelete(topic, "orders").expect("back");
+    assert_eq!(cluster.topic("orders").overrides, [("retention.ms".to_owned(), "604800000".to_owned())].into());
+}
+
+#[test]
+fn deletion_knows_whether_its_name_was_used_again() {
+    let mut cluster = keeping(1);
+    let ids = ["orders", "bills", "orders"].map(|name| {
+        cluster.create(name, 1, 1);
+        cluster.delete_by(name, "User:ann")
+    });
+    let reused =
+        |cluster: &Cluster| ids.map(|id| cluster.table().deleted_topics().get(id).expect("kept").is_name_reused);
+    assert_eq!(reused(&cluster), [true, false, false]);
+    cluster.create("bills", 1, 1);
+    cluster.run_stored(MetadataCommand::DeleteTopic { name: "bills".to_owned() }).expect("deleted for good");
+    assert_eq!(reused(&cluster), [true, true, false]);
+}
+
+#[test]
+fn time_as_a_deleted_topic_prolongs_retention_until_the_old_records_are_due() {
+    let mut cluster = keeping(1);
+    let settings = [("cleanup.policy", "compact,delete"), ("retention.ms", "2h"), ("delete.retention.ms", "1h")];
+    let configs = settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+    let creation = CreateTopic { configs, ..cluster.creation("orders", 1, 1) };
+    cluster.run_all(vec![MetadataCommand::CreateTopic(creation)]);
+    let topic = cluster.topic("orders").id;
+    let mut table = cluster.table().clone();
+    let start = Timestamp::new(1 << 40);
+    let mut run_at = |hours: u32, command| {
+        let at = Offset::new(table.applied().get() + 1);
+        for record in table.decide(MetadataCommand::Deleted(command), start.after(hours * HOUR)).0 {
+            table.apply(record, at).expect("valid");
+        }
+        let topic = table.topic_or_deleted(topic).expect("known");
+        let own = TopicConfig::resolve(&table.inherited(topic), &topic.overrides).expect("valid");
+        let config = topic.absence.iter().fold(own, |own, absence| absence.prolonged(own));
+        (config.retention.expect("set"), config.compaction.expect("set").tombstones_kept)
+    };
+    let delete = || DeletedCommand::Delete { topic, by: "User:ann".to_owned() };
+    let undelete = || DeletedCommand::Undelete { topic, name: "orders".to_owned(), without_erasures: false };
+    run_at(0, delete());
+    assert_eq!(run_at(1, undelete()), (3 * HOUR, 2 * HOUR));
+    run_at(2, delete());
+    assert_eq!(run_at(3, undelete()), (4 * HOUR, 3 * HOUR));
+    assert_eq!(run_at(4, DeletedCommand::MakeAbsencesUp(start.after(4 * HOUR))), (4 * HOUR, 3 * HOUR));
+    assert_eq!(run_at(5, DeletedCommand::MakeAbsencesUp(start.after(5 * HOUR))), (2 * HOUR, HOUR));
 }
 
 #[test]
@@ -223,15 +353,9 @@ fn victims_are_as_few_as_the_shortage_needs() {
 }
 
 #[test]
-fn disk_takes_deleted_topics_before_it_costs_living_ones() {
-    let needed = |free_bytes, kept| {
-        let disk = DiskUsage { free_bytes, total_bytes: 1_000, is_full: false };
-        DiskShortage::of(disk, 20, 0.75).map(|shortage| shortage.needed(kept))
-    };
-    assert_eq!(needed(250, 700), None);
-    assert_eq!(needed(200, 700), Some(50), "the autopilot would move living replicas");
-    assert_eq!(needed(200, 10), Some(0), "other files fill the disk");
-    assert_eq!(needed(110, 10), Some(10), "producers would soon be refused");
+fn disk_takes_deleted_topics_only_before_it_refuses_producers() {
+    let needed = |free_bytes| give_way::shortage(DiskUsage { free_bytes, total_bytes: 1_000, is_full: false }, 20);
+    assert_eq!([200, 120, 110].map(needed), [0, 0, 10]);
 }
 
 #[test]
@@ -290,18 +414,33 @@ fn topic_is_whole_only_with_the_files_of_a_majority() {
 }
 
 #[test]
-fn deleted_topic_holds_up_no_decommission_and_is_healed_when_it_returns() {
+fn decommission_leaves_a_deleted_topic_its_majority_which_is_healed_when_it_returns() {
     let mut cluster = keeping(4);
     cluster.create_on("orders", &[&[2, 3, 4]]);
     let topic = cluster.delete_by("orders", "User:ann");
     cluster.fence(4);
     cluster.run_all(vec![MetadataCommand::DecommissionBroker { broker: BrokerId::new(4), validate_only: false }]);
+    let needed = |broker| wholeness::needing(cluster.table(), BrokerId::new(broker)).count();
+    assert_eq!([1, 2, 3].map(needed), [0, 1, 1]);
     cluster.undelete(topic, "orders").expect("back");
     cluster.run_all(upkeep::due(cluster.table(), &Usage::default(), 8, 1));
     cluster.finish_moves();
     let orders = cluster.topic("orders");
     let places = orders.entries().flat_map(|(_, entry)| entry.places());
     assert_eq!(places.map(|place| place.broker.get()).collect::<BTreeSet<_>>(), BTreeSet::from([1, 2, 3]));
+}
+
+#[test]
+fn broker_with_the_only_replica_of_a_deleted_topic_is_not_decommissioned() {
+    let mut cluster = keeping(4);
+    cluster.create_on("orders", &[&[4]]);
+    let topic = cluster.delete_by("orders", "User:ann");
+    cluster.fence(4);
+    let decommission = || MetadataCommand::DecommissionBroker { broker: BrokerId::new(4), validate_only: false };
+    let refusal = cluster.run(decommission()).expect_err("refused");
+    assert!(refusal.message.contains("flowstone topic purge orders"), "{refusal}");
+    cluster.run_deleted(DeletedCommand::Purge(vec![topic])).expect("purged");
+    cluster.run_all(vec![decommission()]);
 }
 
 #[test]

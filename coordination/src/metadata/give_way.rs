@@ -1,32 +1,35 @@
-//! Decides which deleted topics and queues are removed for good: those whose time is up, and those that take what living
-//! ones need.
+//! Decides which deleted topics and queues are removed for good: those whose time is up, and those whose disk needs the
+//! room. Also bounds their number.
 //!
-//! No limit counts a deleted topic when a request is checked, so it never causes a refusal. It goes a moment later.
+//! No limit on living topics counts a deleted one, so a deleted topic causes no refusal, and no limit ends its time.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt;
+use std::sync::Arc;
 
 use flowstone_deliveries::QueueId;
 use flowstone_protocol::{BrokerId, Timestamp, TopicId};
 
 use super::deletion::Deletion;
 use super::queues::{DeletedQueue, QUEUES_MAX, QUEUES_PER_TOPIC_MAX, STARTS_MAX};
-use super::table::MetadataTable;
+use super::table::{DeletedTopic, MetadataTable};
 use super::usage::DiskUsage;
 
 /// Deleted topics leave a tenth of a disk free, but at most this much. It covers the writes of some seconds.
 const HEADROOM_BYTES_MAX: u64 = 2 << 30;
+/// Numbers of deleted topics and of their partitions that a cluster keeps, unless it allows more living ones. Promised
+/// and unpromised deletions each have that much, so neither kind pushes the other out.
+const KEPT_TOPICS: usize = 10_000;
+const KEPT_PARTITIONS: usize = 20_000;
 
 /// Why a deleted topic or queue is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     Expired,
-    TopicLimit,
-    PartitionLimit,
+    TooMany,
     QueueLimit,
     Disk(BrokerId),
-    SpaceDisk,
 }
 
 /// A deleted topic that must be removed now.
@@ -48,16 +51,14 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Expired => f.write_str("its time is up"),
-            Self::TopicLimit => f.write_str("the cluster has reached `limits.topics`"),
-            Self::PartitionLimit => f.write_str("the cluster has reached `limits.partitions`"),
+            Self::TooMany => f.write_str("Kafka's clients have deleted more topics than the cluster keeps"),
             Self::QueueLimit => f.write_str("the cluster or one of its topics has reached a limit on queues"),
             Self::Disk(broker) => write!(f, "the disk of broker {broker} runs short"),
-            Self::SpaceDisk => f.write_str("its space needs the disk space"),
         }
     }
 }
 
-/// Returns the deleted topics that must go for their age or for a limit of the cluster. Call it again once they are
+/// Returns the deleted topics that must go for their age or their number. Call it again once they are
 /// gone. `earliest` is the time on the earliest clock; `None` while nothing may be deleted for its age.
 pub fn due(table: &MetadataTable, earliest: Option<Timestamp>) -> Vec<Purge> {
     let deleted = table.deleted_topics();
@@ -70,19 +71,38 @@ pub fn due(table: &MetadataTable, earliest: Option<Timestamp>) -> Vec<Purge> {
     if !expired.is_empty() {
         return purges(expired, Reason::Expired);
     }
+    let unpromised = || deleted.all().filter(|deleted| deleted.is_unpromised);
     let candidates = |size: fn(usize) -> u64| {
-        deleted.all().map(move |deleted| Candidate {
+        unpromised().map(move |deleted| Candidate {
             id: deleted.topic.id,
             deletion: &deleted.deletion,
             size: size(deleted.topic.partitions.len()),
         })
     };
-    let partitions = excess(table.partition_count() + deleted.partition_count(), table.partitions_allowed());
-    if partitions > 0 {
-        return purges(chosen(candidates(|partitions| partitions as u64), partitions), Reason::PartitionLimit);
-    }
-    let topics = excess(table.topic_count() + deleted.len(), table.topics_allowed());
-    purges(chosen(candidates(|_| 1), topics), Reason::TopicLimit)
+    let victims = match surplus(table, unpromised().map(partitions_of)) {
+        (topics, 0) => chosen(candidates(|_| 1), topics),
+        (_, partitions) => chosen(candidates(|partitions| partitions as u64), partitions),
+    };
+    purges(victims, Reason::TooMany)
+}
+
+/// Returns whether the cluster can promise to keep one more deleted topic, which has this many `partitions`.
+pub fn can_promise(table: &MetadataTable, partitions: usize) -> bool {
+    let promised = table.deleted_topics().all().filter(|deleted| !deleted.is_unpromised);
+    surplus(table, promised.map(partitions_of).chain([partitions])) == (0, 0)
+}
+
+/// Returns by how many topics and partitions deleted topics of these `sizes` exceed what the cluster keeps.
+fn surplus(table: &MetadataTable, sizes: impl Iterator<Item = usize>) -> (u64, u64) {
+    let (topics, partitions) = sizes.fold((0, 0), |(topics, partitions), size| (topics + 1, partitions + size));
+    (
+        excess(topics, table.topics_allowed().max(KEPT_TOPICS)),
+        excess(partitions, table.partitions_allowed().max(KEPT_PARTITIONS)),
+    )
+}
+
+fn partitions_of(deleted: &Arc<DeletedTopic>) -> usize {
+    deleted.topic.partitions.len()
 }
 
 /// Returns the deleted queues that must go, as [`due`] does for topics.
@@ -118,47 +138,23 @@ pub fn due_queues(table: &MetadataTable, earliest: Option<Timestamp>) -> Vec<(Qu
     victims.into_iter().map(|queue| (queue, Reason::QueueLimit)).collect()
 }
 
-/// What a disk lacks, before it is known how much of it deleted topics take.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DiskShortage {
-    /// Bytes that must be freed so that producers are not refused soon.
-    urgent: u64,
-    /// Bytes above the share from which the autopilot moves living replicas away, and avoids the disk for new ones.
-    above_share: u64,
-    total: u64,
-}
-
-impl DiskShortage {
-    /// Returns `None` if `disk` has enough space. `disk_max` is the autopilot's share, from 0 to 1.
-    pub fn of(disk: DiskUsage, free_bytes_min: u64, disk_max: f64) -> Option<Self> {
-        let total = disk.total_bytes;
-        let headroom = (total / 10).min(HEADROOM_BYTES_MAX);
-        let urgent = free_bytes_min.saturating_add(headroom).saturating_sub(disk.free_bytes);
-        let above_share = ((total as f64 * (1.0 - disk_max)) as u64).saturating_sub(disk.free_bytes);
-        (urgent > 0 || above_share > 0).then_some(Self { urgent, above_share, total })
-    }
-
-    /// Returns how many of the `kept` bytes of deleted topics must go.
-    ///
-    /// Other programs may keep a disk above the autopilot's share for good. Deleted topics may then take a hundredth of
-    /// it, since removing them would change nothing.
-    pub fn needed(self, kept: u64) -> u64 {
-        let above_tolerance = kept.saturating_sub(self.total / 100);
-        self.urgent.max(self.above_share.min(above_tolerance))
-    }
+/// Returns the bytes that deleted topics must free on `disk`, so that its producers are not refused soon.
+pub fn shortage(disk: DiskUsage, free_bytes_min: u64) -> u64 {
+    let headroom = (disk.total_bytes / 10).min(HEADROOM_BYTES_MAX);
+    free_bytes_min.saturating_add(headroom).saturating_sub(disk.free_bytes)
 }
 
 /// Chooses candidates whose sizes add up to `needed`, or all that have a size if they do not suffice.
 ///
-/// The next one is always the oldest of the user whose deletions take the most. So a user who deletes much loses its
-/// own first.
+/// The next one is always the oldest of the team or user whose deletions take the most. So whoever deletes much loses
+/// its own first.
 pub fn chosen<'a, Id: Copy + Ord>(candidates: impl Iterator<Item = Candidate<'a, Id>>, needed: u64) -> Vec<Id> {
     if needed == 0 {
         return Vec::new();
     }
     let mut by_user: BTreeMap<&str, Vec<Candidate<'a, Id>>> = BTreeMap::new();
     for candidate in candidates.filter(|candidate| candidate.size > 0) {
-        by_user.entry(&candidate.deletion.by).or_default().push(candidate);
+        by_user.entry(candidate.deletion.party()).or_default().push(candidate);
     }
     let mut users = BinaryHeap::new();
     for (user, own) in &mut by_user {

@@ -22,6 +22,7 @@
 //!
 //! All modules are pure: time and random seeds are arguments.
 
+pub mod absence;
 pub mod archive;
 pub mod autopilot;
 pub mod balance;

@@ -15,6 +15,7 @@ use flowstone_protocol::{
 };
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
+use super::absence::Absence;
 use super::archive::{CutSource, Origin};
 use super::change::{Assignment, InitialVoters, Leader, Mover, PartitionEntry, Recovered};
 use super::empty_start::Emptied;
@@ -178,6 +179,9 @@ pub(super) fn show_kept(deleted: &DeletedTopic) -> TopicKept {
         deletion: Some(deleted.deletion.show()),
         readers: readers.collect(),
         topic: None,
+        is_unpromised: deleted.is_unpromised,
+        is_name_reused: deleted.is_name_reused,
+        inherited: show_configs(&deleted.inherited),
     }
 }
 
@@ -197,6 +201,7 @@ fn show_created_with(topic: &Topic, show_entry: impl Fn(&PartitionEntry) -> Part
         origins: topic.origins.iter().map(Origin::show).collect(),
         former_names: topic.former_names.to_vec(),
         returns: topic.returns,
+        absence: topic.absence.map(Absence::show),
         mirror: topic.mirror.as_ref().map(|mirror| mirror.show()),
         is_frozen: topic.is_frozen,
         writers_version: topic.writers_version,

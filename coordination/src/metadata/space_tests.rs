@@ -158,7 +158,7 @@ fn new_rule_changes_no_topic_and_lets_it_be_mended() {
 }
 
 #[test]
-fn deleted_topic_does_not_count_and_comes_back_like_a_new_one() {
+fn deleted_topic_does_not_count_and_comes_back_to_a_space_that_has_filled_up() {
     let mut cluster = with_ads(&[]);
     assert_eq!(configure(&mut cluster, "undelete.window", "1d"), None);
     cluster.create("ads.a", 3, 1);
@@ -169,7 +169,8 @@ fn deleted_topic_does_not_count_and_comes_back_like_a_new_one() {
         let command = DeletedCommand::Undelete { topic, name: name.into(), without_erasures: false };
         code(cluster.run(MetadataCommand::Deleted(command)))
     };
-    assert_eq!((undelete("ads.a"), undelete("elsewhere")), (REFUSED, None));
+    assert_eq!(undelete("ads.a"), None);
+    assert_eq!(create(&mut cluster, "ads.c", 1, 1), REFUSED);
 }
 
 #[test]

@@ -19,6 +19,7 @@ use flowstone_protocol::{
     TopicId, TopicPartition, Writers,
 };
 
+use super::absence::Absence;
 use super::archive::{ArchiveState, Origin};
 use super::autopilot::AutopilotState;
 use super::change::PartitionEntry;
@@ -144,6 +145,8 @@ pub struct Topic {
     pub former_names: Arc<[String]>,
     /// How often the topic has come back from its deletion. Its partitions forget their producers each time.
     pub returns: u32,
+    /// Set while the topic's retention is prolonged, because it was deleted for a time.
+    pub absence: Option<Absence>,
     /// Set if the topic was created as a mirror topic. It stays after the promotion, because the logs keep their holes.
     pub mirror: Option<Arc<Mirror>>,
     pub is_frozen: bool,

@@ -1,12 +1,12 @@
 //! Judges whether a deleted topic can come back with all its records. Its replicas are neither healed nor moved, so
-//! brokers and disks that go meanwhile take them along.
+//! disks that fail meanwhile take them along, and a broker that it needs must stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_protocol::{BrokerId, PartitionId, ReplicaId};
 
 use super::change::{PartitionEntry, ReplicaLocation};
-use super::table::{MetadataTable, Topic};
+use super::table::{DeletedTopic, MetadataTable, Topic};
 
 /// For each broker that has answered, the replicas of deleted topics whose files it has.
 pub type FoundReplicas = BTreeMap<BrokerId, BTreeSet<ReplicaId>>;
@@ -33,10 +33,7 @@ impl Wholeness {
         let mut wholeness = Self::default();
         for (tp, entry) in topic.entries() {
             let files = |place: &ReplicaLocation| files_of(table, entry, place, found);
-            // Once a move may remove its old replicas, the new ones have caught up, and the old ones may be gone.
-            let of_old = majority(entry.voters().iter().map(files));
-            let of_new = if entry.may_remove() { majority(entry.replicas().iter().map(files)) } else { Files::Gone };
-            match of_old.max(of_new) {
+            match best_majority(entry, files) {
                 Files::Found => {}
                 Files::Gone => wholeness.incomplete.push(tp.partition),
                 Files::Unknown => {
@@ -47,6 +44,26 @@ impl Wholeness {
         }
         wholeness
     }
+}
+
+/// Returns the deleted topics that have a replica on `broker`, and no majority on the brokers that run and stay.
+pub fn needing(table: &MetadataTable, broker: BrokerId) -> impl Iterator<Item = &DeletedTopic> {
+    let holder = move |place: &ReplicaLocation| table.broker(place.broker).filter(|it| it.directory == place.directory);
+    let needs = move |entry: &PartitionEntry| {
+        let stays = |place: &ReplicaLocation| holder(place).is_some_and(|it| it.id != broker && it.takes_replicas());
+        let files = |place: &ReplicaLocation| if stays(place) { Files::Found } else { Files::Gone };
+        entry.places().any(|place| place.broker == broker && holder(place).is_some())
+            && best_majority(entry, files) != Files::Found
+    };
+    let deleted = table.deleted_topics().all().map(|deleted| &**deleted);
+    deleted.filter(move |deleted| deleted.topic.partitions.iter().any(needs))
+}
+
+fn best_majority(entry: &PartitionEntry, files: impl Fn(&ReplicaLocation) -> Files) -> Files {
+    // Once a move may remove its old replicas, the new ones have caught up, and the old ones may be gone.
+    let of_old = majority(entry.voters().iter().map(&files));
+    let of_new = if entry.may_remove() { majority(entry.replicas().iter().map(&files)) } else { Files::Gone };
+    of_old.max(of_new)
 }
 
 fn files_of(table: &MetadataTable, entry: &PartitionEntry, place: &ReplicaLocation, found: &FoundReplicas) -> Files {

@@ -259,6 +259,10 @@ pub const ARRIVAL_TIMES: FeatureGate = FeatureGate::at(7);
 /// effect. An older controller would ignore the default, and delete for good.
 pub const SAFE_DEFAULTS: FeatureGate = FeatureGate::at(7);
 
+/// From this level on, a deletion stores its space's owner and limit, and a topic how long it was deleted. Older brokers
+/// would drop both, and do not know the call that makes a topic's consumers join again.
+pub const WHOLE_RETURNS: FeatureGate = FeatureGate::at(7);
+
 /// From this level on, new records skip the offsets of lost ones after a recovery or a restore, and a partition's entry
 /// names the replicas that its recoveries have given up. An older broker would store records in the lost range, and
 /// delete those replicas.

@@ -20,6 +20,15 @@ impl<M: Machine> Replica<M> {
         self.expiry = expiry;
     }
 
+    /// Returns how many bytes of the log's segments lie below its start. Never waits for the disk.
+    pub(crate) fn trimmed_bytes(&mut self) -> u64 {
+        let log = self.raft.log_mut();
+        match log.log_start() {
+            Offset::ZERO => 0,
+            start => log.size_bytes().saturating_sub(log.bytes_from(start)),
+        }
+    }
+
     /// Returns the retention limits in effect. Omits the time limit while deletion by age is paused.
     fn retention(&self) -> RetentionConfig {
         let time = self.config.retention.time.filter(|_| self.expiry != Expiry::Paused);

@@ -20,6 +20,9 @@ impl<M: Machine> Shard<M> {
             State::Running(replica) => replica.take_new_records(),
             _ => None,
         });
+        if let State::Running(replica) = &mut slot.state {
+            slot.status.set_trimmed_bytes(replica.trimmed_bytes());
+        }
         // Before the role: a leader hides all erased records.
         if let State::Running(replica) = &slot.state
             && slot.status.publish_erasures(replica.log().erasures())

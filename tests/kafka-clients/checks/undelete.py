@@ -19,13 +19,15 @@ from harness.tools import Tools
 from systems.support.client import Client
 
 MEGABYTES = int(os.environ.get("UNDELETE_MEGABYTES", "2000"))
-TOPICS = int(os.environ.get("UNDELETE_TOPICS", "5000"))
+TOPICS = int(os.environ.get("UNDELETE_TOPICS", "25000"))
 GROUP, QUEUE, RECEIPTS = "billing", "shipping", "receipts"
 
 DISK_MEGABYTES = 400
 # The living topic fills such a disk in about a minute.
 MEGABYTES_PER_SECOND = 5
 TOPICS_MAX = 200
+# The number of topics that a cluster keeps of those that Kafka's clients have deleted.
+KEPT_MAX = 10_000
 
 
 @check("undelete/under-load", default=False)
@@ -235,9 +237,9 @@ def many(context: Context) -> str:
     report = "\n".join(f"after {number}: {use}" for number, use in uses.items())
 
     kept = len(deleted(cluster))
-    expect(TOPICS_MAX // 2 < kept <= TOPICS_MAX, f"{kept} deleted topics are kept")
+    expect(min(TOPICS, KEPT_MAX) <= kept <= KEPT_MAX + 50, f"{kept} deleted topics are kept")
     early, late = (Use(*map(max, zip(*half))) for half in (list(uses.values())[:5], list(uses.values())[5:]))
-    expect(late.folders <= TOPICS_MAX + 50, f"folders stay:\n{report}")
+    expect(late.folders <= KEPT_MAX + 50, f"folders stay:\n{report}")
     expect(late.open_files <= early.open_files + 50, f"files stay open:\n{report}")
     expect(late.memory_kib <= early.memory_kib * 1.25, f"the memory grows:\n{report}")
     # The metadata's log has every change, until its retention of 128 MiB applies. A topic must add only a few records.
@@ -246,7 +248,7 @@ def many(context: Context) -> str:
     newest = f"topic-{TOPICS // 50 * 50}"
     cluster.cli("topic", "undelete", newest)
     expect_equal([record["value"] for record in cluster.records(newest)], [newest], "the records that came back")
-    # One request needs the places of most deleted topics at once.
+    # Deleted topics do not count for the limit.
     living = [client.library.admin.NewTopic(f"living-{number}", 1) for number in range(TOPICS_MAX * 3 // 4)]
     for created in client.admin.create_topics(living, request_timeout=TIMEOUT, operation_timeout=TIMEOUT).values():
         created.result()

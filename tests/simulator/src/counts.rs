@@ -432,6 +432,8 @@ counts! {
     undelete_returns,
     /// Number of those in which it got another name than its first.
     undelete_renames,
+    /// Number of returns that brought the topic's space above its limit.
+    undelete_returns_above_limit,
     /// Number of attempts to store a marker for a deleted topic.
     undelete_markers_owed,
     /// Number of confirmed writes of a stored commit marker.

@@ -142,7 +142,9 @@ pub(super) async fn delete(call: Call) -> Answer {
     let mut topic_id = topic.topic_id.clone();
     let kept = if dry_run {
         topic.check_may_delete()?;
-        would_be_kept(&admin, now).await
+        let refusal = admin.check_undoable(name).await.err();
+        would_be_kept(&admin, now || refusal.is_some_and(|it| it.code() == flowstone_client::ErrorCode::InvalidRequest))
+            .await
     } else {
         let deletion = admin.delete_topic_with(DeleteTopic::new(name).now(now)).await?;
         // The name may have passed to another topic since the description.

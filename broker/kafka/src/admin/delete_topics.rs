@@ -8,7 +8,7 @@ use flowstone_broker_node::admin::mutations::Mutation;
 use flowstone_broker_node::admin::topics;
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse};
-use flowstone_protocol::{Error, TopicId, pb};
+use flowstone_protocol::{Error, TopicId};
 use uuid::Uuid;
 
 use super::items::{Items, timeout};
@@ -64,9 +64,8 @@ async fn delete(call: &Call, (name, id): NameAndId) -> Result<NameAndId, Refusal
     match name {
         Some(name) if id.is_nil() => {
             lookup::may_exist(call, Operation::Delete, &name)?;
-            let deleted =
-                topics::delete(node, caller, pb::DeleteTopicRequest { name: name.to_string(), now: false }).await?;
-            Ok((Some(name), Uuid::from_slice(&deleted.topic_id).unwrap_or_default()))
+            let deleted = topics::delete_unpromised(node, caller, &name).await?;
+            Ok((Some(name), Uuid::from_bytes(deleted.to_bytes())))
         }
         None if !id.is_nil() => match delete_by_id(call, id).await {
             Ok(name) => Ok((Some(name.into()), id)),

@@ -198,6 +198,7 @@ mod tests {
             origins: Arc::default(),
             former_names: Arc::default(),
             returns: 0,
+            absence: None,
             mirror: None,
             is_frozen: false,
             writers_version: 0,

@@ -1,6 +1,6 @@
 //! Lists the deleted topics that can still come back, with what is left of them, and removes them for good.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,17 +8,19 @@ use bytes::Bytes;
 use flowstone_coordination::metadata::commands::{
     DeletedCommand, MetadataCommand, MetadataReply, unknown_deleted_topic,
 };
+use flowstone_coordination::metadata::deletion::Deletion;
 use flowstone_coordination::metadata::table::{DeletedTopic, MetadataTable, Topic};
 use flowstone_coordination::metadata::wholeness::{FoundReplicas, Wholeness};
-use flowstone_protocol::peer::{KeptReplica, KeptReplicasRequest, KeptReplicasResponse};
+use flowstone_protocol::peer::{KeptReplica, KeptReplicasResponse};
 use flowstone_protocol::{BrokerId, Error, ReplicaId, TopicId, pb};
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 
 use super::describe::well_named;
+use super::keeping::{ask, brokers_of, check_undoable, shortage};
 use super::odd_answer;
 use super::topics::sent_id;
 use crate::access::{Caller, Operation, Resource};
-use crate::cluster::broker_calls::{self as calls, Running, Runs, send};
+use crate::cluster::broker_calls::{self as calls, Running, Runs};
 use crate::node::Node;
 
 /// Time for which a broker may look at its folders. After it, its replicas count as unknown.
@@ -44,14 +46,21 @@ pub fn list<'a>(
         let table = node.table.with(MetadataTable::clone);
         let is_wanted = |deleted: &&Arc<DeletedTopic>| {
             let name = &deleted.topic.name;
-            (request.name.is_empty() || request.name == *name) && caller.may(Operation::Describe, Resource::Topic(name))
+            (request.name.is_empty() || request.name == *name)
+                && caller.may(Operation::Describe, Resource::Topic(name))
+                && may_reach(&table, caller, name, &deleted.deletion)
         };
         let mut wanted: Vec<_> = table.deleted_topics().all().filter(is_wanted).cloned().collect();
         wanted
             .sort_by(|one, other| one.topic.name.cmp(&other.topic.name).then(other.deletion.at.cmp(&one.deletion.at)));
         let survey = Survey::of(node, wanted.iter().map(|deleted| &*deleted.topic).collect()).await;
         let has_no_window = table.default_undelete_window().is_none() && table.config().undelete_window().is_none();
+        let refusal = match caller.may(Operation::Describe, Resource::Topic(&request.name)) {
+            true => check_undoable(node, &request.name).await.err(),
+            false => None,
+        };
         Ok(pb::ListDeletedTopicsResponse {
+            why_final: refusal.map(|refusal| refusal.message).unwrap_or_default(),
             topics: wanted.iter().map(|deleted| survey.describe(&table, deleted)).collect(),
             window_ms: table.undelete_window().as_millis() as i64,
             is_window_from_upgrade: table.allows_undelete() && has_no_window,
@@ -70,7 +79,7 @@ pub fn purge<'a>(
         caller.check_change(Operation::Delete, Resource::Topic(&request.name), &request)?;
         node.control.caught_up().await?;
         // The controller of a cluster that keeps nothing may run a release without this call.
-        find(node, &request.name, &request.topic_id)?;
+        find(node, caller, &request.name, &request.topic_id)?;
         let response = node.control.run(node, caller, calls::PurgeTopic(request)).await?;
         node.control.caught_up_soon().await;
         Ok(response)
@@ -78,10 +87,10 @@ pub fn purge<'a>(
 }
 
 impl Runs<calls::PurgeTopic> for Node {
-    fn run<'a>(&'a self, _caller: &'a Caller, call: calls::PurgeTopic) -> Running<'a, calls::PurgeTopic> {
+    fn run<'a>(&'a self, caller: &'a Caller, call: calls::PurgeTopic) -> Running<'a, calls::PurgeTopic> {
         Box::pin(async move {
             let pb::PurgeTopicRequest { name, topic_id } = call.0;
-            let ids = find(self, &name, &topic_id)?.iter().map(|deleted| deleted.topic.id).collect();
+            let ids = find(self, caller, &name, &topic_id)?.iter().map(|deleted| deleted.topic.id).collect();
             let purged = purge_ids(self, ids).await?;
             if purged.is_empty() {
                 return Err(unknown_deleted_topic(&name));
@@ -99,12 +108,23 @@ pub(super) async fn purge_ids(node: &Node, ids: Vec<TopicId>) -> Result<Vec<Arc<
     }
 }
 
-/// Returns the deleted topics that had `name`, the newest first; only the one with `id`, unless that is empty. The
-/// result is never empty.
-pub(super) fn find(node: &Node, name: &str, id: &[u8]) -> Result<Vec<Arc<DeletedTopic>>, Error> {
+/// Returns whether the caller's permissions for `name` also hold for the topic or queue of this `deletion`. They come with
+/// the name, so a new owner would otherwise get what the former one has deleted.
+pub fn may_reach(table: &MetadataTable, caller: &Caller, name: &str, deletion: &Deletion) -> bool {
+    !table.has_changed_hands(name, deletion)
+        || deletion.by == caller.principal()
+        || caller.may(Operation::Alter, Resource::Cluster)
+}
+
+/// Returns the deleted topics that had `name` and that the caller may reach, the newest first; only the one with `id`,
+/// unless that is empty. The result is never empty.
+pub(super) fn find(node: &Node, caller: &Caller, name: &str, id: &[u8]) -> Result<Vec<Arc<DeletedTopic>>, Error> {
     let id = if id.is_empty() { None } else { Some(sent_id(id)?) };
-    let is_meant = |deleted: &&Arc<DeletedTopic>| id.is_none_or(|id| id == deleted.topic.id);
-    let found: Vec<_> = node.table.with(|table| table.deleted_topics().named(name).filter(is_meant).cloned().collect());
+    let table = node.table.with(MetadataTable::clone);
+    let is_meant = |deleted: &&Arc<DeletedTopic>| {
+        id.is_none_or(|id| id == deleted.topic.id) && may_reach(&table, caller, name, &deleted.deletion)
+    };
+    let found: Vec<_> = table.deleted_topics().named(name).filter(is_meant).cloned().collect();
     if !found.is_empty() {
         return Ok(found);
     }
@@ -131,21 +151,10 @@ pub(super) fn listed(items: impl ExactSizeIterator<Item = impl ToString>) -> Str
 impl Survey {
     /// Asks the running brokers for their files of `topics`.
     pub(super) async fn of(node: &Node, topics: Vec<&Topic>) -> Self {
-        let mut brokers: BTreeSet<BrokerId> = topics.iter().flat_map(|topic| brokers_of(topic)).collect();
-        node.table.with(|table| brokers.retain(|id| table.broker(*id).is_some_and(|broker| !broker.fenced)));
+        let brokers = topics.iter().flat_map(|topic| brokers_of(topic)).collect();
         let topic_ids = topics.iter().map(|topic| show_id(topic.id)).collect();
-        let call = &calls::KeptReplicas(KeptReplicasRequest { topic_ids });
-        let ask = |broker: BrokerId| async move {
-            if broker != node.id {
-                return send(&node.control.peers, broker, call, LOOK_MAX).await.ok();
-            }
-            let caller = Caller::broker(broker);
-            tokio::time::timeout(node.control.prolonged(LOOK_MAX), node.run(&caller, call.clone())).await.ok()?.ok()
-        };
-        let answers = join_all(brokers.iter().copied().map(ask)).await;
         let mut survey = Self::default();
-        for (broker, answer) in brokers.into_iter().zip(answers) {
-            let Some(KeptReplicasResponse { replicas }) = answer else { continue };
+        for (broker, KeptReplicasResponse { replicas, .. }) in ask(node, brokers, topic_ids, LOOK_MAX).await {
             survey.found.insert(broker, replicas.iter().map(|kept| ReplicaId::new(kept.replica_id)).collect());
             survey.bytes.extend(replicas.iter().map(|kept| (ReplicaId::new(kept.replica_id), kept.bytes)));
         }
@@ -197,10 +206,6 @@ impl Survey {
     }
 }
 
-fn brokers_of(topic: &Topic) -> BTreeSet<BrokerId> {
-    topic.entries().flat_map(|(_, entry)| entry.places()).map(|place| place.broker).collect()
-}
-
 impl Runs<calls::KeptReplicas> for Node {
     fn run<'a>(&'a self, _caller: &'a Caller, call: calls::KeptReplicas) -> Running<'a, calls::KeptReplicas> {
         Box::pin(async move {
@@ -214,7 +219,7 @@ impl Runs<calls::KeptReplicas> for Node {
             let folders = self.kept_files.find(topics).await?.into_iter();
             let replicas = folders
                 .filter_map(|folder| Some(KeptReplica { replica_id: folder.replica?.get(), bytes: folder.bytes }));
-            Ok(KeptReplicasResponse { replicas: replicas.collect() })
+            Ok(KeptReplicasResponse { replicas: replicas.collect(), is_disk_short: shortage(self) > 0 })
         })
     }
 }

@@ -1,15 +1,14 @@
-//! Background task that removes deleted topics and queues for good: on the controller for their age and for the cluster's
-//! limits, and on each broker when its disk runs short. [`give_way`] decides which.
+//! Background task that removes deleted topics and queues for good: on the controller for their age and their
+//! number, and on each broker when its disk runs short. [`give_way`] decides which. The controller also ends the prolonged
+//! retention of undeleted topics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_broker_net::beat;
-use flowstone_coordination::metadata::commands::MetadataCommand;
-use flowstone_coordination::metadata::give_way::{self, Candidate, DiskShortage, Reason};
-use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_coordination::metadata::usage::DiskUsage;
+use flowstone_coordination::metadata::commands::{DeletedCommand, MetadataCommand};
+use flowstone_coordination::metadata::give_way::{self, Candidate, Reason};
 use flowstone_protocol::internal::{QueueAction, QueueRequest};
 use flowstone_protocol::peer::GiveWayRequest;
 use flowstone_protocol::{BrokerId, Error, TopicId};
@@ -17,6 +16,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::deleted::{purge_ids, show_id};
+use super::keeping::shortage;
 use super::topics::sent_id;
 use crate::access::{Caller, Operation, Resource};
 use crate::cluster::broker_calls::{GiveWay, Running, Runs};
@@ -24,6 +24,8 @@ use crate::node::Node;
 
 /// Time between two looks at the limits, and at the disk.
 const PAUSE: Duration = Duration::from_millis(250);
+/// Time between two looks at all topics, for a prolonged retention that can end.
+const ABSENCES_PAUSE: Duration = Duration::from_secs(5);
 /// Time in which a broker removes the files of purged topics and measures its disk again. Without this wait, the same
 /// shortage would cost further topics.
 const REMOVAL_MAX: Duration = Duration::from_secs(3);
@@ -39,7 +41,7 @@ const CLUSTER: &str = "Cluster";
 pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
     // A disk that hangs must not keep the controller from its part.
     Box::pin(async move {
-        tokio::join!(watch_limits(&node), watch_disk(&node));
+        tokio::join!(watch_limits(&node), watch_absences(&node), watch_disk(&node));
     })
 }
 
@@ -50,6 +52,20 @@ async fn watch_limits(node: &Node) {
             && let Err(error) = purge_due(node).await
         {
             tracing::debug!(%error, "cannot remove deleted topics or queues; trying again");
+        }
+    }
+}
+
+async fn watch_absences(node: &Node) {
+    loop {
+        beat::sleep(ABSENCES_PAUSE).await;
+        if node.control.leads()
+            && let Some(earliest) = node.clock.earliest()
+            && node.table.with(|table| table.absences_made_up(earliest).next().is_some())
+            && let Err(error) =
+                node.control.command(MetadataCommand::Deleted(DeletedCommand::MakeAbsencesUp(earliest))).await
+        {
+            tracing::debug!(%error, "cannot end the prolonged retention of undeleted topics; trying again");
         }
     }
 }
@@ -69,7 +85,7 @@ async fn purge_due(node: &Node) -> Result<(), Error> {
     Ok(())
 }
 
-pub(super) async fn purge_topics(node: &Node, topics: &[TopicId], reason: Reason) -> Result<(), Error> {
+async fn purge_topics(node: &Node, topics: &[TopicId], reason: Reason) -> Result<(), Error> {
     for some in topics.chunks(AT_ONCE_MAX) {
         for deleted in purge_ids(node, some.to_vec()).await? {
             report(node, Resource::Topic(&deleted.topic.name), &deleted.deletion.by, reason);
@@ -109,7 +125,10 @@ async fn watch_disk(node: &Node) {
     let mut sizes = Sizes::default();
     loop {
         beat::sleep(PAUSE).await;
-        let Some(shortage) = node.table.with(|table| shortage(node, table)) else { continue };
+        let shortage = shortage(node);
+        if shortage == 0 || node.table.with(|table| table.deleted_topics().is_empty()) {
+            continue;
+        }
         if let Err(error) = make_room(node, shortage, &mut sizes).await {
             tracing::warn!(%error, "the disk runs short, but deleted topics cannot be removed; trying again");
             sleep(REMOVAL_MAX).await;
@@ -117,17 +136,7 @@ async fn watch_disk(node: &Node) {
     }
 }
 
-fn shortage(node: &Node, table: &MetadataTable) -> Option<DiskShortage> {
-    if table.deleted_topics().is_empty() {
-        return None;
-    }
-    let space = &node.disk_space;
-    let total_bytes = space.total_bytes().saturating_sub(space.reserved_bytes());
-    let disk = DiskUsage { free_bytes: space.free_bytes(), total_bytes, is_full: space.is_full() };
-    DiskShortage::of(disk, node.config.storage.free_bytes_min, table.autopilot_settings().disk_max())
-}
-
-async fn make_room(node: &Node, shortage: DiskShortage, sizes: &mut Sizes) -> Result<(), Error> {
+async fn make_room(node: &Node, shortage: u64, sizes: &mut Sizes) -> Result<(), Error> {
     let deleted = node.table.with(|table| Arc::clone(table.deleted_topics()));
     if sizes.outdated_at.is_none_or(|at| at <= Instant::now()) {
         *sizes = Sizes { bytes: BTreeMap::new(), outdated_at: Some(Instant::now() + SIZES_AGE_MAX) };
@@ -145,7 +154,7 @@ async fn make_room(node: &Node, shortage: DiskShortage, sizes: &mut Sizes) -> Re
     let candidates = sizes.bytes.iter().filter_map(|(topic, bytes)| {
         Some(Candidate { id: *topic, deletion: &deleted.get(*topic)?.deletion, size: *bytes })
     });
-    let victims = give_way::chosen(candidates, shortage.needed(sizes.bytes.values().sum()));
+    let victims = give_way::chosen(candidates, shortage);
     if victims.is_empty() {
         return Ok(());
     }

@@ -21,6 +21,7 @@ pub mod describe;
 pub mod elections;
 pub mod give_way;
 pub mod health;
+mod keeping;
 pub mod lost_ranges;
 mod mirror_health;
 pub mod move_list;

@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::describe::{describe, described, named, well_named};
+use super::keeping::check_undoable;
 use super::odd_answer;
 use super::ownership::check_may_outgrow_space;
 use super::protection::{check_copier, check_settings_change};
@@ -267,6 +268,9 @@ pub fn delete<'a>(
     Box::pin(async move {
         well_named(&request.name)?;
         caller.check_change(Operation::Delete, Resource::Topic(&request.name), &request)?;
+        if !request.now {
+            check_undoable(node, &request.name).await?;
+        }
         let response = node.control.run(node, caller, calls::DeleteTopic(request)).await?;
         // Waits briefly, so that the client's next call to this broker no longer finds the topic.
         node.control.caught_up_soon().await;
@@ -299,7 +303,19 @@ impl Runs<calls::DeleteTopic> for Node {
     }
 }
 
-/// Deletes the topic with this id and returns its name. A newer topic with the same name is not affected.
+/// Deletes the topic `name` for a Kafka client, and returns its id. Such a client cannot ask for a final deletion, so the
+/// topic goes even if it cannot be kept.
+pub async fn delete_unpromised(node: &Node, caller: &Caller, name: &str) -> Result<TopicId, Error> {
+    well_named(name)?;
+    let request = pb::DeleteTopicRequest { name: name.to_owned(), now: false };
+    caller.check_change(Operation::Delete, Resource::Topic(name), &request)?;
+    // The name may have just passed to another topic.
+    node.control.caught_up_soon().await;
+    let id = named(node, name).await?.id;
+    send_deletion(node, caller, id).await.map(|()| id)
+}
+
+/// Like [`delete_unpromised`], for the topic with this id. Returns its name. A newer topic with the same name is not affected.
 pub async fn delete_by_id(node: &Node, caller: &Caller, id: TopicId) -> Result<String, Error> {
     let name = || node.table.with(|table| table.topic(id).map(|topic| topic.name.clone()));
     if name().is_none() {
@@ -307,10 +323,14 @@ pub async fn delete_by_id(node: &Node, caller: &Caller, id: TopicId) -> Result<S
     }
     let name = name().ok_or_else(|| unknown_topic_id(id))?;
     caller.check_change(Operation::Delete, Resource::Topic(&name), &id)?;
+    send_deletion(node, caller, id).await.map(|()| name)
+}
+
+async fn send_deletion(node: &Node, caller: &Caller, id: TopicId) -> Result<(), Error> {
     let request = DeleteTopicByIdRequest { topic_id: id.to_bytes().to_vec().into() };
     node.control.run(node, caller, calls::DeleteTopicById(request)).await?;
     node.control.caught_up_soon().await;
-    Ok(name)
+    Ok(())
 }
 
 impl Runs<calls::DeleteTopicById> for Node {

@@ -21,6 +21,7 @@ use super::recovery::BEST_SURVIVOR;
 use super::topics::{refuse_internal_look, sent_id};
 use crate::access::{Caller, Operation, Resource};
 use crate::cluster::broker_calls::{self as calls, Running, Runs};
+use crate::groups::calls::namesakes::remove_readers;
 use crate::node::Node;
 
 /// Time for which the answer waits until all partitions serve. It is shorter than a client's wait for an answer.
@@ -36,7 +37,8 @@ pub fn undelete<'a>(
     mut request: pb::UndeleteTopicRequest,
 ) -> BoxFuture<'a, Result<pb::UndeleteTopicResponse, Error>> {
     Box::pin(async move {
-        if request.new_name.is_empty() {
+        let is_name_given = !request.new_name.is_empty();
+        if !is_name_given {
             request.new_name.clone_from(&request.name);
         }
         check_request(caller, &request)?;
@@ -50,11 +52,15 @@ pub fn undelete<'a>(
                 incomplete = incomplete_partitions(node, &topic).await;
             }
         } else {
-            let deleted = find(node, &request.name, &request.topic_id)?.swap_remove(0);
+            let deleted = find(node, caller, &request.name, &request.topic_id)?.swap_remove(0);
+            if !is_name_given {
+                check_same_owner(node, &deleted)?;
+            }
             if request.new_name != request.name {
                 check_queues(node, caller, &deleted)?;
             }
             incomplete = check_topic(node, &deleted, &request).await?;
+            end_positions(node, &deleted, &request.new_name).await?;
             request.topic_id = show_id(deleted.topic.id);
             at_deletion = Some(Arc::clone(&deleted.topic));
             node.control.run(node, caller, calls::UndeleteTopic(request.clone())).await?;
@@ -109,6 +115,34 @@ fn check_request(caller: &Caller, request: &pb::UndeleteTopicRequest) -> Result<
 fn check_queues(node: &Node, caller: &Caller, deleted: &DeletedTopic) -> Result<(), Error> {
     let names: Vec<_> = node.table.with(|table| deleted.queues(table).map(|queue| queue.name.clone()).collect());
     names.iter().try_for_each(|name| caller.check(Operation::AlterConfigs, Resource::Group(name)))
+}
+
+/// Refuses a return that would give the topic to a new owner of its name, since the request does not say so.
+fn check_same_owner(node: &Node, deleted: &DeletedTopic) -> Result<(), Error> {
+    let name = deleted.topic.name.as_str();
+    let heir = node.table.with(|table| {
+        let is_given_away =
+            table.config().access_mode() == Mode::Enforce && table.has_changed_hands(name, &deleted.deletion);
+        table.spaces().of(name).filter(|space| is_given_away && !space.owner.is_empty()).map(|it| it.owner.clone())
+    });
+    let Some(heir) = heir else { return Ok(()) };
+    let text = format!(
+        "the name `{name}` has passed to {heir} since the deletion, who would get the topic's records; choose another \
+         name with `--as NAME`, or confirm with `--as {name}`"
+    );
+    Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(name))
+}
+
+/// Keeps Kafka's consumers from carrying their positions in another topic with this `name` over into `deleted`.
+async fn end_positions(node: &Node, deleted: &DeletedTopic, name: &str) -> Result<(), Error> {
+    let is_renamed = name != deleted.topic.name;
+    if !node.table.with(|table| table.allows_whole_returns()) || !(is_renamed || deleted.is_name_reused) {
+        return Ok(());
+    }
+    let removed = remove_readers(node, name).await;
+    // A new name may be that of a purged topic, but mostly was never used. It stays the way around a lost coordinator.
+    let is_fresh = is_renamed && node.table.with(|table| table.deleted_topics().named(name).next().is_none());
+    if is_fresh { Ok(()) } else { removed }
 }
 
 /// Returns the topic if it is back as `request` asks.

@@ -275,6 +275,9 @@ broker_calls! {
     GiveWay(GiveWayRequest) -> (), Harmless, "GiveWay";
     /// Asks a broker which files of deleted topics it has.
     KeptReplicas(KeptReplicasRequest) -> KeptReplicasResponse, Harmless, "KeptReplicas";
+    /// Has a broker remove the Kafka consumers of a topic's name from their groups. Needs feature level 7.
+    RemoveReaders(flowstone_protocol::peer::RemoveReadersRequest) -> flowstone_protocol::peer::RemoveReadersResponse,
+        Harmless, "RemoveReaders";
     /// Has the controller store the markers of a transaction for a deleted topic.
     OweMarkers(OwedMarkersChanged) -> (), Harmless, "OweMarkers";
     AlterClusterConfig(pb::AlterClusterConfigRequest) -> pb::AlterClusterConfigResponse, Harmless, "AlterClusterConfig";

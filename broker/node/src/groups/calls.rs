@@ -13,6 +13,7 @@ pub mod earliest;
 pub mod furthest;
 pub mod members;
 mod mixed;
+pub(crate) mod namesakes;
 pub mod offsets;
 pub mod polling;
 pub mod progress;

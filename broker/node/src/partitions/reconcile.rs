@@ -454,7 +454,8 @@ impl Reconciler {
     fn reconcile_topic(&mut self, shards: &Arc<Shards<PartitionMachine>>, wanted: &AssignedTopic) {
         let topic = &wanted.topic;
         // All replicas of the topic share one copy of the settings.
-        let config = TopicConfig::resolve(&wanted.inherited, &topic.overrides).map(Arc::new);
+        let config = TopicConfig::resolve(&wanted.inherited, &topic.overrides);
+        let config = config.map(|own| Arc::new(topic.absence.iter().fold(own, |own, absence| absence.prolonged(own))));
         for wanted in &wanted.replicas {
             let tp = wanted.tp;
             if self.clearing.contains_key(&tp) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::admin::deleted::may_reach;
 use flowstone_broker_node::admin::ownership::check_may_leave_space;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::commands::unknown_deleted_queue;
@@ -24,6 +25,7 @@ pub fn list_deleted<'a>(
         node.control.caught_up_soon().await;
         let mut all: Vec<_> = node.table.with(|table| table.queue_table().deleted().cloned().collect());
         all.retain(|deleted| caller.may(Operation::Describe, Resource::Group(&deleted.queue.name)));
+        all.retain(|deleted| is_reachable(node, caller, deleted));
         all.sort_by(|one, other| one.queue.name.cmp(&other.queue.name).then(other.deletion.at.cmp(&one.deletion.at)));
         Ok(pb::ListDeletedQueuesResponse { queues: all.iter().map(|deleted| describe(caller, deleted)).collect() })
     })
@@ -46,7 +48,7 @@ pub fn undelete<'a>(
         check_may_leave_space(node, caller, Resource::Group(&request.name), name)?;
         let is_repeated = controller::find(node, name).is_ok_and(|queue| queue.id.0 == request.id);
         if !is_repeated {
-            let deleted = find(node, &request.name, request.id)?.swap_remove(0);
+            let deleted = find(node, caller, &request.name, request.id)?.swap_remove(0);
             check_topics(caller, &deleted.queue)?;
             change.id = deleted.queue.id.0;
             let planned = plan(node, &change)?;
@@ -69,7 +71,8 @@ pub fn purge<'a>(
         let change = controller::request(QueueAction::Purge, &request.name)?;
         caller.check_change(Operation::Delete, Resource::Group(&request.name), &request)?;
         prepare(node).await?;
-        let ids: Vec<u64> = find(node, &request.name, request.id)?.iter().map(|deleted| deleted.queue.id.0).collect();
+        let ids: Vec<u64> =
+            find(node, caller, &request.name, request.id)?.iter().map(|deleted| deleted.queue.id.0).collect();
         for id in &ids {
             controller::commit(node, &QueueRequest { id: *id, ..change.clone() }).await?;
         }
@@ -79,10 +82,15 @@ pub fn purge<'a>(
 
 /// Returns the deleted queues that had `name`, the newest first; only the one with `id`, unless that is 0. The result is
 /// never empty.
-fn find(node: &Node, name: &str, id: u64) -> Result<Vec<Arc<DeletedQueue>>, Error> {
+fn find(node: &Node, caller: &Caller, name: &str, id: u64) -> Result<Vec<Arc<DeletedQueue>>, Error> {
     let mut found = node.table.with(|table| table.queue_table().deleted_named(name));
     found.retain(|deleted| id == 0 || deleted.queue.id.0 == id);
+    found.retain(|deleted| is_reachable(node, caller, deleted));
     if found.is_empty() { Err(unknown_deleted_queue(name)) } else { Ok(found) }
+}
+
+fn is_reachable(node: &Node, caller: &Caller, deleted: &DeletedQueue) -> bool {
+    node.table.with(|table| may_reach(table, caller, &deleted.queue.name, &deleted.deletion))
 }
 
 fn describe(caller: &Caller, DeletedQueue { queue, deletion }: &DeletedQueue) -> pb::DeletedQueue {

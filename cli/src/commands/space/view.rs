@@ -73,7 +73,7 @@ impl Shown for SpaceDescription {
         let deleted = match used.deleted_bytes {
             None => Some("of unknown size".to_owned()),
             Some(0) => None,
-            Some(bytes) => Some(format!("{}, which give way if the space needs the room", output::bytes(bytes))),
+            Some(bytes) => Some(format!("{}, which do not count for the limit", output::bytes(bytes))),
         };
         facts.extend(deleted.map(|text| ("deleted topics", text)));
         facts.extend(self.mirror.clone().map(|mirror| ("copied by mirror", mirror)));

@@ -100,6 +100,9 @@ pub(super) async fn delete(client: &Client, args: &DeleteArgs, common: &Common) 
         match admin.describe_topic(&name).await {
             Ok(topic) => {
                 topic.check_may_delete()?;
+                if !args.now {
+                    admin.check_undoable(&name).await?;
+                }
                 deleted.push(Deleted::new(&topic, args.dry_run));
             }
             Err(error) if error.is_not_found() && args.if_exists => say(format_args!("there is no topic {name}")),

@@ -1,6 +1,6 @@
 //! Tests the commands that undo deletions, and what other commands say about them.
 
-use crate::daemon::Daemon;
+use crate::daemon::{Daemon, Setup};
 use crate::running::{Ended, flowstone};
 use flowstone_broker::{Broker, Config, Listeners};
 use flowstone_test_support::LIGHT_SETTINGS;
@@ -207,6 +207,20 @@ fn apply_says_how_to_undo_and_bench_keeps_no_topic() {
     prune("--dry-run").fails(0, &["could be undone for up to 1d"]);
     prune("--yes").fails(0, &["`flowstone topic undelete orders"]);
     assert_eq!(site.run("topic list --deleted -o name").text(), "orders\n");
+}
+
+#[test]
+fn deletion_that_would_be_final_is_refused_before_any_change() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = Setup::new(&folder.path().join("data")).set("storage.free_bytes_min=1000 TiB").start();
+    let site = Site { broker, folder };
+    site.run("topic create orders").ok();
+    let refusal = ["could not be undone", "`flowstone topic delete orders --now`"];
+    site.run("topic delete orders --dry-run").fails(1, &refusal);
+    site.run("topic delete orders --yes").fails(1, &refusal);
+    site.broker.feed(&["apply", "-f", "-", "--prune", "topics", "--yes"], b"[topics.bills]").fails(2, &refusal);
+    assert_eq!(site.run("topic list -o name").text(), "orders\n");
+    site.run("topic delete orders --now").ok();
 }
 
 #[test]

@@ -213,7 +213,8 @@ fn disk_filled_by_log_is_freed_by_trim_or_delete() {
     assert!(broker.stop().0.success());
     let broker = setup.start();
     broker.run(&["consume", "t", "-n", "1"]).ok();
-    broker.run(&["topic", "delete", "t", "--yes"]).ok();
+    broker.run(&["topic", "delete", "t", "--yes"]).fails(1, &["could not be undone", "--now"]);
+    broker.run(&["topic", "delete", "t", "--yes", "--now"]).ok();
     broker.run(&["topic", "create", "t"]).ok();
     broker.feed(&["produce", "t", "--timeout", "60s"], b"a new one\n").ok();
     assert_eq!(broker.run(&["consume", "t", "-e"]).text(), "a new one\n");

@@ -14,6 +14,7 @@ use super::super::records::{
 };
 use super::super::table::{BrokerEntry, METADATA_PARTITION, MetadataTable, ReplicaLocation};
 use super::super::usage::Usage;
+use super::super::wholeness;
 use super::partitions::{can_replace, fresh_place, planned};
 use super::{Decided, MetadataReply, Registration, ReplaceBroker, unknown_broker};
 use crate::config::cluster::ClusterConfig;
@@ -222,6 +223,19 @@ pub(super) fn decommission(table: &MetadataTable, broker: BrokerId, validate_onl
         return refuse(format!(
             "broker {broker} holds no replicas, but it is alive and may be assigned some at any moment; drain it \
              first: flowstone broker-admin drain {broker}"
+        ));
+    }
+    let mut needing = wholeness::needing(table, broker);
+    if let Some(deleted) = needing.next() {
+        let (name, id) = (&deleted.topic.name, deleted.topic.id);
+        let further = match needing.count() {
+            0 => String::new(),
+            more => format!(", nor could {more} more"),
+        };
+        return refuse(format!(
+            "without broker {broker}, the deleted topic `{name}` could not come back whole{further}; wait until it \
+             expires, or bring it back so that it moves: `flowstone topic undelete {name} --id {id}`, or give it up: \
+             `flowstone topic purge {name} --id {id}`"
         ));
     }
     let records = if validate_only { Vec::new() } else { vec![show_removed(broker, known.directory)] };

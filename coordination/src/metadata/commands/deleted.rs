@@ -4,30 +4,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flowstone_protocol::internal::metadata_record::Record as Kind;
-use flowstone_protocol::internal::{TopicPurged, TopicUndeleted};
+use flowstone_protocol::internal::{AbsenceMadeUp, TopicConfigChanged, TopicPurged, TopicUndeleted};
 use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicId};
 
+use super::super::absence::Absence;
 use super::super::deletion::Deletion;
+use super::super::give_way::can_promise;
 use super::super::owed_markers::{OwedMarker, show_changed};
 use super::super::queues::Queue;
-use super::super::records::{show_kept, show_missed_erasure, show_topic};
+use super::super::records::{show_configs, show_kept, show_missed_erasure, show_topic};
 use super::super::table::{DeletedTopic, MetadataTable, Topic};
 use super::config::check_stays_archived;
 use super::denials::check_keeps_denials;
+use super::protection::{cleaning_to_keep, inherited_cleaning};
 use super::queues::dead_letters;
 use super::{Decided, MetadataReply, mirrors, space_limits, topics, unknown_topic_id};
+
+/// Maximum number of topics whose absences one command ends.
+const ABSENCES_MAX: usize = 500;
 
 /// A change of the deleted topics. Unless a variant says otherwise, it may be repeated, and its reply is
 /// [`MetadataReply::Done`].
 #[derive(Clone, Debug)]
 pub enum DeletedCommand {
-    /// Deletes a topic for the principal `by`, and keeps it for the cluster's `undelete.window`. The reply is
-    /// [`MetadataReply::Deleted`]. A repetition fails.
+    /// Deletes a topic for the principal `by`, and keeps it for the cluster's `undelete.window` unless there are too
+    /// many. The reply is [`MetadataReply::Deleted`]. A repetition fails.
     Delete { topic: TopicId, by: String },
-    /// The same for the topic that has this name.
+    /// The same for the topic that has this name, but with a promise: it fails if the topic cannot be kept.
     DeleteNamed { name: String, by: String },
     /// Brings a topic back under `name`. The reply is [`MetadataReply::Topic`].
     Undelete { topic: TopicId, name: String, without_erasures: bool },
+    /// Ends the prolonged retention of some topics that no longer need it at this time of the earliest clock.
+    MakeAbsencesUp(Timestamp),
     /// Removes topics for good, as far as they are still kept. The reply is [`MetadataReply::Purged`].
     Purge(Vec<TopicId>),
     /// Notes that an erasure has not reached these topics. Fails with a retriable error if one has come back.
@@ -48,10 +56,32 @@ pub fn unknown_deleted_topic(name: &str) -> Error {
     Error::new(ErrorCode::UnknownTopic, text).with_topic(name)
 }
 
+/// Returns the refusal of a deletion that would be final, although the cluster keeps deleted topics.
+pub fn final_deletion(name: &str, why: &str) -> Error {
+    let text = format!(
+        "deleting topic `{name}` could not be undone, because {why}; to delete it for good, run `flowstone topic \
+         delete {name} --now`"
+    );
+    Error::new(ErrorCode::InvalidRequest, text).with_topic(name)
+}
+
+/// Checks that the metadata has room for `topic` among the deleted ones.
+///
+/// # Errors
+/// [`final_deletion`].
+pub fn check_may_be_kept(table: &MetadataTable, topic: &Topic) -> Result<(), Error> {
+    if can_promise(table, topic.partitions.len()) {
+        return Ok(());
+    }
+    let why =
+        "the cluster keeps as many deleted topics as it can, until some expire or `flowstone topic purge` removes them";
+    Err(final_deletion(&topic.name, why))
+}
+
 /// Checks that `deleted` can come back under `name`.
 ///
 /// # Errors
-/// The name is invalid or taken, a limit is reached, the topic has missed an erasure or lost a hold, or its settings no longer fit.
+/// The name is invalid or taken, its space has no room, the topic has missed an erasure or lost a hold, or its settings no longer fit.
 pub fn check_may_return(
     table: &MetadataTable,
     deleted: &DeletedTopic,
@@ -92,12 +122,9 @@ pub fn check_may_return(
         );
         return Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(topic.name.as_str()));
     }
-    topics::check_topic_count(table)
-        .and_then(|()| topics::check_partition_count(table, topic.partitions.len()))
-        .map_err(|error| error.with_topic(name))?;
     // Under another name, a mirror topic comes back as a promoted one.
     let mirror = topic.mirror.clone().filter(|_| name == topic.name);
-    space_limits::check_topic(table, None, &Topic { name: name.to_owned(), mirror, ..Topic::clone(topic) })?;
+    space_limits::check_return(table, deleted, &Topic { name: name.to_owned(), mirror, ..Topic::clone(topic) })?;
     let defaults = table.config().topic_defaults();
     check_stays_archived(topic, defaults, &topic.overrides).map_err(|mut refusal| {
         refusal.message = format!(
@@ -114,11 +141,16 @@ pub(super) fn decide(table: &MetadataTable, command: DeletedCommand, now: Timest
     let is_kept = |id: &TopicId| table.deleted_topics().get(*id).is_some();
     match command {
         DeletedCommand::Delete { topic, by } => {
-            delete(table, &table.topic(topic).ok_or_else(|| unknown_topic_id(topic))?.name, &by, now)
+            delete(table, &table.topic(topic).ok_or_else(|| unknown_topic_id(topic))?.name, &by, false, now)
         }
-        DeletedCommand::DeleteNamed { name, by } => delete(table, &name, &by, now),
+        DeletedCommand::DeleteNamed { name, by } => delete(table, &name, &by, true, now),
         DeletedCommand::Undelete { topic, name, without_erasures } => {
             undelete(table, topic, name, without_erasures, now)
+        }
+        DeletedCommand::MakeAbsencesUp(earliest) => {
+            let topics = table.absences_made_up(earliest).take(ABSENCES_MAX);
+            let records = topics.map(|topic| Kind::AbsenceMadeUp(AbsenceMadeUp { topic_id: show_topic(topic) }));
+            Ok((records.collect(), MetadataReply::Done))
         }
         DeletedCommand::Purge(topics) => {
             let distinct = BTreeSet::from_iter(topics).into_iter();
@@ -145,21 +177,39 @@ pub(super) fn decide(table: &MetadataTable, command: DeletedCommand, now: Timest
     }
 }
 
-fn delete(table: &MetadataTable, name: &str, by: &str, now: Timestamp) -> Result<Decided, Error> {
+fn delete(table: &MetadataTable, name: &str, by: &str, promises: bool, now: Timestamp) -> Result<Decided, Error> {
     // This checks whether the topic may be deleted at all.
     let for_good = topics::delete(table, name)?;
     // The order of deletions decides which topic of a name comes back, so it must hold if the clock goes back.
     let previous = table.deleted_topics().named(name).next();
     let at = previous.map_or(now, |previous| now.max(Timestamp::new(previous.deletion.at.get() + 1)));
-    let Some(deletion) = Deletion::new(by, at, table.undelete_window()) else { return Ok(for_good) };
+    let Some(mut deletion) = Deletion::new(by, at, table.undelete_window()) else { return Ok(for_good) };
 
     let topic = Arc::clone(topics::user_topic(table, name)?);
+    let is_unpromised = !promises && table.allows_whole_returns();
+    if promises {
+        check_may_be_kept(table, &topic)?;
+    } else if !is_unpromised && !can_promise(table, topic.partitions.len()) {
+        // The feature level cannot mark it as one that gives way, and Kafka's clients cannot ask for a final deletion.
+        return Ok(for_good);
+    }
+    deletion.standing = table.standing_of_topic(name);
+    let inherited = if table.allows_whole_returns() { inherited_cleaning(table, &topic) } else { BTreeMap::new() };
+
     let queues = table.queue_table();
     let deleted_queues = queues.deleted().map(|deleted| &deleted.queue);
     let all_queues = queues.reading(name).map(|queue| &**queue).chain(deleted_queues);
     let readers: BTreeMap<_, _> =
         all_queues.filter_map(|queue| Some((queue.id, Arc::clone(queue.topics.get(name)?)))).collect();
-    let deleted = DeletedTopic { topic, deletion, missed_erasure_at: None, readers };
+    let deleted = DeletedTopic {
+        topic,
+        deletion,
+        is_unpromised,
+        is_name_reused: false,
+        missed_erasure_at: None,
+        inherited,
+        readers,
+    };
     Ok((vec![Kind::TopicKept(show_kept(&deleted))], MetadataReply::Deleted(deleted.topic.id)))
 }
 
@@ -180,7 +230,16 @@ fn undelete(
     })?;
     check_may_return(table, deleted, &name, without_erasures)?;
 
-    let mut records = vec![Kind::TopicUndeleted(TopicUndeleted { topic_id: show_topic(id), name: name.clone() })];
+    let absence = table.allows_whole_returns().then(|| Absence::new(deleted.topic.absence, deleted.deletion.at, now));
+    let undeleted =
+        TopicUndeleted { topic_id: show_topic(id), name: name.clone(), absence: absence.map(Absence::show) };
+    let mut records = vec![Kind::TopicUndeleted(undeleted)];
+    // Whoever has changed the cluster's defaults meanwhile was not asked about this topic's records.
+    let kept = cleaning_to_keep(table, &deleted.topic, &deleted.inherited);
+    if !kept.is_empty() {
+        let change = TopicConfigChanged { topic_id: show_topic(id), set: show_configs(&kept), unset: Vec::new() };
+        records.push(Kind::TopicConfigChanged(change));
+    }
     records.extend(mirrors::end_if_renamed(&deleted.topic, &name, now));
     // A partition removes the progress of queues that do not read its topic, so they get it in the same step.
     for before in deleted.queues(table).filter(|queue| table.queue_table().with_id(queue.id).is_some()) {

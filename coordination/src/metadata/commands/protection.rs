@@ -90,6 +90,21 @@ pub(super) fn check_defaults(table: &MetadataTable, defaults: &TopicOverrides) -
     Ok(())
 }
 
+/// Returns the values that `topic` inherits for the settings that decide which records stay.
+pub(super) fn inherited_cleaning(table: &MetadataTable, topic: &Topic) -> TopicOverrides {
+    let defaults = table.inherited(topic);
+    let keys = KEPT_HIGH.into_iter().chain(["cleanup.policy"]).filter(|key| !topic.overrides.contains_key(*key));
+    keys.map(|key| (key.to_owned(), effective(&defaults, &topic.overrides, key).to_owned())).collect()
+}
+
+/// Returns those of the `earlier` results of [`inherited_cleaning`] without which `topic` would lose records now.
+pub(super) fn cleaning_to_keep(table: &MetadataTable, topic: &Topic, earlier: &TopicOverrides) -> TopicOverrides {
+    let defaults = table.inherited(topic);
+    let changes = changes((earlier, &topic.overrides), (&defaults, &topic.overrides));
+    let harmful = changes.filter(|change| earlier.contains_key(change.key) && change.is_harmful());
+    harmful.map(|change| (change.key.to_owned(), change.before.to_owned())).collect()
+}
+
 /// Returns whether the protection of `topic` binds a caller. It does not bind the copier that fills the topic.
 fn is_protected_from(topic: &Topic, mirror: &str) -> bool {
     is_protected(&topic.overrides) && topic.live_mirror().is_none_or(|own| own.name != mirror)

@@ -44,7 +44,9 @@ pub fn planned_queue(table: &MetadataTable, request: &QueueRequest, now: Timesta
     check_key_levels(table, &request.set)?;
     let (name, id) = (request.name.as_str(), QueueId(request.id));
     let existing = table.queue(name).map(|queue| &**queue);
-    if !matches!(request.action(), QueueAction::Alter | QueueAction::Seek | QueueAction::Copy) {
+    if let Some(kept) = table.queue_table().deleted_with_id(id).filter(|_| request.action() == QueueAction::Undelete) {
+        super::space_limits::check_queue_return(table, &kept.queue.name, &kept.deletion, name)?;
+    } else if !matches!(request.action(), QueueAction::Alter | QueueAction::Seek | QueueAction::Copy) {
         check_queue(table, name)?;
     }
     let mut draft = match (request.action(), existing) {

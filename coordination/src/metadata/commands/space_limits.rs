@@ -5,27 +5,60 @@
 
 use flowstone_protocol::{Error, ErrorCode};
 
-use super::super::table::{MetadataTable, Topic};
+use super::super::deletion::Deletion;
+use super::super::table::{DeletedTopic, MetadataTable, Topic};
 use crate::config::topic::TopicOverrides;
 use crate::spaces::{Rule, Space, TopicShape};
 
-/// Checks that the cluster may have the topic `after`. `before` is the same topic as it is now; `None` if it is new, or
-/// comes back.
+/// Checks that the cluster may have the topic `after`. `before` is the same topic as it is now; `None` if it is new.
 pub(super) fn check_topic(table: &MetadataTable, before: Option<&Topic>, after: &Topic) -> Result<(), Error> {
     let Some(space) = binding_space(table, after) else { return Ok(()) };
     let added = after.partitions.len().saturating_sub(before.map_or(0, |before| before.partitions.len())) as u64;
-    if let Some(limit) = space.limits.partitions.filter(|_| added > 0) {
-        let (name, used) = (&space.name, table.partitions_in(space));
-        if used + added > limit {
-            let text = format!(
-                "space `{name}` has {used} of its {limit} partitions, and this needs {added} more; delete topics, or \
-                 ask an administrator for more: `flowstone space describe {name}`"
-            );
-            return Err(Error::new(ErrorCode::PolicyViolation, text).with_topic(after.name.as_str()));
-        }
-    }
+    check_partitions(table, space, &after.name, added)?;
     let defaults = table.config().topic_defaults();
     check_rules(space, &after.name, before.map(|before| before.shape(defaults)), after.shape(defaults))
+}
+
+/// Checks that `deleted` may come back as `after`. In its own space it is no new topic, so the rules do not refuse it,
+/// and it has the room of its deletion.
+pub(super) fn check_return(table: &MetadataTable, deleted: &DeletedTopic, after: &Topic) -> Result<(), Error> {
+    let Some(space) = binding_space(table, after) else { return Ok(()) };
+    let Some(room) = room_in(table, space, &deleted.topic.name, &deleted.deletion) else {
+        return check_topic(table, None, after);
+    };
+    let added = after.partitions.len() as u64;
+    if table.partitions_in(space) + added <= room { Ok(()) } else { check_partitions(table, space, &after.name, added) }
+}
+
+/// Checks that the queue that was deleted as `former` may come back under `name`.
+pub(super) fn check_queue_return(
+    table: &MetadataTable,
+    former: &str,
+    deletion: &Deletion,
+    name: &str,
+) -> Result<(), Error> {
+    let Some(space) = table.spaces().of(name) else { return Ok(()) };
+    let has_room = room_in(table, space, former, deletion).is_some_and(|room| table.queues_in(space) < room);
+    if has_room { Ok(()) } else { check_queue(table, name) }
+}
+
+/// Returns how far the return of what was deleted as `former` may fill `space`; `None` if it comes from outside.
+fn room_in(table: &MetadataTable, space: &Space, former: &str, deletion: &Deletion) -> Option<u64> {
+    let is_own = table.spaces().of(former).is_some_and(|own| own.name == space.name);
+    is_own.then(|| deletion.standing.as_ref().map_or(0, |standing| standing.room))
+}
+
+fn check_partitions(table: &MetadataTable, space: &Space, topic: &str, added: u64) -> Result<(), Error> {
+    let Some(limit) = space.limits.partitions.filter(|_| added > 0) else { return Ok(()) };
+    let (name, used) = (&space.name, table.partitions_in(space));
+    if used + added <= limit {
+        return Ok(());
+    }
+    let text = format!(
+        "space `{name}` has {used} of its {limit} partitions, and this needs {added} more; delete topics, or ask an \
+         administrator for more: `flowstone space describe {name}`"
+    );
+    Err(Error::new(ErrorCode::PolicyViolation, text).with_topic(topic))
 }
 
 /// Checks that a partition of `topic` may go from `before` to `after` replicas.

@@ -88,6 +88,7 @@ pub(super) fn planned(
         origins: Arc::default(),
         former_names: Arc::default(),
         returns: 0,
+        absence: None,
         mirror: None,
         is_frozen: false,
         writers_version: 0,
@@ -122,8 +123,8 @@ pub(super) fn check_new_name(table: &MetadataTable, name: &str) -> Result<TopicN
     Ok(name)
 }
 
-/// Checks that the cluster may have one more topic. Deleted topics do not count, because they give way.
-pub(super) fn check_topic_count(table: &MetadataTable) -> Result<(), Error> {
+/// Checks that the cluster may have one more topic. Deleted topics do not count.
+fn check_topic_count(table: &MetadataTable) -> Result<(), Error> {
     let topics_max = table.topics_allowed();
     if table.topic_count() < topics_max {
         return Ok(());
@@ -235,6 +236,7 @@ fn create_internal(
         origins: Arc::default(),
         former_names: Arc::default(),
         returns: 0,
+        absence: None,
         mirror: None,
         is_frozen: false,
         writers_version: 0,
@@ -400,7 +402,7 @@ fn check_partitions(table: &MetadataTable, total: i32, before: u32) -> Result<u3
 }
 
 /// Checks that the cluster may have `added` more partitions.
-pub(super) fn check_partition_count(table: &MetadataTable, added: usize) -> Result<(), Error> {
+fn check_partition_count(table: &MetadataTable, added: usize) -> Result<(), Error> {
     let in_all = table.partition_count() + added;
     if in_all <= table.partitions_allowed() {
         return Ok(());

@@ -29,6 +29,7 @@ use super::{
 use crate::config::cluster::ClusterConfig;
 use crate::config::topic::{TopicOverrides, has_local_limit};
 use crate::internal_topics::InternalTopic;
+use crate::metadata::absence::Absence;
 use crate::spaces::Space;
 
 impl MetadataTable {
@@ -53,6 +54,7 @@ impl MetadataTable {
             origins: Arc::default(),
             former_names: Arc::default(),
             returns: 0,
+            absence: None,
             mirror: None,
             is_frozen: false,
             writers_version: 0,
@@ -148,6 +150,7 @@ impl MetadataTable {
             origins: origins.map_err(|field| malformed(at, field))?,
             former_names: record.former_names.into(),
             returns: record.returns,
+            absence: record.absence.map(Absence::parse),
             replication_factor: record.replication_factor as u32,
             internal: record.is_registry || record.is_usage || TopicName::is_reserved(&record.name),
             control_format: records::parse_control_format(record.control_format, at)?,
@@ -442,6 +445,7 @@ impl MetadataTable {
             Kind::TopicDeleted(record) => self.delete(&record.topic_id, at),
             Kind::TopicKept(record) => self.keep(record, at),
             Kind::TopicUndeleted(record) => self.undelete(record, at),
+            Kind::AbsenceMadeUp(record) => self.make_absence_up(&record.topic_id, at),
             Kind::TopicPurged(record) => self.purge(&record.topic_id, at),
             Kind::ErasureMissed(record) => self.miss_erasure(&record, at),
             Kind::OwedMarkersChanged(record) => {

@@ -9,10 +9,12 @@ use flowstone_deliveries::QueueId;
 use flowstone_levels::gates;
 use flowstone_protocol::{Timestamp, TopicId};
 
-use super::super::deletion::Deletion;
+use super::super::deletion::{Deletion, Standing};
 use super::super::owed_markers::OwedMarkers;
 use super::super::queues::{Queue, QueueTopic};
 use super::{MetadataTable, Topic};
+use crate::config::topic::{TopicConfig, TopicOverrides};
+use crate::spaces::Space;
 
 /// A deleted topic whose replicas' files are kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,8 +22,14 @@ pub struct DeletedTopic {
     /// The topic as it was at its deletion.
     pub topic: Arc<Topic>,
     pub deletion: Deletion,
+    /// Whether it was deleted through Kafka's protocol, which can neither promise a return nor confirm a final deletion.
+    pub is_unpromised: bool,
+    /// Whether another topic has had its name since. Kafka's consumers may then have positions in that one.
+    pub is_name_reused: bool,
     /// When a key was last erased under the topic's name. Closed replicas cannot erase, so they may still have the key.
     pub missed_erasure_at: Option<Timestamp>,
+    /// The settings that it has inherited at its deletion, of those that decide which records stay.
+    pub(in crate::metadata) inherited: TopicOverrides,
     /// Where each queue that has read the topic began in it. A queue knows its topics by name, so its own entry may
     /// belong to a newer topic by the time this one comes back.
     pub(in crate::metadata) readers: BTreeMap<QueueId, Arc<QueueTopic>>,
@@ -89,6 +97,16 @@ impl DeletedTopics {
         Some(deleted)
     }
 
+    /// Notes that a topic with this name is going, after those that have had it before.
+    pub(super) fn note_reuse(self: &mut Arc<Self>, name: &str) {
+        let is_affected = |deleted: &Arc<DeletedTopic>| deleted.topic.name == name && !deleted.is_name_reused;
+        if self.all().any(is_affected) {
+            for deleted in Arc::make_mut(self).topics.values_mut().filter(|deleted| is_affected(deleted)) {
+                Arc::make_mut(deleted).is_name_reused = true;
+            }
+        }
+    }
+
     pub(super) fn get_mut(&mut self, id: TopicId) -> Option<&mut DeletedTopic> {
         self.topics.get_mut(&id).map(Arc::make_mut)
     }
@@ -114,6 +132,57 @@ impl MetadataTable {
     /// Returns whether the feature level lets the cluster keep what is deleted.
     pub fn allows_undelete(&self) -> bool {
         gates::UNDELETE.is_open_at(self.feature_level())
+    }
+
+    /// Returns whether the feature level lets the cluster store what [`gates::WHOLE_RETURNS`] names.
+    pub fn allows_whole_returns(&self) -> bool {
+        gates::WHOLE_RETURNS.is_open_at(self.feature_level())
+    }
+
+    /// Returns what a deletion of the topic `name` stores of its space.
+    pub(in crate::metadata) fn standing_of_topic(&self, name: &str) -> Option<Standing> {
+        let earlier = self.deleted.all().map(|deleted| (deleted.topic.name.as_str(), &deleted.deletion));
+        self.standing_of(name, earlier, |space| (self.partitions_in(space), space.limits.partitions))
+    }
+
+    /// Returns what a deletion of the queue `name` stores of its space.
+    pub(in crate::metadata) fn standing_of_queue(&self, name: &str) -> Option<Standing> {
+        let earlier = self.queue_table().deleted().map(|deleted| (deleted.queue.name.as_str(), &deleted.deletion));
+        self.standing_of(name, earlier, |space| (self.queues_in(space), space.limits.groups))
+    }
+
+    /// `measure` returns a space's use and limit of the kind that is deleted, and `earlier` are the kept ones of that kind.
+    fn standing_of<'a>(
+        &self,
+        name: &str,
+        earlier: impl Iterator<Item = (&'a str, &'a Deletion)>,
+        measure: impl FnOnce(&Space) -> (u64, Option<u64>),
+    ) -> Option<Standing> {
+        let standing = self.spaces().of(name).map_or(Standing::new("", 0, None), |space| {
+            let (used, limit) = measure(space);
+            // A series of deletions shares the room of its first one, so that it can be undone in any order.
+            let inside = earlier.filter(|(name, _)| self.spaces().of(name).is_some_and(|own| own.name == space.name));
+            let rooms = inside.filter_map(|(_, deletion)| Some(deletion.standing.as_ref()?.room));
+            Standing::new(&space.owner, rooms.filter(|room| *room < u64::MAX).fold(used, u64::max), limit)
+        });
+        self.allows_whole_returns().then_some(standing)
+    }
+
+    /// Returns whether `name` has got, lost or changed its owner since this deletion.
+    pub fn has_changed_hands(&self, name: &str, deletion: &Deletion) -> bool {
+        let owner = self.spaces().of(name).map_or("", |space| space.owner.as_str());
+        deletion.standing.as_ref().is_some_and(|standing| standing.owner != owner)
+    }
+
+    /// Returns the undeleted topics whose retention need no longer be prolonged, by the `earliest` clock.
+    pub fn absences_made_up(&self, earliest: Timestamp) -> impl Iterator<Item = TopicId> {
+        let is_made_up = move |topic: &&Arc<Topic>| {
+            topic.absence.is_some_and(|absence| {
+                let config = TopicConfig::resolve(&self.inherited(topic), &topic.overrides);
+                config.is_ok_and(|config| absence.is_made_up(&config, earliest))
+            })
+        };
+        self.topics.values().filter(is_made_up).map(|topic| topic.id)
     }
 
     /// Returns the value of `undelete.window` while it is unset; `None` if the cluster was formed without the setting,

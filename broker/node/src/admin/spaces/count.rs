@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_coordination::internal_topics::InternalTopic;
-use flowstone_coordination::metadata::table::{DeletedTopic, MetadataTable};
+use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::MachineView;
 use flowstone_coordination::prefixes::Prefixes;
 use flowstone_coordination::spaces::{Fill, Measured, Space};
 use flowstone_protocol::peer::{CountSpacesRequest, CountSpacesResponse, SpaceCount};
-use flowstone_protocol::{BrokerId, Error, TopicId};
+use flowstone_protocol::{BrokerId, Error};
 use futures::future::join_all;
 
 use crate::access::Caller;
@@ -112,7 +112,7 @@ async fn count_here(node: &Node, request: CountSpacesRequest) -> Result<CountSpa
 }
 
 /// A leader counts its size once for each replica that the partition should have. So a move does not count twice, and
-/// a dead broker hides nothing.
+/// a dead broker hides nothing. Trimmed records do not count, although their segment stays until its last record goes.
 fn count_led(table: &MetadataTable, open: &[Arc<OpenPartition>], request: &CountSpacesRequest) -> CountSpacesResponse {
     let mut positions = Prefixes::default();
     for (position, prefix) in request.prefixes.iter().enumerate() {
@@ -128,7 +128,8 @@ fn count_led(table: &MetadataTable, open: &[Arc<OpenPartition>], request: &Count
             MachineView::Records(_) if !table.access().is_internal_topic(&partition.topic) => {
                 let Some(position) = position_of(&partition.topic) else { continue };
                 spaces[position].partitions += 1;
-                spaces[position].disk_bytes += status.size_bytes * entry.replicas().len() as u64;
+                let bytes = status.size_bytes.saturating_sub(partition.replica.trimmed_bytes());
+                spaces[position].disk_bytes += bytes * entry.replicas().len() as u64;
             }
             MachineView::Groups(view) if request.with_names => {
                 group_coordinators += 1;
@@ -148,18 +149,6 @@ fn count_led(table: &MetadataTable, open: &[Arc<OpenPartition>], request: &Count
     CountSpacesResponse { spaces, group_coordinators, transaction_coordinators, disk_bytes: 0 }
 }
 
-/// Returns the deleted topics of `space` that can still come back.
-pub(super) fn deleted_in<'a>(table: &'a MetadataTable, space: &Space) -> Vec<&'a Arc<DeletedTopic>> {
-    let is_inside = |name: &str| table.space_of_topic(name).is_some_and(|own| own.name == space.name);
-    table.deleted_topics().all().filter(|deleted| is_inside(&deleted.topic.name)).collect()
-}
-
-/// Returns the disk space that each of these deleted topics takes on the running brokers.
-pub(super) async fn sizes_of(node: &Node, deleted: &[&Arc<DeletedTopic>]) -> BTreeMap<TopicId, u64> {
-    let survey = Survey::of(node, deleted.iter().map(|deleted| &*deleted.topic).collect()).await;
-    deleted.iter().map(|deleted| (deleted.topic.id, survey.bytes_of(&deleted.topic))).collect()
-}
-
 /// Returns the disk space that the deleted topics of each of `spaces` take, by the space's name. A space is
 /// missing if a broker with such files has not answered.
 pub(super) async fn deleted_bytes(node: &Node, table: &MetadataTable, spaces: &[Arc<Space>]) -> BTreeMap<String, u64> {
@@ -167,6 +156,7 @@ pub(super) async fn deleted_bytes(node: &Node, table: &MetadataTable, spaces: &[
     let mut bytes: BTreeMap<String, u64> = names.iter().map(|name| ((*name).to_owned(), 0)).collect();
     let mut deleted: Vec<_> = table.deleted_topics().all().collect();
     deleted.retain(|it| table.space_of_topic(&it.topic.name).is_some_and(|space| names.contains(space.name.as_str())));
+    deleted.retain(|it| !table.has_changed_hands(&it.topic.name, &it.deletion));
     let survey = Survey::of(node, deleted.iter().map(|deleted| &*deleted.topic).collect()).await;
     for it in deleted {
         let Some(space) = table.space_of_topic(&it.topic.name) else { continue };

@@ -26,7 +26,8 @@ pub(super) fn name_is_taken(name: &str) -> Error {
 
 /// Returns the record that keeps `queue`, if the deletion `request` and the cluster's window ask for that.
 pub(super) fn keep(table: &MetadataTable, queue: &Queue, request: &QueueRequest, now: Timestamp) -> Option<Kind> {
-    let deletion = Deletion::new(request.kept_for.as_deref()?, now, table.undelete_window())?;
+    let mut deletion = Deletion::new(request.kept_for.as_deref()?, now, table.undelete_window())?;
+    deletion.standing = table.standing_of_queue(&queue.name);
     Some(DeletedQueue { queue: queue.clone(), deletion }.show())
 }
 

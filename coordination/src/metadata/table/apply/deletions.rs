@@ -9,6 +9,7 @@ use flowstone_protocol::{Error, Offset, Timestamp, TopicId};
 
 use super::super::{DELETIONS_MAX, DeletedTopic, MetadataTable, Topic};
 use crate::internal_topics::InternalTopic;
+use crate::metadata::absence::Absence;
 use crate::metadata::deletion::Deletion;
 use crate::metadata::queues::QueueTopic;
 use crate::metadata::records::{contradiction, malformed, parse_topic};
@@ -41,7 +42,15 @@ impl MetadataTable {
             Some(of_checkpoint) => Arc::new(self.parse_created(of_checkpoint, at)?),
             None => self.take_topic(id, at)?,
         };
-        Arc::make_mut(&mut self.deleted).insert(DeletedTopic { topic, deletion, missed_erasure_at: None, readers });
+        Arc::make_mut(&mut self.deleted).insert(DeletedTopic {
+            topic,
+            deletion,
+            is_unpromised: record.is_unpromised,
+            is_name_reused: record.is_name_reused,
+            missed_erasure_at: None,
+            inherited: record.inherited.into_iter().map(|config| (config.key, config.value)).collect(),
+            readers,
+        });
         Ok(())
     }
 
@@ -55,10 +64,16 @@ impl MetadataTable {
         let topic = &deleted.topic;
         let earlier = topic.former_names.iter().filter(|name| **name != topic.name);
         let former_names = std::iter::once(&topic.name).chain(earlier).take(FORMER_NAMES_MAX).cloned().collect();
-        let returns = topic.returns + 1;
-        self.insert(Topic { name: record.name, former_names, returns, changed_at: at, ..Topic::clone(topic) });
+        let (returns, absence) = (topic.returns + 1, record.absence.map(Absence::parse));
+        self.insert(Topic { name: record.name, former_names, returns, absence, changed_at: at, ..Topic::clone(topic) });
         // The cluster's defaults may have changed meanwhile.
         self.reconfigured(id, at)
+    }
+
+    pub(super) fn make_absence_up(&mut self, topic: &[u8], at: Offset) -> Result<(), Error> {
+        let id = parse_topic(topic, at)?;
+        self.topic_mut(id, at)?.absence = None;
+        self.touch(id, at)
     }
 
     pub(super) fn purge(&mut self, topic: &[u8], at: Offset) -> Result<(), Error> {
@@ -83,6 +98,9 @@ impl MetadataTable {
         let topic = self.topics.remove(&id).ok_or_else(|| contradiction(at, "it deletes a missing topic"))?;
         let named = self.names.remove(&topic.name);
         assert_eq!(named, Some(id), "the name `{}` did not lead to its topic", topic.name);
+        if self.allows_whole_returns() {
+            self.deleted.note_reuse(&topic.name);
+        }
         if !topic.internal {
             assert!(self.partitions >= topic.partitions.len(), "the partitions of `{}` were not counted", topic.name);
             self.partitions -= topic.partitions.len();

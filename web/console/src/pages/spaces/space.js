@@ -50,7 +50,7 @@ function limits(space) {
     ['Written', perBroker(bytesIn)],
     ['Read', perBroker(bytesOut)],
     space.used.deleted_bytes === null && ['Deleted topics', 'Of unknown size'],
-    Number(space.used.deleted_bytes) > 0 && ['Deleted topics', `${bytes(space.used.deleted_bytes)}, which give way if the space needs the room`],
+    Number(space.used.deleted_bytes) > 0 && ['Deleted topics', `${bytes(space.used.deleted_bytes)}, which do not count for the limit`],
   ]);
 }
 

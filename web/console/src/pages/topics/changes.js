@@ -145,9 +145,10 @@ export async function deleteTopic({ name, topic_id: id }) {
       h('p', undoOutlook('topic', plan)),
     ],
     command: () => commandLine('topic delete', [name]),
-    run: async () => {
+    run: async (_, [plan]) => {
       await checkIsSame(name, id);
-      return api.delete('/topics/{topic}', { path });
+      // The deletion is final only if the dialog has said so.
+      return api.delete('/topics/{topic}', { path, query: { now: plan.can_be_undone === false || undefined } });
     },
     done: (deletion) => deletedText(name, deletion),
   });
