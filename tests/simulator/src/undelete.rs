@@ -1,9 +1,11 @@
 //! Runs in which the main topic is deleted and comes back, several times, under the usual clients and faults. Its
 //! clients keep trying meanwhile, so the usual checks show whether it has all its records, offsets and markers.
 //!
-//! This module has the operator. `markers` has the brokers' rules for the transactions that end meanwhile.
+//! This module has the operator. `markers` has the brokers' rules for the transactions that end meanwhile, and
+//! `spaces` the space in which this happens.
 
 mod markers;
+mod spaces;
 
 use std::time::Duration;
 
@@ -75,6 +77,9 @@ impl World {
             return;
         };
         self.call(Node::Clients, Call::Command(MetadataCommand::Deleted(command)));
+        if self.counts.undelete_deletions > 0 && !self.is_healing {
+            self.change_space();
+        }
     }
 
     /// Handles the newest committed metadata.
@@ -98,6 +103,7 @@ impl World {
         } else {
             self.undeletion.acts_at += self.random.one_of(&[Duration::ZERO, Duration::from_secs(3)]);
             self.counts.undelete_returns += 1;
+            self.counts.undelete_returns_above_limit += u64::from(view.published().with(spaces::is_above_limit));
             self.counts.undelete_renames += u64::from(self.undeletion.has_other_name);
         }
     }
