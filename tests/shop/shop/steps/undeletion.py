@@ -1,6 +1,6 @@
 """A topic is deleted by mistake, and undeleted. The ledger does not change, and the standby must go on by itself."""
 
-from harness import expect_equal
+from harness import expect, expect_equal
 
 from .. import jobs
 from ..audit import eventually, wait_for_markers
@@ -38,6 +38,25 @@ def undelete_with_kill(shop: Shop) -> None:
     site.wait_until_healthy()
     site.cli("topic", "undelete", name)
     expect_equal(site.api.get(f"topics/{name}")["topic_id"], id, f"the id of {name}")
+    shop.trade()
+
+
+@step
+def undelete_in_full_space(shop: Shop) -> None:
+    """A topic is deleted in a full space, whose limit is then lowered. It comes back, although it breaks a rule too."""
+    site, name = shop.primary, shop.random.choice(["mails", "parcels", "customers"])
+
+    def expect_full(wanted: bool) -> None:
+        [space] = (row for row in site.api.get("spaces")["items"] if row["name"] == "tight")
+        expect(("disk_bytes" in space["reached"]) == wanted, f"the space has reached {space['reached']}")
+
+    site.api.call("POST", "spaces", {"name": "tight", "prefix": name, "limits": {"disk_bytes": 1}})
+    eventually(lambda: expect_full(True))
+    site.cli("topic", "delete", name, "--yes")
+    site.cli("space", "alter", "tight", "--partitions", 0, "--require", "partitions>=100")
+    eventually(lambda: expect_full(False))
+    site.cli("topic", "undelete", name)
+    site.api.call("DELETE", "spaces/tight")
     shop.trade()
 
 

@@ -72,7 +72,7 @@ export default function deleted(page) {
 
 /** @param {number} windowMs */
 function windowText(windowMs) {
-  return windowMs > 0 ? `Kept for ${duration(windowMs)}. Topics go earlier if a disk or a limit runs short` : 'New deletions cannot be undone';
+  return windowMs > 0 ? `Kept for ${duration(windowMs)}. Topics go earlier if a disk runs short` : 'New deletions cannot be undone';
 }
 
 /** @param {string} things */

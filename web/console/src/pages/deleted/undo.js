@@ -21,7 +21,7 @@ import { idOf, isTopic, kindOf, livingHref, mayNot, named, undelete } from './ke
 export function undoOutlook(kind, { can_be_undone: canBeUndone, kept_until_ms: until }) {
   if (canBeUndone === false) return h('b', 'This cannot be undone.');
   if (!canBeUndone) return h('b', 'It is not known whether this can be undone.');
-  return `You can undo this until ${minute(until)}${kind === 'topic' ? ', unless a disk or a limit runs short before' : ''}.`;
+  return `You can undo this until ${minute(until)}${kind === 'topic' ? ', unless a disk runs short before' : ''}.`;
 }
 
 /** The message after a deletion. @param {string} name @param {Deletion} deletion */
