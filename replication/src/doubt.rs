@@ -2,7 +2,7 @@
 //! wait for.
 
 use std::collections::{BTreeSet, HashSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use flowstone_protocol::{BrokerId, ReplicaId};
@@ -12,12 +12,13 @@ use flowstone_protocol::{BrokerId, ReplicaId};
 pub struct Doubt {
     is_unproven: AtomicBool,
     is_outdated: AtomicBool,
+    revocations: AtomicU64,
     details: Mutex<Details>,
 }
 
 #[derive(Debug, Default)]
 struct Details {
-    /// Brokers that were dead while this one last ran, as a witness says.
+    /// Brokers that were dead while this one last ran, as a witness or the anchor says.
     dead: BTreeSet<BrokerId>,
     /// Replicas that the directory knew to be gone for good.
     gone: HashSet<ReplicaId>,
@@ -50,6 +51,27 @@ impl Doubt {
     /// Records that nothing proves the directory to be in its latest state.
     pub fn set_unproven(&self) {
         self.is_unproven.store(true, Ordering::SeqCst);
+    }
+
+    /// Records that a copy of the directory may have run while this process did not. `dead` cannot have been with it.
+    pub fn begin_again(&self, dead: impl IntoIterator<Item = BrokerId>) {
+        if !self.exists() {
+            self.details().dead.clear();
+        }
+        self.note_dead(dead);
+        self.set_unproven();
+        self.revoke_confirmations();
+    }
+
+    /// Makes the shards reopen their confirmed replicas, which are then suspect as after a start. A process that has
+    /// resumed from a snapshot of its memory remembers confirmations, and leaderships, that are as old as its disk.
+    pub fn revoke_confirmations(&self) {
+        self.revocations.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Returns the number of calls of [`Self::revoke_confirmations`].
+    pub fn revocations(&self) -> u64 {
+        self.revocations.load(Ordering::SeqCst)
     }
 
     /// Records that the directory is an older copy, with all replicas that it had when the broker started.
@@ -113,6 +135,11 @@ impl Doubt {
     /// nothing.
     pub fn inherit(&self, replicas: impl IntoIterator<Item = ReplicaId>) {
         self.details().inherited.extend(replicas);
+    }
+
+    /// Lets `replica` go on, even if it is the only one and has gone back.
+    pub fn spare(&self, replica: ReplicaId) {
+        self.details().inherited.remove(&replica);
     }
 
     /// Returns whether `replica` has gone back with an outdated directory.

@@ -287,6 +287,8 @@ pub enum Ended {
     HardState(String),
     /// Another program has deleted, moved or replaced the replica's files.
     Vanished(String),
+    /// The data directory has come into doubt while the replica ran.
+    InDoubt,
     /// The leader counts entries that the replica no longer has: its files are an older copy.
     Outdated {
         /// Offset at which the replica's log ends.
@@ -308,6 +310,7 @@ impl std::fmt::Display for Ended {
             Self::Panicked(message) => write!(f, "the Raft implementation failed: {message}"),
             Self::TermExhausted(term) => write!(f, "term {term} is the highest that a log can store"),
             Self::HardState(message) | Self::Vanished(message) => f.write_str(message),
+            Self::InDoubt => f.write_str("the data directory may be an older copy"),
             Self::Outdated { end } => write!(
                 f,
                 "the replica's files are older than what it has acknowledged, as after a restore from a copy: its \

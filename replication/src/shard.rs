@@ -129,6 +129,8 @@ pub(crate) struct Shard<M: Machine> {
     free: Vec<u32>,
     by_partition: HashMap<TopicPartition, u32>,
     lost_logs: HashMap<TopicPartition, LostLog>,
+    /// The [`Doubt::revocations`](crate::Doubt::revocations) that the shard has acted on.
+    revocations: u64,
     new_replicas: Arc<NewReplicas<M>>,
     touched: Vec<u32>,
     flushes: LogFlushes,
@@ -190,6 +192,7 @@ impl<M: Machine> Shard<M> {
             free: Vec::new(),
             by_partition: HashMap::default(),
             lost_logs: HashMap::default(),
+            revocations: 0,
             touched: Vec::new(),
             flushes: LogFlushes::default(),
             journal,
@@ -247,6 +250,7 @@ impl<M: Machine> Shard<M> {
     /// the shard has stopped.
     fn round(&mut self, now: Instant) -> bool {
         self.now = now;
+        self.reopen_those_revoked();
         let mut taken = std::mem::take(&mut self.taken);
         for message in taken.drain(..) {
             self.take(message);
@@ -448,7 +452,7 @@ impl<M: Machine> Shard<M> {
         let share = self.shared.config.replay_entries_max / self.by_partition.len().max(1) as u64;
         replica.checkpoint_after(share.max(REPLAY_ENTRIES_MIN).min(self.shared.config.checkpoint_entries));
         replica.set_feature_level(self.shared.feature_level.load(Ordering::Relaxed));
-        rollbacks::pass_doubt(&self.shared.config.doubt, &slot.places, replica);
+        rollbacks::pass_doubt(&self.shared.config.doubt, &slot.places, slot.spec.replica, replica);
         replica.set_expiry(times.expiry);
         replica.set_offloading(offloading);
         replica.set_watched(slot.status.new_records.are_awaited());

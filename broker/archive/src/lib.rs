@@ -75,6 +75,18 @@ impl Connection {
         Self { store: Arc::new(Metered::new(store.unwrap_or_else(|| Arc::new(Absent)), metrics)), env, has_store }
     }
 
+    /// Returns the number of the newest backup of `cluster`; 0 if it has none.
+    ///
+    /// # Errors
+    /// The archive cannot be read.
+    pub async fn newest_backup(
+        &self,
+        cluster: flowstone_protocol::ClusterId,
+    ) -> Result<u64, flowstone_protocol::Error> {
+        let backups = flowstone_archive::backup::list(&*self.store, cluster).await?;
+        Ok(backups.first().map_or(0, |newest| newest.id.number))
+    }
+
     /// Returns the source from which restored replicas get their first state.
     pub fn backups(&self) -> Option<Arc<dyn restored::RestoredStarts>> {
         self.has_store.then(|| restores::starts(Arc::clone(&self.store), Arc::clone(&self.env)))

@@ -10,12 +10,13 @@ use flowstone_broker_node::cluster::bootstrap::{BootstrapRecord, MetadataMember,
 use flowstone_broker_node::cluster::controller_client::ControllerClient;
 use flowstone_broker_node::cluster::identity_file::ClusterIdentity;
 use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;
-use flowstone_broker_node::cluster::{addresses, broker_sessions, join, registration};
+use flowstone_broker_node::cluster::{addresses, broker_sessions, doubt, join, registration};
 use flowstone_broker_node::readiness::Readiness;
 use flowstone_protocol::peer::{HelloRequest, HelloResponse, Listener, RegisterRequest, RegisterResponse};
 use flowstone_protocol::{BrokerId, DirectoryId, Error};
 use flowstone_storage::DataDir;
-use futures::future::BoxFuture;
+use flowstone_storage::data_dir::Standing;
+use futures::future::{BoxFuture, join_all};
 use tokio::task::JoinHandle;
 
 use super::error::StartError;
@@ -23,6 +24,8 @@ use super::error::StartError;
 /// How long a starting broker waits for a seed (a broker that it contacts to find the cluster) before treating the seed
 /// as unreachable.
 const HELLO_MAX: Duration = Duration::from_secs(2);
+/// Pause between two questions to seeds that have not answered.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
 /// How long a refused registration is retried, as a multiple of the session timeout. This gives the session of an
 /// earlier process with the same broker id time to expire.
 const REGISTRATION_SESSIONS: u32 = 3;
@@ -91,6 +94,38 @@ impl Joining {
         network.set_cluster(identity.bootstrap_record.cluster);
         joined.publish_bootstrap_record(identity.bootstrap_record.clone());
         Ok((data_dir, identity))
+    }
+
+    /// Asks the seeds whether a data directory that knows no other broker is an older copy, and the cluster has others
+    /// by now. Unless its `standing` speaks for the directory, waits until one says so or all have answered.
+    pub(super) async fn has_cluster_grown(&self, standing: Standing) -> bool {
+        let (hello, own) = (self.hello(), &self.me.peer_address);
+        let mut silent: Vec<&String> = self.config.cluster.seeds.iter().filter(|seed| *seed != own).collect();
+        if standing == Standing::New || !self.config.has_other_seeds(own) {
+            return false;
+        }
+        loop {
+            let answers = join_all(silent.iter().map(|&seed| hello(seed.clone()))).await;
+            let mut known = answers.iter().flatten().filter_map(|it| it.answerer.as_ref()?.known_generation.as_ref());
+            let is_known =
+                known.any(|it| it.number > 0 && DirectoryId::from_slice(&it.directory_id) == Some(self.me.directory));
+            let has_grown = is_known && self.network.book().generations().is_outdated();
+            silent = silent.into_iter().zip(&answers).filter(|(_, it)| it.is_err()).map(|(seed, _)| seed).collect();
+            let must_wait = !has_grown && matches!(standing, Standing::Unproven | Standing::Outdated { .. });
+            let Some(seed) = silent.first().filter(|_| must_wait) else {
+                self.readiness.release(doubt::CONCERN);
+                return has_grown;
+            };
+            let reason = format!(
+                "this data directory knows no other broker, and may be a copy from before the seed {seed} joined; start \
+                 that broker, or remove it from cluster.seeds if it has never been in this cluster"
+            );
+            if !self.readiness.held().iter().any(|held| held.contains(&reason)) {
+                tracing::info!("{reason}");
+            }
+            self.readiness.hold(doubt::CONCERN, reason);
+            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+        }
     }
 
     /// Builds the request with which this broker registers with the controller.
@@ -162,9 +197,10 @@ impl Joining {
         )))
     }
 
-    /// Returns a function that asks the broker at the given address for its identity.
+    /// Returns a function that asks the broker at the given address for its identity, and compares the data directory
+    /// with the generation that this broker knows of it.
     fn hello(&self) -> impl Fn(String) -> BoxFuture<'static, Result<HelloResponse, Error>> + use<> {
-        let client = self.network.client();
+        let (client, book, directory) = (self.network.client(), self.network.book().clone(), self.me.directory);
         let request = HelloRequest {
             caller: None,
             is_probe: false,
@@ -173,8 +209,16 @@ impl Joining {
             feature_level: self.me.feature_level,
         };
         move |address: String| {
-            let (client, request) = (client.clone(), request.clone());
-            Box::pin(async move { client.hello(&address, request, HELLO_MAX).await })
+            let (client, book, request) = (client.clone(), book.clone(), request.clone());
+            Box::pin(async move {
+                let answer = client.hello(&address, request, HELLO_MAX).await?;
+                if let Some(answerer) = &answer.answerer
+                    && let Some(known) = &answerer.known_generation
+                {
+                    book.generations().compare(directory, known, BrokerId::new(answerer.broker_id));
+                }
+                Ok(answer)
+            })
         }
     }
 }

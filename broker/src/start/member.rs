@@ -1,8 +1,9 @@
 //! Makes a starting broker a member of its cluster, and opens its replicas.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use flowstone_broker_archive::Connection;
 use flowstone_broker_config::Config;
 use flowstone_broker_net::peer::{PeerBook, PeerConfig, PeerIdentity, PeerNetwork};
 use flowstone_broker_net::sockets::cpu_quota;
@@ -54,6 +55,9 @@ use super::metadata::OpenMetadata;
 use super::resources::{shard_count, start_shards};
 use super::starting::Starting;
 
+/// Longest time for which a start waits for the archive.
+const ARCHIVE_MAX: Duration = Duration::from_secs(5);
+
 /// The addresses under which others reach this broker.
 #[derive(Debug)]
 pub(super) struct Advertised {
@@ -75,6 +79,26 @@ pub(super) struct Member {
     metadata: OpenMetadata,
     control: Arc<ControllerClient>,
     recoveries: mpsc::Receiver<MetadataRecovery>,
+}
+
+impl Member {
+    /// Lets the archive show that the whole cluster has gone back, where no anchor can. Only a later state of the cluster
+    /// can have taken a backup with a number that the metadata has not reached.
+    pub(super) async fn compare_with_archive(&self, standing: Standing, archive: &Connection) {
+        let table = &self.metadata.table;
+        if standing != Standing::Unproven || table.with(|table| table.archive().id().is_none()) {
+            return;
+        }
+        match tokio::time::timeout(ARCHIVE_MAX, archive.newest_backup(self.identity.bootstrap_record.cluster)).await {
+            Ok(Ok(newest)) if newest > table.with(|table| table.archive().last_backup()) => {
+                doubt::go_back_with_all(&self.control.book.generations().doubt, &self.identity, "the newest backup");
+            }
+            Ok(Ok(_)) => {}
+            Ok(Err(_)) | Err(_) => {
+                tracing::warn!("cannot read the archive, so an older copy of the data directory would go unnoticed");
+            }
+        }
+    }
 }
 
 impl Starting {
@@ -124,12 +148,16 @@ impl Starting {
         let transport: Arc<dyn PeerTransport> = Arc::<PeerNetwork>::clone(&network);
         let doubt = Arc::clone(&network.book().generations().doubt);
         let (me, known, dir, shared) = (config.node.id, identity.clone(), Arc::clone(&data_dir), Arc::clone(&doubt));
-        tokio::task::spawn_blocking(move || doubt::begin(&shared, &dir, standing, &known, me))
+        let is_outgrown = doubt::is_alone(&identity, me) && joining.has_cluster_grown(standing).await;
+        let is_alone = doubt::is_alone(&identity, me) && !is_outgrown;
+        tokio::task::spawn_blocking(move || doubt::begin(&shared, &dir, standing, &known, is_alone))
             .await
             .map_err(|error| StartError::System(error.to_string()))?
             .map_err(|reason| StartError::DataDir { path: config.node.data_dir.clone(), reason })?;
-        self.spawn(doubt::keep_stamping(Arc::downgrade(&data_dir)));
-        doubt.inherit(identity.metadata_replica);
+        if is_outgrown {
+            // The broker then registers first, and learns of the other replicas before its own can elect itself.
+            identity.metadata_replica = None;
+        }
         let busy_poll = config.storage.busy_poll && cpu_quota::allows_polling(shard_count(config));
         let clock = ClusterClock::undecided();
         let shards =
@@ -145,12 +173,11 @@ impl Starting {
             never = doubt::show_wait(&doubt, &shards, &network, me, &joining.readiness) => match never {},
         };
         metadata.table.with(|table| {
-            let places =
-                table.entries().filter(|(_, tp, _)| *tp != METADATA_PARTITION).flat_map(|(.., it)| it.places());
-            doubt.inherit(places.filter(|place| place.directory == data_dir.id()).map(|place| place.replica));
+            doubt::inherit(&doubt, table, data_dir.id());
             soft_state.follow(table, data_dir.id());
         });
         self.life.background.push(controller);
+        self.spawn(doubt::keep_stamping(Arc::downgrade(&data_dir), Arc::clone(&control), network.lost()));
         let stops = self.life.drain.subscribe();
         let comparing =
             clocks::task::start(Arc::clone(&control), clock.clone(), Arc::clone(&data_dir), &self.metrics, stops);

@@ -167,6 +167,7 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     let admin_address = advertised(&config.advertise.admin, &config.listen.admin, admin_addr);
     let runtime = Runtime::with_clock(member.clock.clone());
     let connection = Connection::new(&config.archive, store, Arc::clone(&disk), runtime, &starting.metrics);
+    member.compare_with_archive(standing, &connection).await;
     let shards = Arc::downgrade(&member.shards);
     let node = starting.open_replicas(member, Arc::clone(&disk), connection.backups(), admin_address).await?;
     let (archive, tasks) = Archive::start(&node, connection, shards);

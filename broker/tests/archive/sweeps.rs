@@ -10,7 +10,7 @@ use flowstone_protocol::{ClusterId, Error, Timestamp, TopicId, TopicPartition, p
 use flowstone_storage::ObjectName;
 
 use crate::archive::support::{Fault, TestArchive, backup, calls, client, cluster_id, configure, create, status};
-use crate::archive::world::{World, error_of, present, soon, until};
+use crate::archive::world::{World, batch, error_of, present, soon, until};
 
 /// Settings with which backups expire at once, and garbage lasts two seconds.
 pub(super) const HASTY: [(&str, &str); 2] = [("backup.retention", "0s"), ("archive.sweep_interval", "1s")];
@@ -156,6 +156,32 @@ async fn sweep_that_cannot_read_a_backup_or_hold_deletes_no_object() {
     only(&archive, "/objects/", &[]).await;
     until("the loss", async || (status(&world).await.objects_missing == 1).then_some(()).ok_or("none".to_owned()))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn later_backup_exposes_the_older_disk_of_a_lone_broker_after_a_reboot() {
+    let archive = TestArchive::new();
+    let (mut world, _) = archive.enabled(1).await;
+    let topic = create(&world, "events", 1, &[]).await.expect("created");
+    world.stop(1).await;
+    let older = world.home.path().join("older");
+    let copied = std::process::Command::new("cp").arg("-a").args([&world.places[&1].dir, &older]).status();
+    assert!(copied.expect("cp runs").success());
+    world.start(1).await;
+    let lost = world.produce(&topic, 0, "lost").await;
+    backup(&world).await;
+    world.stop(1).await;
+
+    world.places.get_mut(&1).expect("a place").dir = older;
+    world.start(1).await;
+    let written = world.any().produce(&topic, 0, batch(&["new"])).await;
+    assert!(written.is_err_and(|refusal| refusal.message.contains("flowstone partition recover")));
+    let request = pb::RecoverPartitionRequest { topic: "events".into(), from_broker_id: 1, ..Default::default() };
+    until("the recovery", async || {
+        world.any().admin.recover_partition(request.clone()).await.map(drop).map_err(|status| status.to_string())
+    })
+    .await;
+    assert!(world.produce(&topic, 0, "new").await > lost);
 }
 
 #[tokio::test(flavor = "multi_thread")]

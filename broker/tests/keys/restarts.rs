@@ -83,6 +83,8 @@ async fn run_that_is_ahead_of_its_log_is_rebuilt() {
     stop(&mut world).await;
     copy(&folder, &late_runs);
     copy(&early_data, &data);
+    // Without that file the broker cannot tell that it has gone back, as after a reboot.
+    std::fs::remove_file(data.join("progress")).expect("removed");
     copy(&late_runs, &folder);
 
     let keys = start(&mut world).await;

@@ -293,6 +293,7 @@ fn measure_large_cluster() {
         to_broker_id: 3,
         known_generation: None,
         dead_broker_ids: Vec::new(),
+        unheard_ms: 0,
     };
     let idle = BrokerHeartbeatRequest {
         caller: Some(caller),

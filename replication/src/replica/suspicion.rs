@@ -10,6 +10,9 @@
 //!
 //! Both come with a pre-vote for the first term. That has the sender's log end, and Raft refuses it with the receiver's
 //! term, also while there is a leader. So the other replicas need no code for this, and may run any release.
+//!
+//! A replica that is known to have gone back does not vote at all. If the others cannot elect a leader without it, a
+//! majority has forgotten, and the longest log may lack records too. It is lost then, so that a recovery names the loss.
 
 use flowstone_protocol::{RaftIndex, ReplicaId, Term};
 use flowstone_storage::checkpoint::CREATION_TERM;
@@ -32,6 +35,23 @@ impl<M: Machine> Replica<M> {
         if let Some(inquiry) = self.guard.inquiry_mut() {
             inquiry.excused = voters;
         }
+    }
+
+    /// Sets whether a suspect replica is known to have gone back. Internal topics have no lost ranges, so their replicas
+    /// go on with the longest log.
+    pub(crate) fn set_gone_back(&mut self, has_gone_back: bool) {
+        if let Some(inquiry) = self.guard.inquiry_mut() {
+            inquiry.abstains = has_gone_back && !self.config.internal && !is_injected(Bug::VoteInDoubt);
+        }
+    }
+
+    /// Returns whether the replica has gone back, and the others have failed to elect a leader without it. Called
+    /// regularly.
+    pub(crate) fn abstains_in_vain(&mut self) -> bool {
+        let Some(inquiry) = self.guard.inquiry().filter(|inquiry| inquiry.abstains) else { return false };
+        let have_answered = self.has_heard_enough(inquiry, |voter| inquiry.has_answered(voter));
+        let (is_leaderless, now) = (have_answered && self.raft.leader().is_none(), self.raft.ticks());
+        self.guard.inquiry_mut().is_some_and(|inquiry| inquiry.note_leaderless(is_leaderless, now))
     }
 
     /// Returns whether the replica is suspect, but all other voters are excused. Nobody can confirm it then.
@@ -61,6 +81,7 @@ impl<M: Machine> Replica<M> {
     pub(super) fn suspicion_admits(&mut self, message: &PeerMessage) -> bool {
         let (own_term, now) = (self.raft.term(), self.raft.ticks());
         let Some(inquiry) = self.guard.inquiry_mut() else { return true };
+        let abstains = inquiry.abstains;
         let is_voter = self.members.current().votes(message.from);
         let is_question = matches!(message.body, PeerBody::Vote { .. }) && message.term == CREATION_TERM;
         if is_voter && !is_question {
@@ -71,14 +92,16 @@ impl<M: Machine> Replica<M> {
                 if is_voter {
                     inquiry.note_log_end(message.from, (last_term, last_index));
                 }
-                is_question || self.may_win((last_term, last_index))
+                // One of two voters has all committed entries, and it stands only if it has not gone back too.
+                let may_vote = !abstains || self.other_voters().count() == 1;
+                is_question || (may_vote && self.may_win((last_term, last_index)))
             }
             PeerBody::VoteResponse { reject, .. } => {
                 // Raft adopts the term of a refusal. A consent has the term of the request, and the voter's is no higher.
                 if is_voter && (reject || message.term <= own_term) {
                     inquiry.note_answer(message.from);
                 }
-                reject || self.may_win(self.log_end())
+                reject || (!abstains && self.may_win(self.log_end()))
             }
             PeerBody::TimeoutNow => false,
             // Raft refuses these by itself.

@@ -9,7 +9,6 @@ use flowstone_protocol::{Error, ErrorCode, Offset, Term, TopicPartition};
 use flowstone_storage::{HardState, ReplicaIdentity, StorageError};
 
 use super::peers::NEVER;
-use super::state::lost_log::LostLog;
 use super::state::places::Places;
 use super::state::slot::{ReplicaSlot, State, is_in_doubt};
 use super::{Shard, gone};
@@ -277,6 +276,7 @@ impl<M: Machine> Shard<M> {
             Opened::Quarantined { message } => {
                 tracing::error!(tp = %slot.spec.tp, reason = %message, "a replica is quarantined");
                 slot.state = State::Quarantined { message };
+                self.keep_lost_log(key.index, Default::default());
                 self.show(key.index);
             }
         }
@@ -343,6 +343,10 @@ impl<M: Machine> Shard<M> {
             self.send(index, tp, message);
         }
         match ended {
+            Ended::InDoubt => {
+                self.hold_files(index, &replica.log());
+                return self.set_failed(index, replica.into_machine(), message);
+            }
             Ended::Outdated { .. } => return self.on_outdated(index, &replica, message),
             Ended::Diverged { from, end } => {
                 tracing::error!(
@@ -387,16 +391,11 @@ impl<M: Machine> Shard<M> {
         self.set_failed(index, machine, message);
     }
 
-    /// Marks a replica as lost, and keeps the end of its log for suspect replicas if that is known.
+    /// Marks a replica as lost, and keeps the end of its log for suspect replicas.
     fn set_lost(&mut self, index: u32, lost: Lost) {
-        let spec = &self.slots[index as usize].spec;
-        let (tp, replica, last_term, last_index) = (spec.tp, spec.replica, lost.last_term, lost.last_index);
+        let tp = self.slots[index as usize].spec.tp;
         tracing::error!(%tp, reason = lost.message, "a replica is lost and must be replaced");
-        let hard_state = self.hard_states_of(tp).state(replica);
-        if last_index.get() > 0 && !hard_state.is_some_and(|state| state.is_lost()) {
-            let term = hard_state.map_or(last_term, |state| state.term.max(last_term));
-            self.lost_logs.insert(tp, LostLog { replica, term, last_term, last_index, is_asked: false });
-        }
+        self.keep_lost_log(index, (lost.last_term, lost.last_index));
         self.slots[index as usize].state = State::Lost(lost);
         self.show(index);
     }

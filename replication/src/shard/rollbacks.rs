@@ -3,10 +3,12 @@
 
 use std::sync::Arc;
 
-use flowstone_protocol::Timestamp;
+use flowstone_protocol::{RaftIndex, ReplicaId, Term, Timestamp};
 use flowstone_storage::HardState;
+use flowstone_storage::checkpoint::CREATION_TERM;
 
 use super::Shard;
+use super::state::lost_log::LostLog;
 use super::state::places::Places;
 use super::state::slot::{ReplicaSlot, State};
 use crate::doubt::Doubt;
@@ -18,14 +20,15 @@ use crate::request::SoftStates;
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
-/// Tells `replica`, whose group is at `places`, about the doubt in its data directory.
-pub(super) fn pass_doubt<M: Machine>(doubt: &Doubt, places: &Places, replica: &mut Replica<M>) {
+/// Tells `replica`, which has the id `id` and whose group is at `places`, about the doubt in its data directory.
+pub(super) fn pass_doubt<M: Machine>(doubt: &Doubt, places: &Places, id: ReplicaId, replica: &mut Replica<M>) {
     let exists = doubt.exists();
     replica.set_directory_in_doubt(exists);
     if exists && !replica.is_confirmed() {
         let excused = replica.membership().all_voters().filter(|&voter| doubt.excuses(voter, places.broker_of(voter)));
         let excused = excused.collect();
         replica.excuse(excused);
+        replica.set_gone_back(doubt.has_gone_back(id));
     }
 }
 
@@ -51,20 +54,43 @@ impl<M: Machine> Shard<M> {
         )
     }
 
-    /// Quarantines the only replicas that were already running when their directory was found to be outdated.
+    /// Quarantines the only replicas that were already running when their directory was found to be outdated, and gives
+    /// up those whose group has no majority that has not gone back.
     pub(super) fn stop_those_gone_back(&mut self) {
         for index in 0..self.slots.len() as u32 {
             let slot = &mut self.slots[index as usize];
-            if has_gone_back_alone(&self.shared.config.doubt, slot)
-                && let State::Running(replica) = &mut slot.state
+            let is_alone = has_gone_back_alone(&self.shared.config.doubt, slot);
+            if let State::Running(replica) = &mut slot.state
+                && (is_alone || replica.abstains_in_vain())
             {
                 let end = replica.log().end_offset();
-                let mut fx = replica.fail(Ended::Outdated { end });
-                // Events that waited for a step get the same error.
-                fx.answers.append(&mut replica.step(std::mem::take(&mut slot.events), Timestamp::NONE).answers);
-                self.perform(index, fx);
+                self.stop_in_doubt(index, Ended::Outdated { end });
             }
         }
+    }
+
+    /// Reopens the replicas whose confirmations were [revoked](Doubt::revoke_confirmations). Called before each round.
+    pub(super) fn reopen_those_revoked(&mut self) {
+        let revocations = self.shared.config.doubt.revocations();
+        if std::mem::replace(&mut self.revocations, revocations) == revocations {
+            return;
+        }
+        for index in 0..self.slots.len() as u32 {
+            let slot = &self.slots[index as usize];
+            let is_confirmed = matches!(&slot.state, State::Running(replica) if replica.is_confirmed());
+            if is_confirmed && slot.spec.has_peers() && slot.closing.is_none() {
+                self.stop_in_doubt(index, Ended::InDoubt);
+            }
+        }
+    }
+
+    fn stop_in_doubt(&mut self, index: u32, ended: Ended) {
+        let slot = &mut self.slots[index as usize];
+        let State::Running(replica) = &mut slot.state else { return };
+        let mut fx = replica.fail(ended);
+        // Events that waited for a step get the same error.
+        fx.answers.append(&mut replica.step(std::mem::take(&mut slot.events), Timestamp::NONE).answers);
+        self.perform(index, fx);
     }
 
     /// Marks a replica as lost that has forgotten entries, or quarantines it if it is the only one. The other replicas
@@ -80,7 +106,21 @@ impl<M: Machine> Shard<M> {
         tracing::error!(tp = %slot.spec.tp, reason = message, "a replica is lost and must be replaced");
         let (last_term, last_index) = (replica.log().last_term(), replica.log().last_index());
         slot.state = State::Lost(Lost { message, lost_memory: false, last_term, last_index });
+        self.keep_lost_log(index, Default::default());
         self.show(index);
+    }
+
+    /// Lets the shard answer suspect replicas for one that will not run again, and whose log ends at `end`.
+    ///
+    /// This replica is the one that has forgotten, so the others have all that is committed. Only if they lack an entry
+    /// that it knows to be committed has one of them forgotten too, and they wait for an operator.
+    pub(super) fn keep_lost_log(&mut self, index: u32, (last_term, end): (Term, RaftIndex)) {
+        let spec = &self.slots[index as usize].spec;
+        let (tp, replica) = (spec.tp, spec.replica);
+        let stored = self.hard_states_of(tp).state(replica).filter(|state| !state.is_lost());
+        let term = stored.map_or(CREATION_TERM, |state| state.term).max(last_term).max(CREATION_TERM);
+        let last_index = self.shared.config.soft_states.get(&replica).map_or(end, |state| state.committed.min(end));
+        self.lost_logs.insert(tp, LostLog { replica, term, last_term, last_index, is_asked: false });
     }
 
     /// Moves the files of a diverged replica aside, on a thread pool. The replica is reported as lost only afterwards,

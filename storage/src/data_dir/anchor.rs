@@ -6,14 +6,16 @@
 //!
 //! ```text
 //! progress:  | token: u64 | count: u64 |
-//! anchor:    | token: u64 | count: u64 | has peers: u8 | stamp: u64 | boot id | "\n" | path of the directory |
+//! anchor:    | token: u64 | count: u64 | has peers: u8 | stamp | boot id | "\n" | path of the directory |
+//! stamp:     | second of the boot clock: u64 | dead brokers: 4 x i32, filled with -1 |
 //! ```
 //!
 //! The token is random, and changes whenever the directory gets an anchor without having been proven. So a count that
 //! was reached on another machine proves nothing here.
 //!
-//! The stamp is the second of the boot clock at which the broker last ran. An anchor proves only a short absence,
-//! because a copy of the directory may have run on another machine meanwhile.
+//! A copy of the directory may run on another machine while the broker is absent. The other brokers then know its later
+//! state, except those that were dead. A copy goes on without these only after [`ABSENCE_MAX`]. So the stamp says when
+//! the broker was last in touch with its cluster, and who was dead. If anybody was, the proof lapses after that time.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder};
@@ -25,7 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use flowstone_protocol::Timestamp;
+use flowstone_protocol::{BrokerId, Timestamp};
 
 use super::layout::MANIFEST_NAME;
 use super::{DataDir, DataDirError};
@@ -36,8 +38,11 @@ const PROGRESS_NAME: &str = "progress";
 const PROGRESS_BYTES: usize = 16;
 /// Position of the stamp in an anchor.
 const STAMP_AT: u64 = PROGRESS_BYTES as u64 + 1;
-/// Longest time without a broker after which an anchor still proves its directory.
-const ABSENCE_MAX: Duration = Duration::from_secs(120);
+/// Most dead brokers that a stamp names. Further ones are waited for.
+const DEAD_MAX: usize = 4;
+const STAMP_BYTES: usize = 8 + 4 * DEAD_MAX;
+/// Time for which no copy of an absent broker goes on without a dead one.
+pub const ABSENCE_MAX: Duration = Duration::from_secs(15);
 /// Start of the name of an empty file which says that a directory was taken from its running broker.
 const AWAY_PREFIX: &str = "away-";
 /// Time for which the anchor of a missing directory is kept, since an older copy may be about to take its place.
@@ -50,7 +55,9 @@ pub enum Standing {
     New,
     /// The directory has all that its broker has ever promised.
     Proven,
-    /// Nothing here knows, as after a reboot, in a new container, at another path, or after a long absence.
+    /// The anchor agrees, but a copy may have run elsewhere, unknown to the [`DataDir::dead_brokers`].
+    Lapsed,
+    /// Nothing here knows, as after a reboot, in a new container, or at another path.
     Unproven,
     /// The directory has never had an anchor.
     NeverAnchored,
@@ -79,18 +86,8 @@ impl Anchors {
     /// Returns the anchors of this machine and user, and creates their folder.
     pub fn of_this_machine() -> io::Result<Self> {
         let boot_id = flowstone_platform::machine::boot_id().ok_or_else(|| io::Error::other("no boot id"))?;
-        let user = rustix::process::geteuid().as_raw();
         // If this is on a disk, a snapshot may take it back too, but not without a new boot id.
-        let folder = flowstone_platform::machine::shared_folder().join(format!("flowstone-{user}"));
-        if let Err(error) = DirBuilder::new().mode(DIR_MODE).create(&folder)
-            && error.kind() != io::ErrorKind::AlreadyExists
-        {
-            return Err(io::Error::other(format!("cannot create {}: {error}", folder.display())));
-        }
-        let found = fs::symlink_metadata(&folder)?;
-        if !found.is_dir() || found.uid() != user || found.mode() & 0o022 != 0 {
-            return Err(io::Error::other(format!("another user may write to {}", folder.display())));
-        }
+        let folder = private_folder(&flowstone_platform::machine::shared_folder())?;
         Ok(Self::new(Arc::new(RealDisk::new(0)), folder, boot_id, flowstone_platform::machine::boot_clock))
     }
 
@@ -123,16 +120,49 @@ impl Anchors {
     fn read(&self, anchor: &Path) -> Option<Anchor> {
         let file = small_file::read_file(&self.disk, anchor).ok()?;
         let (has_peers, rest) = file.get(PROGRESS_BYTES..)?.split_first()?;
-        let (stamp, text) = rest.split_first_chunk::<8>()?;
-        let absence = (self.boot_clock)().checked_sub(Duration::from_secs(u64::from_le_bytes(*stamp)));
-        let is_recent = absence.is_some_and(|absence| absence <= ABSENCE_MAX);
+        let (stamp, text) = rest.split_first_chunk::<STAMP_BYTES>()?;
+        let stamp = Stamp::decode(stamp)?;
+        let absence = (self.boot_clock)().checked_sub(Duration::from_secs(stamp.second));
+        let has_lapsed = !stamp.dead.is_empty() && absence.is_none_or(|absence| absence > ABSENCE_MAX);
         let path = text.strip_prefix(self.boot_id.as_bytes())?.strip_prefix(b"\n")?;
         let path = PathBuf::from(OsStr::from_bytes(path));
-        Some(Anchor { progress: Progress::decode(&file)?, has_peers: *has_peers != 0, is_recent, path })
+        Some(Anchor { progress: Progress::decode(&file)?, has_peers: *has_peers != 0, stamp, has_lapsed, path })
+    }
+}
+
+/// Returns this user's folder in `shared`, and creates it if it is missing.
+pub(super) fn private_folder(shared: &Path) -> io::Result<PathBuf> {
+    let user = rustix::process::geteuid().as_raw();
+    let folder = shared.join(format!("flowstone-{user}"));
+    if let Err(error) = DirBuilder::new().mode(DIR_MODE).create(&folder)
+        && error.kind() != io::ErrorKind::AlreadyExists
+    {
+        return Err(io::Error::other(format!("cannot create {}: {error}", folder.display())));
+    }
+    let found = fs::symlink_metadata(&folder)?;
+    if !found.is_dir() || found.uid() != user || found.mode() & 0o022 != 0 {
+        return Err(io::Error::other(format!("another user may write to {}", folder.display())));
+    }
+    Ok(folder)
+}
+
+/// When the broker was last in touch with its cluster, and who was dead then.
+#[derive(Clone, Debug, Default)]
+struct Stamp {
+    second: u64,
+    dead: Vec<BrokerId>,
+}
+
+impl Stamp {
+    fn encode(&self) -> Vec<u8> {
+        let dead = self.dead.iter().map(|broker| broker.get()).chain(std::iter::repeat(-1)).take(DEAD_MAX);
+        self.second.to_le_bytes().into_iter().chain(dead.flat_map(i32::to_le_bytes)).collect()
     }
 
-    fn stamp(&self) -> [u8; 8] {
-        (self.boot_clock)().as_secs().to_le_bytes()
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (second, dead) = bytes.split_first_chunk()?;
+        let dead = dead.as_chunks::<4>().0.iter().map(|id| i32::from_le_bytes(*id)).filter(|id| *id >= 0);
+        Some(Self { second: u64::from_le_bytes(*second), dead: dead.map(BrokerId::new).collect() })
     }
 }
 
@@ -156,7 +186,8 @@ impl Progress {
 struct Anchor {
     progress: Progress,
     has_peers: bool,
-    is_recent: bool,
+    stamp: Stamp,
+    has_lapsed: bool,
     path: PathBuf,
 }
 
@@ -175,6 +206,7 @@ pub(super) struct Anchoring {
 struct State {
     token: u64,
     has_peers: bool,
+    stamp: Stamp,
     /// The count that both files have.
     written: u64,
     /// The file `progress` and the anchor, once it is cast.
@@ -204,17 +236,18 @@ impl DataDir {
             (Some(own), Some(anchor)) if own.count < anchor.progress.count => {
                 (Standing::Outdated { had_peers: anchor.has_peers }, token)
             }
-            (Some(own), Some(anchor)) if own.token == anchor.progress.token && anchor.is_recent => {
-                (Standing::Proven, own.token)
-            }
+            (Some(own), Some(anchor)) if own.token == anchor.progress.token => match anchor.has_lapsed {
+                true => (Standing::Lapsed, token),
+                false => (Standing::Proven, own.token),
+            },
             (None, None) if is_missing => (Standing::NeverAnchored, token),
             _ => (Standing::Unproven, token),
         };
         let counts = own.iter().chain(anchor.iter().map(|anchor| &anchor.progress)).map(|progress| progress.count);
         // Half of the range is left for counting, whatever a damaged file says.
         self.anchoring.promises.store(counts.max().unwrap_or(0) & (u64::MAX >> 1), Ordering::SeqCst);
-        let has_peers = anchor.is_some_and(|anchor| anchor.has_peers);
-        *self.anchor_state() = State { token, has_peers, ..State::default() };
+        let (has_peers, stamp) = anchor.map(|anchor| (anchor.has_peers, anchor.stamp)).unwrap_or_default();
+        *self.anchor_state() = State { token, has_peers, stamp, ..State::default() };
         standing
     }
 
@@ -227,14 +260,25 @@ impl DataDir {
         }
     }
 
-    /// Records in the anchor that the broker still runs. Called every few seconds. Never waits for the disk.
-    pub fn stamp_anchor(&self) {
-        if let Ok(state) = self.anchoring.state.try_lock()
-            && let (Some([_, anchor]), Some(anchors)) = (&state.files, self.anchoring.anchors.get())
-        {
-            // With an older stamp, the anchor only proves less.
-            drop(anchor.write_at(&anchors.stamp(), STAMP_AT));
+    /// Records that the broker is in touch with its cluster, in which the brokers `dead` are dead.
+    pub fn stamp_anchor(&self, dead: Vec<BrokerId>) {
+        let Some(anchors) = self.anchoring.anchors.get() else { return };
+        let mut state = self.anchor_state();
+        state.stamp = Stamp { second: (anchors.boot_clock)().as_secs(), dead };
+        let written = state.files.as_ref().map(|[_, anchor]| anchor.write_at(&state.stamp.encode(), STAMP_AT));
+        if let Some(Err(error)) = written {
+            self.lift_anchor(&mut state, &error);
         }
+    }
+
+    /// Returns the brokers that were dead at the last [`Self::stamp_anchor`], which may be that of an earlier run.
+    pub fn dead_brokers(&self) -> Vec<BrokerId> {
+        self.anchor_state().stamp.dead.clone()
+    }
+
+    /// Deletes the anchor of a directory that has come into doubt while it was open.
+    pub fn withdraw_anchor(&self) {
+        self.remove_anchor(&mut self.anchor_state());
     }
 
     /// Returns whether [`Self::cast_anchor`] has succeeded, and no write has failed since.
@@ -310,7 +354,7 @@ impl DataDir {
         let parts: [&[u8]; 6] = [
             &progress.encode(),
             &has_peers,
-            &anchors.stamp(),
+            &state.stamp.encode(),
             anchors.boot_id.as_bytes(),
             b"\n",
             dir.as_os_str().as_bytes(),
@@ -324,6 +368,10 @@ impl DataDir {
     fn lift_anchor(&self, state: &mut State, error: &io::Error) {
         // A full or failing disk is reported by the replicas.
         tracing::debug!(%error, "cannot write the anchor of the data directory");
+        self.remove_anchor(state);
+    }
+
+    fn remove_anchor(&self, state: &mut State) {
         state.files = None;
         self.anchoring.is_cast.store(false, Ordering::SeqCst);
         if let Some(anchors) = self.anchoring.anchors.get() {

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
-use flowstone_protocol::{DirectoryId, Timestamp};
-use flowstone_storage::data_dir::{Anchors, Standing};
+use flowstone_protocol::{BrokerId, DirectoryId, Timestamp};
+use flowstone_storage::data_dir::{ABSENCE_MAX, Anchors, Standing};
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{DataDir, Disk, RealDisk, SimDisk};
 
@@ -85,19 +85,20 @@ fn directory_is_unproven_after_a_reboot_and_after_a_run_elsewhere() {
 }
 
 #[test]
-fn anchor_proves_only_a_short_absence_but_exposes_a_copy_after_any() {
-    let mut machine = Machine::new();
+fn proof_lapses_after_a_long_absence_only_if_a_broker_was_dead_but_a_copy_is_exposed_after_any() {
+    let (mut machine, dead) = (Machine::new(), vec![BrokerId::new(0), BrokerId::new(2)]);
     let copy = machine.run();
+    UPTIME.set(1_000);
     let dir = machine.start("/data", Standing::Proven);
     dir.cast_anchor();
-    UPTIME.set(1_000);
-    dir.stamp_anchor();
+    dir.stamp_anchor(dead.clone());
     drop(dir);
-    UPTIME.set(1_120);
-    machine.start("/data", Standing::Proven);
-    UPTIME.set(1_121);
-    machine.start("/data", Standing::Unproven).stamp_anchor();
-    machine.start("/data", Standing::Unproven);
+    UPTIME.set(1_000 + ABSENCE_MAX.as_secs());
+    // Neither a start that reaches no other broker, nor one in doubt, renews the proof.
+    machine.start("/data", Standing::Proven).cast_anchor();
+    UPTIME.set(UPTIME.get() + 1);
+    machine.start("/data", Standing::Lapsed).stamp_anchor(Vec::new());
+    assert_eq!(machine.start("/data", Standing::Lapsed).dead_brokers(), dead);
     machine.disk.set_bytes(Path::new(PROGRESS), copy);
     machine.start("/data", Standing::Outdated { had_peers: true });
 }

@@ -109,6 +109,7 @@ pub(crate) struct Running {
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) ears: Arc<Ears>,
     pub(crate) data_dir: Arc<DataDir>,
+    pub(crate) doubt: Arc<Doubt>,
     pub(crate) replicas: BTreeMap<TopicPartition, Local>,
     /// Background jobs that have not run yet, keyed by job number. Each entry has the job's kind, the job, and the
     /// number of operations that the simulated disk had performed when the job was submitted.
@@ -283,6 +284,7 @@ impl SimBroker {
             outbox,
             ears: Arc::new(Ears::default()),
             data_dir,
+            doubt: Arc::clone(&config.doubt),
             replicas: BTreeMap::new(),
             jobs: BTreeMap::new(),
             round_at: None,
@@ -312,8 +314,13 @@ impl SimBroker {
             Anchors::new(memory.shared(), ANCHORS_DIR.into(), format!("boot {}", self.boots), Duration::default);
         match data_dir.check_anchor(Some(anchors), self.life) {
             Standing::New | Standing::Proven => data_dir.cast_anchor(),
-            Standing::Unproven | Standing::NeverAnchored => doubt.set_unproven(),
-            Standing::Outdated { .. } => doubt.set_outdated(),
+            Standing::Lapsed | Standing::Unproven | Standing::NeverAnchored => doubt.set_unproven(),
+            Standing::Outdated { .. } => {
+                let folders = data_dir.replicas().unwrap_or_default().into_iter().map(|tp| data_dir.replica_dir(tp));
+                let found = folders.filter_map(|folder| ReplicaIdentity::read(data_dir.disk(), &folder).ok());
+                doubt.inherit(found.map(|identity| identity.replica));
+                doubt.set_outdated();
+            }
         }
         doubt
     }

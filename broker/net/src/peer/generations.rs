@@ -5,16 +5,24 @@
 //!
 //! The generation is a second or two late, so it cannot prove a directory. But a broker is also a *witness*: it
 //! remembers who was dead when it last heard from another. If that one returns with the generation of that time, the
-//! dead ones cannot share anything that it has forgotten.
+//! dead ones cannot share anything that it has forgotten. But they will not learn of its return, which may be that of a
+//! copy. So the word of a witness counts only once the anchor that the original may have left behind has lapsed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant, SystemTime};
 
-use flowstone_protocol::peer::Generation;
+use flowstone_protocol::peer::{Caller, Generation};
 use flowstone_protocol::{BrokerId, DirectoryId};
 use flowstone_replication::Doubt;
+use flowstone_storage::data_dir::ABSENCE_MAX;
 use parking_lot::Mutex;
+
+use super::absence::Absence;
+
+/// Silence of a broker after which its anchor has lapsed. The stamp may be a little younger than the last heartbeat.
+const LAPSED_AFTER: Duration = ABSENCE_MAX.saturating_add(Duration::from_secs(3));
 
 /// Generations of this broker's data directory and of those of the other brokers.
 #[derive(Debug, Default)]
@@ -22,11 +30,13 @@ pub struct Generations {
     own: AtomicU64,
     /// Whether this directory may be an older copy whose replicas have not all caught up. The shards share it.
     pub doubt: Arc<Doubt>,
+    /// Notices when this process may have missed a part of its directory's history.
+    pub absence: Absence,
     /// Highest known generation of each broker's directory. The lock is never held across an `await`.
     known: Mutex<BTreeMap<BrokerId, Generation>>,
-    /// For each broker, those that were dead when it was last heard, and have been since. Never stored: they may
-    /// return while this broker is down.
-    witnessed: Mutex<BTreeMap<BrokerId, Vec<BrokerId>>>,
+    /// For each broker, when it was last heard, and those that were dead then and have been since. Never stored: they
+    /// may return while this broker is down.
+    witnessed: Mutex<BTreeMap<BrokerId, (Instant, Vec<BrokerId>)>>,
 }
 
 impl Generations {
@@ -86,39 +96,57 @@ impl Generations {
     }
 
     /// Records which brokers are `dead` now. `proven` is one that was just heard, and whose directory is not in doubt.
-    pub fn witness(&self, proven: Option<BrokerId>, dead: Vec<BrokerId>) {
+    pub fn witness(&self, proven: Option<BrokerId>, dead: Vec<BrokerId>, now: Instant) {
         let mut witnessed = self.witnessed.lock();
-        witnessed.values_mut().for_each(|before| before.retain(|broker| dead.contains(broker)));
+        witnessed.values_mut().for_each(|(_, before)| before.retain(|broker| dead.contains(broker)));
         if let Some(proven) = proven {
-            witnessed.insert(proven, dead);
+            witnessed.insert(proven, (now, dead));
         }
     }
 
-    /// Returns the brokers that have been dead since before `broker` was last heard.
-    pub fn dead_since(&self, broker: BrokerId) -> Vec<BrokerId> {
-        self.witnessed.lock().get(&broker).cloned().unwrap_or_default()
+    /// Returns the brokers that have been dead since before `broker` was last heard, and how long ago that was.
+    pub fn dead_since(&self, broker: BrokerId, now: Instant) -> (Vec<BrokerId>, Duration) {
+        let witnessed = self.witnessed.lock();
+        witnessed.get(&broker).map(|(at, dead)| (dead.clone(), now.saturating_duration_since(*at))).unwrap_or_default()
     }
 
-    /// Compares this broker's `directory` with the generation that broker `by` knows. `dead` is that broker's
-    /// [`Self::dead_since`].
-    pub fn compare(&self, directory: DirectoryId, known: &Generation, by: BrokerId, dead: &[i32]) {
-        let own = self.own();
-        if DirectoryId::from_slice(&known.directory_id) != Some(directory) {
+    /// Learns from `hello`, with which the broker `by` begins a stream, what it knows of this broker's `directory`.
+    pub(super) fn hear(&self, directory: DirectoryId, by: BrokerId, hello: &Caller) {
+        self.absence.check(SystemTime::now(), &self.doubt);
+        let is_current = hello.known_generation.as_ref().is_some_and(|known| self.compare(directory, known, by));
+        if !is_current || hello.dead_broker_ids.is_empty() {
             return;
         }
+        let (doubt, dead) = (Arc::clone(&self.doubt), hello.dead_broker_ids.clone());
+        let until_lapsed = LAPSED_AFTER.saturating_sub(Duration::from_millis(hello.unheard_ms));
+        tokio::spawn(async move {
+            tokio::time::sleep(until_lapsed).await;
+            doubt.note_dead(dead.into_iter().map(BrokerId::new));
+        });
+    }
+
+    /// Compares this broker's `directory` with the generation that broker `by` knows. Returns whether that is one of this
+    /// directory, and not a later one.
+    pub fn compare(&self, directory: DirectoryId, known: &Generation, by: BrokerId) -> bool {
+        let own = self.own();
+        if DirectoryId::from_slice(&known.directory_id) != Some(directory) {
+            return false;
+        }
         if known.number <= own {
-            return self.doubt.note_dead(dead.iter().copied().map(BrokerId::new));
+            return true;
         }
         // The flag is set first, so that the higher generation is never stored without it.
         self.doubt.set_outdated();
+        self.doubt.revoke_confirmations();
         if self.own.fetch_max(known.number, Ordering::SeqCst) < known.number {
             tracing::error!(
                 generation = own, known = known.number, %by,
                 "this data directory is older than another broker has seen it, as after a restore from a copy: its \
-                 replicas catch up from the others, and until then vote only while all replicas of their partition \
-                 run; start all brokers; partitions without other replicas need `flowstone partition recover`"
+                 replicas catch up from the others, and do not vote until then; start all brokers; partitions \
+                 that stay without a leader need `flowstone partition recover`"
             );
         }
+        false
     }
 }
 
@@ -146,7 +174,7 @@ mod tests {
         {
             let generations = Generations::default();
             generations.stored(5);
-            generations.compare(DirectoryId::new(7), &known, BrokerId::new(1), &[]);
+            generations.compare(DirectoryId::new(7), &known, BrokerId::new(1));
             assert_eq!(generations.is_outdated(), is_outdated, "{known:?}");
             assert_eq!(generations.own(), if is_outdated { 6 } else { 5 });
         }
@@ -174,12 +202,14 @@ mod tests {
     #[test]
     fn witness_names_only_brokers_that_were_dead_first_and_have_not_returned() {
         let (generations, [one, three, four]) = (Generations::default(), [1, 3, 4].map(BrokerId::new));
-        generations.witness(Some(three), vec![one]);
-        generations.witness(None, vec![one, three, four]);
-        assert_eq!(generations.dead_since(three), [one]);
-        generations.witness(None, vec![three]);
-        generations.witness(None, vec![one, three]);
-        assert_eq!(generations.dead_since(three), []);
+        let (heard, unheard) = (Instant::now(), Duration::from_secs(7));
+        let now = heard + unheard;
+        generations.witness(Some(three), vec![one], heard);
+        generations.witness(None, vec![one, three, four], now);
+        assert_eq!(generations.dead_since(three, now), (vec![one], unheard));
+        generations.witness(None, vec![three], now);
+        generations.witness(None, vec![one, three], now);
+        assert_eq!(generations.dead_since(three, now).0, []);
     }
 
     #[test]

@@ -47,6 +47,7 @@ impl PeerIdentity {
             to_broker_id: to.map_or(-1, BrokerId::get),
             known_generation: None,
             dead_broker_ids: Vec::new(),
+            unheard_ms: 0,
         }
     }
 

@@ -105,15 +105,15 @@ impl Inbound {
         let own = self.shared.identity();
         let book_version = self.shared.book.version();
         self.shared.check_certificate(self.connection.as_ref(), caller.broker_id.into(), "")?;
+        // A copy of this directory may be too old to know the sender, so the registration is checked afterwards.
+        let member = check_caller(&own, &self.shared.book, Some(caller), Trust::SameCluster)?;
+        // Before the first message, so that an outdated replica never votes for this sender unwarned.
+        self.shared.book.generations().hear(own.directory, member.broker, caller);
         let identity = check_caller(&own, &self.shared.book, Some(caller), Trust::Registered)?;
         if identity.broker == own.broker {
             return Err(invalid("came from this broker itself"));
         }
         self.shared.check_incarnation(&identity)?;
-        // Compared before the first message, so that an outdated replica never votes for this sender unwarned.
-        if let Some(known) = &caller.known_generation {
-            self.shared.book.generations().compare(own.directory, known, identity.broker, &caller.dead_broker_ids);
-        }
         let registered = self.shared.book.incarnation_of(identity.broker);
         let superseded = self.shared.accept(identity.broker, identity.incarnation, self.inlet);
         tracing::debug!(broker = %identity.broker, link = ?self.inlet, "accepted a peer stream");

@@ -22,6 +22,7 @@
 //! (encoding), `references` (batches that come from parcels), `identity` and `tls` (checks of other brokers), `server`
 //! and `client` (calls), `pull` (snapshot transfers), `relay` (connections of HTTP users).
 
+mod absence;
 mod book;
 mod calls;
 mod channels;

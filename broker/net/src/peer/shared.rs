@@ -165,9 +165,11 @@ impl NetworkState {
     /// Returns the identity with which this broker begins a link.
     pub(super) fn hello_to(&self, to: BrokerId) -> pb::Caller {
         let generations = self.book.generations();
+        let (dead, unheard) = generations.dead_since(to, std::time::Instant::now());
         pb::Caller {
             known_generation: generations.of(to),
-            dead_broker_ids: generations.dead_since(to).into_iter().map(BrokerId::get).collect(),
+            dead_broker_ids: dead.into_iter().map(BrokerId::get).collect(),
+            unheard_ms: u64::try_from(unheard.as_millis()).unwrap_or(u64::MAX),
             ..self.identity().to_caller(Some(to))
         }
     }

@@ -166,7 +166,7 @@ impl Cause {
                 advice!(
                     older_copy_of_a_data_directory_catches_up,
                     "start all brokers and wait: its replicas catch up by themselves; if a partition still has no \
-                     leader, or another broker is gone for good, stop broker {broker} and use `flowstone partition recover`"
+                     leader, `flowstone partition recover --all` shows what is lost, and goes on"
                 ),
             ),
             Self::Down(broker) if costs_majority => (

@@ -1,14 +1,14 @@
-//! Decides at the start whether the data directory may be an older copy, names the brokers that its replicas then wait
-//! for, and ends that wait on an operator's word. [`super::soft_state_file`] ends the doubt itself.
+//! Decides whether the data directory may be an older copy, names the brokers that its replicas then wait for, and
+//! ends that wait on an operator's word. [`super::soft_state_file`] ends the doubt itself.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant, SystemTime};
 
 use flowstone_broker_net::beat;
 use flowstone_broker_net::peer::{PeerBook, PeerNetwork};
-use flowstone_coordination::metadata::table::{MetadataTable, ReplicaLocation};
+use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable, ReplicaLocation};
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_levels::gates;
 use flowstone_protocol::peer::HelloRequest;
@@ -17,6 +17,8 @@ use flowstone_replication::{Doubt, Shards};
 use flowstone_storage::DataDir;
 use flowstone_storage::data_dir::Standing;
 use futures::future::{BoxFuture, join_all};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 use super::broker_calls::{StopWaiting, send};
 use super::controller_client::ControllerClient;
@@ -29,48 +31,56 @@ use crate::readiness::Readiness;
 pub const CONCERN: &str = "data directory";
 /// Interval at which a starting broker looks for whom it waits.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Interval at which a broker records in its anchor that it runs.
-const STAMP_EVERY: Duration = Duration::from_secs(5);
+/// Interval at which a broker records that it runs.
+const STAMP_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for a call to another broker.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// Puts the data directory of the broker `me` in doubt, or else casts its anchor, as its `standing` says. Called
-/// before any replica is opened. Blocks on disk I/O.
+/// Returns whether the data directory with `identity` knows no other broker than `me`.
+pub fn is_alone(identity: &ClusterIdentity, me: BrokerId) -> bool {
+    identity.brokers.iter().chain(&identity.bootstrap_record.voters).all(|known| known.broker == me)
+}
+
+/// Puts the data directory in doubt, or else casts its anchor, as its `standing` says. `is_alone` means that the cluster
+/// has no other broker, as far as the directory and the seeds know. Called before any replica is opened. Blocks on disk
+/// I/O.
 ///
 /// # Errors
-/// The directory is too old to know the other brokers, and would go on as a cluster by itself.
+/// The directory is too old to know the other brokers, and no seed leads to them.
 pub fn begin(
     doubt: &Doubt,
     data_dir: &DataDir,
     standing: Standing,
     identity: &ClusterIdentity,
-    me: BrokerId,
+    is_alone: bool,
 ) -> Result<(), String> {
-    let is_alone = identity.brokers.iter().chain(&identity.bootstrap_record.voters).all(|known| known.broker == me);
     let is_gate_open = gates::UNPROVEN_REPLICAS.is_open_at(identity.bootstrap_record.feature_level);
+    doubt.inherit(identity.metadata_replica);
+    // So far, only another broker's generation can have revoked anything.
+    let had_peers = standing == Standing::Outdated { had_peers: true } || doubt.revocations() > 0;
     match standing {
-        Standing::Outdated { had_peers: true } if is_alone => {
-            return Err("it is a copy from before the cluster had other brokers; put the newer directory back, or \
-                        start with an empty one and with those brokers in cluster.seeds"
+        _ if is_alone && had_peers => {
+            return Err("it is a copy from before the cluster had other brokers; add them to cluster.seeds, or put \
+                        the newer directory back"
                 .to_owned());
         }
-        // The groups' offsets have gone back together with the records, and no other broker has more.
-        Standing::Outdated { .. } if is_alone => {
-            tracing::warn!("this data directory is an older copy: the records that were written since are lost");
+        _ if is_alone && (doubt.is_outdated() || matches!(standing, Standing::Outdated { .. })) => {
+            go_back_with_all(doubt, identity, "this machine has seen it");
         }
         // The anchor says the same at each start until the doubt ends.
         Standing::Outdated { .. } if doubt.is_outdated() => {}
         Standing::Outdated { .. } => {
             tracing::error!(
                 "this data directory is older than this machine has seen it, as after a restore from a copy: its \
-                 replicas catch up from the others, and until then vote only while all replicas of their partition \
-                 run; start all brokers; partitions without other replicas need `flowstone partition recover`"
+                 replicas catch up from the others, and do not vote until then; start all brokers; partitions that \
+                 stay without a leader need `flowstone partition recover`"
             );
             doubt.set_outdated();
         }
         Standing::New | Standing::NeverAnchored if !is_gate_open => return Ok(()),
+        Standing::Lapsed if !is_alone => doubt.begin_again(data_dir.dead_brokers()),
         Standing::NeverAnchored | Standing::Unproven if !is_alone => doubt.set_unproven(),
-        Standing::New | Standing::Proven | Standing::NeverAnchored | Standing::Unproven => {}
+        Standing::New | Standing::Proven | Standing::Lapsed | Standing::NeverAnchored | Standing::Unproven => {}
     }
     if !doubt.exists() {
         data_dir.cast_anchor();
@@ -78,12 +88,56 @@ pub fn begin(
     Ok(())
 }
 
-/// Stamps the anchor of `data_dir` for as long as the directory is open.
-pub async fn keep_stamping(data_dir: Weak<DataDir>) {
+/// Records that the whole cluster is older than `evidence`, so that its partitions wait for a recovery. The metadata
+/// goes on, since no other replica has more of it, and a recovery needs a controller.
+pub fn go_back_with_all(doubt: &Doubt, identity: &ClusterIdentity, evidence: &str) {
+    identity.metadata_replica.into_iter().for_each(|replica| doubt.spare(replica));
+    if !doubt.is_outdated() {
+        tracing::error!(
+            "this data directory is older than {evidence}, as after a restore from a copy: all later changes are lost; \
+             if you have the newer directory, put it back first; then run `flowstone partition recover --all`"
+        );
+        doubt.set_outdated();
+    }
+}
+
+/// Records every second that the broker runs, and who is missing: in the anchor for its next start, and in memory for
+/// the case that this process is paused. `lost` has the brokers to which no connection can be opened.
+pub async fn keep_stamping(
+    data_dir: Weak<DataDir>,
+    control: Arc<ControllerClient>,
+    lost: watch::Receiver<BTreeSet<BrokerId>>,
+) {
+    let Some(directory) = data_dir.upgrade().map(|data_dir| data_dir.id()) else { return };
+    let (generations, mut changes) = (control.book.generations(), control.table.changes());
+    let mut stamping: Option<JoinHandle<()>> = None;
     loop {
-        tokio::time::sleep_until(beat::after(STAMP_EVERY)).await;
-        let Some(data_dir) = data_dir.upgrade() else { return };
-        data_dir.stamp_anchor();
+        let (dead, is_in_touch) = (dead_brokers(&control), control.controller().is_some());
+        // A broker counts as dead only after its session has timed out.
+        let mut missing = dead.clone();
+        if missing.is_empty() {
+            missing.extend(lost.borrow().iter().filter(|&&broker| control.book.get(broker).is_some()));
+        }
+        let is_gate_open = gates::UNPROVEN_REPLICAS.is_open_at(control.table.with(MetadataTable::feature_level));
+        // Without a controller too many are missing, and any of them may have returned first.
+        let excused = (is_gate_open && !missing.is_empty()).then(|| if is_in_touch { missing } else { Vec::new() });
+        let had_gap = generations.absence.note_running(SystemTime::now(), excused, &generations.doubt);
+        if had_gap {
+            control.table.with(|table| inherit(&generations.doubt, table, directory));
+        }
+        let (withdraws, data_dir, stamped) = (had_gap && generations.doubt.exists(), data_dir.clone(), dead.clone());
+        let stamp = move || match data_dir.upgrade() {
+            Some(data_dir) if withdraws => data_dir.withdraw_anchor(),
+            Some(data_dir) if is_in_touch => data_dir.stamp_anchor(stamped),
+            _ => {}
+        };
+        // A disk that hangs may hold the anchor's lock, which must not look like a pause of the process.
+        if stamping.as_ref().is_none_or(JoinHandle::is_finished) || withdraws {
+            stamping = Some(tokio::task::spawn_blocking(stamp));
+        }
+        // The anchor must know of a death as soon as a witness does.
+        let death = async { while changes.changed().await.is_ok() && dead_brokers(&control) == dead {} };
+        drop(tokio::time::timeout_at(beat::after(STAMP_EVERY), death).await);
     }
 }
 
@@ -96,7 +150,7 @@ pub(crate) fn explain(waiting: BrokerId, awaited: BrokerId, is_alive: bool) -> (
     let remedy = if is_alive {
         advice!(
             wait_for_a_missing_replica_of_a_live_broker_is_ended,
-            "let broker {awaited} open its replicas; if this stays, it has lost one, so go on without that: flowstone cluster stop-waiting {awaited}"
+            "let broker {awaited} open its replicas; if this stays, its disk fails, so go on without it: flowstone cluster stop-waiting {awaited}"
         )
     } else {
         advice!(
@@ -141,8 +195,17 @@ async fn answers(network: &PeerNetwork, broker: BrokerId) -> bool {
 
 /// Notes which brokers are dead at a heartbeat. `proven` is its other end, if that one's directory is not in doubt.
 pub(super) fn witness(control: &ControllerClient, proven: Option<BrokerId>) {
-    let dead = control.table.with(|table| table.brokers().filter(|it| it.fenced).map(|it| it.id).collect());
-    control.book.generations().witness(proven, dead);
+    control.book.generations().witness(proven, dead_brokers(control), Instant::now());
+}
+
+fn dead_brokers(control: &ControllerClient) -> Vec<BrokerId> {
+    control.table.with(|table| table.brokers().filter(|it| it.fenced && it.id != control.me).map(|it| it.id).collect())
+}
+
+/// Records that the partitions' replicas which `table` assigns to `directory` would have gone back with it.
+pub fn inherit(doubt: &Doubt, table: &MetadataTable, directory: DirectoryId) {
+    let places = table.entries().filter(|(_, tp, _)| *tp != METADATA_PARTITION).flat_map(|(.., it)| it.places());
+    doubt.inherit(places.filter(|place| place.directory == directory).map(|place| place.replica));
 }
 
 /// Returns the replicas that are leaving the partitions of `directory` and do not run any more: their own directories

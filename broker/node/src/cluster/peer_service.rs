@@ -168,8 +168,10 @@ impl PeerCalls for PeerService {
         };
         let brokers =
             brokers.into_iter().map(|(broker, peer_address)| KnownBroker { broker_id: broker.get(), peer_address });
+        let mut answerer = self.joined.identity().to_caller(None);
+        answerer.known_generation = self.joined.book.generations().of(from.broker).filter(|_| is_member);
         Ok(HelloResponse {
-            answerer: Some(self.joined.identity().to_caller(None)),
+            answerer: Some(answerer),
             seeds: self.joined.seeds.clone(),
             peer_address: self.joined.me.peer_address.clone(),
             feature_level: self.joined.me.feature_level,

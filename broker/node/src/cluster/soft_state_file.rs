@@ -1,7 +1,8 @@
 //! Keeps the file `soft-state` up to date: the generations of all data directories, and how far each replica here is
 //! committed. With them, brokers notice that a directory was restored from an older copy.
 //!
-//! Nothing waits for this file, and it may be a few seconds old. A cluster of one broker has none.
+//! Nothing waits for this file, and it may be a few seconds old. A cluster of one broker has one only
+//! after it has gone back.
 //!
 //! The same task ends the doubt in the data directory once all replicas are confirmed, and then casts its anchor.
 
@@ -62,8 +63,8 @@ impl SoftStateFile {
         if stored.is_outdated {
             generations.doubt.recall_outdated(stored.outdated_replica_ids.iter().copied().map(ReplicaId::new));
             tracing::warn!(
-                "this data directory is an older copy and has not caught up yet: its replicas vote only while all \
-                 replicas of their partition run; start all brokers"
+                "this data directory is an older copy and has not caught up yet: its replicas do not vote; start \
+                 all brokers"
             );
         }
         let gone = stored.gone_replica_ids.clone();
@@ -136,10 +137,11 @@ impl SoftStateFile {
                 let steps =
                     shards.upgrade().map(|shards| shards.metrics().iter().map(|shard| shard.steps).sum::<u64>());
                 if steps != steps_seen || doubt.exists() {
+                    let revocations = doubt.revocations();
                     let Some(found) = collect(&shards).await else { return };
                     (replicas, steps_seen) = (found.rows, steps);
                     doubt.set_awaited(found.awaited);
-                    if found.are_confirmed && doubt.exists() {
+                    if found.are_confirmed && doubt.exists() && doubt.revocations() == revocations {
                         // A flag that is not stored yet may have been set after the collection, so it stays for another
                         // round.
                         doubt.end(self.stored.is_outdated);

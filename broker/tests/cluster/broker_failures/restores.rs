@@ -6,7 +6,7 @@ use flowstone_protocol::peer::SoftStateFile;
 use flowstone_protocol::{TopicId, pb};
 use prost::Message;
 
-use crate::cluster::world::{Client, Topic, World, batch, error_of, free_address, soon, until};
+use crate::cluster::world::{Client, LEADERS_STAY, Topic, World, batch, error_of, free_address, soon, until};
 
 /// Bytes before and after the body of a small file in a data directory.
 const FRAME_BYTES: (usize, usize) = (16, 4);
@@ -234,21 +234,56 @@ async fn copy_that_no_running_broker_recognizes_waits_for_the_longer_log() {
     }
 }
 
+/// Writes two records. The `witness` has then had heartbeats of broker `id` since this call, and since the end of that
+/// broker's doubt.
+async fn is_witnessed(world: &World, topic: &Topic, id: i32, witness: i32) {
+    for _ in 0..2 {
+        let now = world.home.path().join("now");
+        std::fs::create_dir(&now).expect("a folder");
+        std::fs::copy(world.places[&id].dir.join("soft-state"), now.join("soft-state")).expect("a copy");
+        world.produce(topic, 0, "between").await;
+        knows_later_state(world, witness, id, &now).await;
+        std::fs::remove_dir_all(now).expect("removed");
+    }
+}
+
+/// Returns the path and the bytes of a broker's anchor.
+fn anchor(world: &World, id: i32) -> (PathBuf, Vec<u8>) {
+    let children = |folder: PathBuf| std::fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path());
+    let is_ours =
+        |folder: &PathBuf| folder.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(b"flowstone-"));
+    let files = children(flowstone_platform::machine::shared_folder()).filter(is_ours).flat_map(children);
+    let mut anchors = files.filter_map(|file| std::fs::read(&file).ok().map(|bytes| (file, bytes)));
+    anchors.find(|(_, bytes)| bytes.ends_with(world.places[&id].dir.as_os_str().as_encoded_bytes())).expect("an anchor")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn broker_that_falls_back_to_its_former_machine_waits_for_the_witness_of_the_move() {
+    let (mut world, topic) = cluster().await;
+    world.stop(2).await;
+    is_witnessed(&world, &topic, 3, 1).await;
+    world.stop(3).await;
+    let (former, (file, left_behind)) = (world.places[&3].dir.clone(), anchor(&world, 3));
+    let moved = copy(&world, 3);
+    restore(&mut world, 3, moved);
+    world.start(3).await;
+    world.produce(&topic, 0, "after the move").await;
+    world.kill(1).await;
+    world.kill(3).await;
+
+    restore(&mut world, 3, former);
+    std::fs::write(file, left_behind).expect("written");
+    start_waiting(&mut world, async |world, _| world.start(1).await).await;
+    assert_eq!(world.values(&topic, 0).await, ["first", "between", "between", "after the move"]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_with_a_dead_broker_survives_reboots_of_the_others() {
     let (mut world, topic) = cluster().await;
     world.kill(1).await;
     causes(&world, &["broker 1 is down"]).await;
     for (id, witness) in [(3, 2), (2, 3)] {
-        // The witness has then had heartbeats since the death, and since the end of the other's doubt.
-        for _ in 0..2 {
-            let now = world.home.path().join("now");
-            std::fs::create_dir(&now).expect("a folder");
-            std::fs::copy(world.places[&id].dir.join("soft-state"), now.join("soft-state")).expect("a copy");
-            world.produce(&topic, 0, "between").await;
-            knows_later_state(&world, witness, id, &now).await;
-            std::fs::remove_dir_all(now).expect("removed");
-        }
+        is_witnessed(&world, &topic, id, witness).await;
         world.kill(id).await;
         reboot(&mut world, id);
         world.start(id).await;
@@ -308,15 +343,33 @@ async fn partition_whose_two_brokers_were_down_together_waits_until_an_operator_
     assert_eq!(world.values(&topic, 0).await, ["first", "second"]);
 }
 
+/// Reboots all brokers. Returns the folder in which broker 3 has the partition of `topic`.
+async fn reboot_all(world: &mut World, topic: &Topic) -> PathBuf {
+    for id in 1..=3 {
+        world.stop(id).await;
+        reboot(world, id);
+    }
+    world.places[&3].dir.join("topics").join(TopicId::from_slice(&topic.id).expect("an id").to_string()).join("0")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_without_files_is_not_waited_for_after_a_reboot_of_all() {
+    let (mut world, topic) = cluster().await;
+    std::fs::remove_dir_all(reboot_all(&mut world, &topic).await).expect("removed");
+    world.start_all(&[1, 2, 3]).await;
+    causes(&world, &[]).await;
+    assert_eq!(world.copy(3, &topic, 0).await, ["first"]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_for_a_missing_replica_of_a_live_broker_is_ended() {
     let (mut world, topic) = cluster().await;
-    for id in 1..=3 {
-        world.stop(id).await;
-        reboot(&mut world, id);
-    }
-    let id = TopicId::from_slice(&topic.id).expect("an id");
-    std::fs::remove_dir_all(world.places[&3].dir.join("topics").join(id.to_string())).expect("removed");
+    let files = std::fs::read_dir(reboot_all(&mut world, &topic).await).expect("a folder").flatten();
+    let segment = files.map(|it| it.path()).find(|it| it.extension().is_some_and(|it| it == "log")).expect("a segment");
+    // A folder in its place makes each opening fail, as a failing disk does.
+    let kept = world.home.path().join("segment");
+    std::fs::rename(&segment, &kept).expect("renamed");
+    std::fs::create_dir(&segment).expect("a folder");
     world.start_all(&[1, 2, 3]).await;
     until("the advice", async || {
         let said = format!("{:?}", world.any().health().await);
@@ -325,8 +378,13 @@ async fn wait_for_a_missing_replica_of_a_live_broker_is_ended() {
     })
     .await;
     stop_waiting(&mut world.client(1), 3).await.expect("an answer");
+    world.produce(&topic, 0, "second").await;
+    world.stop(3).await;
+    std::fs::remove_dir(&segment).expect("removed");
+    std::fs::rename(kept, segment).expect("renamed");
+    world.start(3).await;
     causes(&world, &[]).await;
-    assert_eq!(world.copy(3, &topic, 0).await, ["first"]);
+    assert_eq!(world.copy(3, &topic, 0).await, ["first", "second"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -430,6 +488,70 @@ async fn copy_from_before_the_cluster_had_other_brokers_does_not_go_on_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn copy_from_the_time_alone_waits_for_its_seeds_after_a_reboot_and_joins_them() {
+    let mut world = World::with(1, &[LEADERS_STAY]).await;
+    let topic = world.any().create("orders", 1, 1).await.expect("created");
+    world.produce(&topic, 0, "alone").await;
+    world.stop(1).await;
+    let old = copy(&world, 1);
+    world.start(1).await;
+    for id in [2, 3] {
+        world.add_place(id).await;
+        world.set(id, LEADERS_STAY.0, LEADERS_STAY.1);
+        world.start(id).await;
+    }
+    for name in ["__cluster_metadata", "orders"] {
+        move_topic_to(&world, name, &[1, 2, 3]).await;
+    }
+    world.produce(&topic, 0, "together").await;
+    for id in [2, 3] {
+        world.hand_over("__cluster_metadata", 0, id).await;
+        knows_later_state(&world, id, 1, &old).await;
+    }
+    world.healthy().await;
+    for id in 1..=3 {
+        world.kill(id).await;
+    }
+
+    restore(&mut world, 1, old);
+    world.seeds = world.places.values().map(|place| place.peer.clone()).collect();
+    let address = free_address();
+    world.set(1, "listen.client", &address);
+    let (starting, mut one) = (tokio::spawn(world.starting(1)), Client::of(address.parse().expect("an address")));
+    until("the reason for the wait", async || {
+        let said = format!("{:?}", one.health().await);
+        if said.contains("knows no other broker") { Ok(()) } else { Err(said) }
+    })
+    .await;
+    world.start_all(&[2, 3]).await;
+    world.running.insert(1, soon("the start", starting).await.expect("no panic").expect("it starts"));
+    causes(&world, &[]).await;
+    assert_eq!(world.copy(1, &topic, 0).await, ["alone", "together"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lone_broker_that_went_back_takes_no_records_until_a_recovery_names_the_loss() {
+    let mut world = World::of(1).await;
+    let topic = world.any().create("orders", 1, 1).await.expect("created");
+    world.produce(&topic, 0, "first").await;
+    world.stop(1).await;
+    let old = copy(&world, 1);
+    world.start(1).await;
+    world.produce(&topic, 0, "lost").await;
+    world.kill(1).await;
+    put_back(&world, 1, &old);
+    world.start(1).await;
+    world.stop(1).await;
+    world.start(1).await;
+    let refusal = world.any().produce(&topic, 0, batch(&["new"])).await.expect_err("it is quarantined");
+    assert!(refusal.message.contains("flowstone partition recover"), "{refusal}");
+    recover_from(&world, 1).await;
+    world.produce(&topic, 0, "new").await;
+    assert_eq!(world.values(&topic, 0).await, ["first", "new"]);
+    assert_eq!(world.described(1, "orders").await.partitions[0].lost.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn records_that_an_operator_has_given_up_are_reported_and_kept() {
     let (mut world, topic) = cluster().await;
     world.hand_over("orders", 0, 1).await;
@@ -466,7 +588,7 @@ async fn records_that_an_operator_has_given_up_are_reported_and_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_restored_from_copies_of_different_times_keeps_the_newest_records() {
+async fn cluster_restored_from_copies_of_different_times_keeps_the_newest_records_and_names_the_loss() {
     let (mut world, topic) = cluster().await;
     let mut copies: Vec<(i32, PathBuf)> = Vec::new();
     for id in 1..=3 {
@@ -485,8 +607,11 @@ async fn cluster_restored_from_copies_of_different_times_keeps_the_newest_record
         restore(&mut world, id, old);
     }
     world.start_all(&[1, 2, 3]).await;
-    causes(&world, &[]).await;
+    // A recovery is refused while the partition has a leader.
+    recover_from(&world, 3).await;
     assert_eq!(world.values(&topic, 0).await, ["first", "before copy 1", "before copy 2", "before copy 3"]);
+    assert_eq!(world.described(1, "orders").await.partitions[0].lost.len(), 1);
+    world.healthy().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

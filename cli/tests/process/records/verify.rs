@@ -112,6 +112,8 @@ fn restored_old_log_is_anomaly() {
     broker.kill();
     std::fs::remove_dir_all(&data).expect("it is ours");
     std::fs::rename(&before, &data).expect("it is ours");
+    // Without that file the broker cannot tell that it has gone back, as after a reboot.
+    std::fs::remove_file(data.join("progress")).expect("it is ours");
     broker = setup.start();
     // New records get the offsets of records that were acknowledged after the copy of the log was made.
     wait_for_end(&broker.server, "checked", end + 300);

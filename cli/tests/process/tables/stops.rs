@@ -67,7 +67,8 @@ fn log_that_has_lost_copied_records_stops_until_resume() {
     shell(&mut site, "cp -a data before");
     site.produce(3);
     site.copy();
-    shell(&mut site, "rm -r data/* && cp -a before/* data");
+    // Without that file the broker cannot tell that it has gone back, as after a reboot.
+    shell(&mut site, "rm -r data/* before/progress && cp -a before/* data");
     site.produce(1);
     site.run("table run t --once").fails(1, &["ends at offset 3", "--at"]);
     // Now only the leader epoch shows that the offsets have other records.

@@ -12,6 +12,8 @@ pub(crate) type LogEnd = (Term, RaftIndex);
 const ASK_EVERY_TICKS: u64 = 2;
 /// Ticks of silence after which a voter no longer counts as running. Without a leader, it campaigns much more often.
 const SILENT_TICKS: u64 = 50;
+/// Ticks in which the other voters elect a leader, if they can do so without a replica that has gone back.
+const ELECTED_WITHIN_TICKS: u64 = 100;
 /// Unanswered heartbeats after which their sender must have found a majority without this replica.
 const UNANSWERED_HEARTBEATS: u64 = 14;
 /// Heartbeats that arrive closer together than this have waited on their way, and count as one.
@@ -41,6 +43,10 @@ pub(crate) struct RollbackGuard {
 pub(crate) struct Inquiry {
     /// Voters that it does not wait for.
     pub(crate) excused: Vec<ReplicaId>,
+    /// Whether it is known to have gone back, and so takes no part in a majority that elects a leader.
+    pub(crate) abstains: bool,
+    /// Tick since which it has abstained without a leader, although all voters that it waits for have answered.
+    leaderless_since: Option<u64>,
     /// Voters whose terms were not above its own when they answered.
     answered: Vec<ReplicaId>,
     /// Log ends of the other voters, from their requests for votes.
@@ -163,6 +169,12 @@ impl Inquiry {
     /// Returns whether the leader of `term` has outlasted a check of its quorum without this replica.
     pub(crate) fn leads_unaided(&self, term: Term) -> bool {
         self.unanswered.0 <= term && self.unanswered.1 >= UNANSWERED_HEARTBEATS
+    }
+
+    /// Records whether the others should be electing a leader at the tick `now`. Returns whether they have failed to.
+    pub(crate) fn note_leaderless(&mut self, is_leaderless: bool, now: u64) -> bool {
+        self.leaderless_since = is_leaderless.then(|| self.leaderless_since.unwrap_or(now));
+        self.leaderless_since.is_some_and(|since| now >= since + ELECTED_WITHIN_TICKS)
     }
 
     /// Records that `voter` takes part in Raft at the tick `now`.

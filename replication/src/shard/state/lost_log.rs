@@ -5,8 +5,8 @@ use flowstone_storage::checkpoint::CREATION_TERM;
 
 use crate::peer::{PeerBody, PeerMessage};
 
-/// Term and log end of a lost replica. They outlast its replacement, because it stays a voter until its successor has
-/// caught up.
+/// Term of a lost replica, and the end of what it knows to be committed, or 0 if its log cannot be read. They outlast
+/// its replacement, because it stays a voter until its successor has caught up.
 #[derive(Debug)]
 pub(crate) struct LostLog {
     pub(crate) replica: ReplicaId,

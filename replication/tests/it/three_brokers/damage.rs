@@ -96,6 +96,22 @@ fn suspect_voters_elect_a_leader_beside_a_lost_one_also_after_its_replacement() 
 }
 
 #[test]
+fn doubt_that_begins_while_the_replicas_run_deposes_the_leader_until_the_missing_voter_is_excused() {
+    let mut cluster = Cluster::bootstrapped(config(), LogConfig::default());
+    cluster.write();
+    let leader = cluster.leader();
+    let missing = (leader + 1) % 3;
+    cluster.kill(missing, true);
+    cluster.config.doubt.begin_again([]);
+    until("it waits", || {
+        let states = wait(cluster.brokers[leader].as_ref().unwrap().shards.soft_states().remove(0));
+        states.awaited.contains(&broker_id(missing)).then_some(())
+    });
+    cluster.config.doubt.note_dead([broker_id(missing)]);
+    cluster.write();
+}
+
+#[test]
 fn running_only_replica_is_quarantined_when_its_directory_is_found_outdated() {
     let mut cluster = Cluster::new(config(), LogConfig::default());
     let (doubt, replica) = (Arc::clone(&cluster.config.doubt), replica_id(11));

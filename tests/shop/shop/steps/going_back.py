@@ -49,6 +49,8 @@ def older_disks(shop: Shop) -> None:
     for broker, older in zip(site.brokers, copies):
         shutil.rmtree(broker.data)
         older.rename(broker.data)
+        # Without this file the brokers cannot tell that they have gone back, as on new machines.
+        (broker.data / "progress").unlink(missing_ok=True)
     site.start()
     _settle(shop, guest, earlier, site.id)
 
