@@ -25,6 +25,7 @@ mod anchor;
 pub(crate) mod layout;
 pub(crate) mod manifest;
 mod restoring;
+mod volumes;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,13 +35,14 @@ use bytes::Bytes;
 use flowstone_protocol::{ClusterId, DirectoryId, PartitionId, ReplicaId, TopicId, TopicPartition};
 
 use self::anchor::Anchoring;
-pub use self::anchor::{Anchors, Standing};
+pub use self::anchor::{ABSENCE_MAX, Anchors, Standing};
 pub use self::layout::{JOURNAL_LOST_NOTE, LOCK_NAME, RELAXED_NAME};
 use self::layout::{MANIFEST_NAME, TOPICS_NAME};
 pub use self::manifest::DATA_DIR_FORMAT_VERSION;
 use self::manifest::{Entries, HARD_STATE_FILES_MAX, Manifest};
 use self::restoring::Remembered;
 pub use self::restoring::{Occasion, Vanished};
+pub use self::volumes::Volumes;
 use crate::checkpoint::ReplicaIdentity;
 use crate::disk::{DirLock, Disk, is_disk_full};
 use crate::error::{OpenError, StorageError};

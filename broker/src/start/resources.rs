@@ -11,7 +11,7 @@ use flowstone_broker_node::records::write::REQUEST_BYTES_MIN;
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_protocol::{ClusterId, DirectoryId};
 use flowstone_replication::{Doubt, PeerTransport, Shards, ShardsConfig, StartError as ShardsError};
-use flowstone_storage::data_dir::{Anchors, JournalLocation, JournalPlaceError, Standing};
+use flowstone_storage::data_dir::{Anchors, JournalLocation, JournalPlaceError, Standing, Volumes};
 use flowstone_storage::{DataDir, Disk, JournalConfig};
 use rustix::fs::{Access, access};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -51,9 +51,14 @@ pub(super) async fn open_data_dir(
             anchors.check_not_away(&*disk, &path).map_err(|error| refused(error.to_string()))?;
             anchors.sweep(&*disk, clock::now());
         }
+        let volumes = Volumes::of_this_machine();
+        volumes.check_is_mounted(&path).map_err(refused)?;
         let new_id = DirectoryId::new(uuid::Uuid::new_v4().as_u128());
         let mut data_dir = DataDir::open_with_journal(disk, &path, new_id, hard_state_files, &location)
             .map_err(|error| refused(error.to_string()))?;
+        if let Err(error) = volumes.remember(&path) {
+            tracing::debug!(%error, "cannot note the volume of the data directory");
+        }
         if alone && data_dir.cluster().is_none() {
             let cluster = ClusterId::new(uuid::Uuid::new_v4().as_u128());
             data_dir.set_cluster(cluster).map_err(|error| refused(error.to_string()))?;
