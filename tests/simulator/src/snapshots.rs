@@ -100,16 +100,16 @@ impl World {
                 world.put_back(restored, &snapshot, &mut random);
                 world.start_broker(absent);
             }
-            // All brokers run, and the disk goes back a second time while it catches up. Another broker comes into
-            // doubt while it runs, as after a pause.
+            // All brokers run, and the disk goes back a second time while it catches up. Before that, another broker
+            // comes into doubt while it runs, as after a pause.
             _ => {
+                world.brokers[keeper].running.iter().for_each(|running| running.doubt.begin_again([]));
+                world.run_for(PROGRESS);
                 let snapshot = take(&world);
                 for _ in 0..2 {
                     world.run_for(random.millis(0, 2_000));
                     world.put_back(restored, &snapshot, &mut random);
                 }
-                world.run_for(random.millis(0, 2_000));
-                world.brokers[keeper].running.iter().for_each(|running| running.doubt.begin_again([]));
             }
         }
         world.run_for(PROGRESS);
