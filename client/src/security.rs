@@ -19,6 +19,7 @@
 mod acls;
 mod copies;
 mod decisions;
+mod doubts;
 mod principals;
 mod quotas;
 

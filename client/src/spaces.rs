@@ -1,7 +1,7 @@
-//! Administration of spaces. A space is a prefix of names with an owner, limits, and rules for its topics.
+//! Administration of spaces. A space is one or more prefixes of names with an owner, limits, and rules for its topics.
 //!
 //! Topics, groups, queues, transactional ids and subjects belong to a space by their names. No change of a space changes
-//! a topic, and none is refused because of the topics that exist.
+//! a topic. An owner that loses names also loses the users and permissions that it has made for them.
 //!
 //! ```no_run
 //! # async fn run(client: flowstone_client::Client) -> flowstone_client::Result<()> {
@@ -15,6 +15,7 @@
 //! # }
 //! ```
 
+mod activity;
 mod changes;
 mod description;
 mod limits;
@@ -27,6 +28,7 @@ use futures::future::BoxFuture;
 use crate::cluster::Cluster;
 use crate::error::{ErrorCode, Result};
 
+pub use activity::{Refusal, Slowdown, SpaceActivity, SpaceUser};
 pub use changes::{AlterSpace, NewSpace};
 pub use description::{Breach, ChangedSpace, Space, SpaceDescription, SpaceList, SpaceUse};
 pub use limits::{Limit, Limits};
@@ -64,7 +66,9 @@ impl Spaces {
                 Err(error) if retried && !new.validate_only && error.code() == ErrorCode::SpaceAlreadyExists => {
                     let after = self.describe(&new.space.name).await?;
                     let (found, asked) = (&after.space, &new.space);
-                    if (&found.prefix, &found.owner, found.limits) != (&asked.prefix, &asked.owner, asked.limits) {
+                    if !found.prefixes().eq(asked.prefixes())
+                        || (&found.owner, found.limits) != (&asked.owner, asked.limits)
+                    {
                         return Err(error);
                     }
                     Ok(ChangedSpace { after, before: None, warnings: Vec::new() })
@@ -96,23 +100,33 @@ impl Spaces {
         })
     }
 
-    /// Ends a space's limits and its owner's rights. Its topics, groups and ACLs stay. With `validate_only`, only checks
-    /// the request.
+    /// Ends a space's limits and its owner's rights. Its topics and groups stay, and the users and permissions
+    /// that its owner has made end. With `validate_only`, only checks the request.
     ///
     /// # Errors
     /// `UNKNOWN_SPACE`.
     pub async fn delete(&self, name: &str, validate_only: bool) -> Result<()> {
-        self.delete_boxed(pb::DeleteSpaceRequest { name: name.to_owned(), validate_only }).await
+        self.delete_boxed(pb::DeleteSpaceRequest { name: name.to_owned(), validate_only }).await.map(drop)
+    }
+
+    /// Checks a deletion, and returns its warnings for people: the users and permissions that would end.
+    ///
+    /// # Errors
+    /// As [`delete`](Self::delete).
+    pub async fn plan_deletion(&self, name: &str) -> Result<Vec<String>> {
+        self.delete_boxed(pb::DeleteSpaceRequest { name: name.to_owned(), validate_only: true }).await
     }
 
     #[inline(never)]
-    fn delete_boxed(&self, request: pb::DeleteSpaceRequest) -> BoxFuture<'_, Result<()>> {
+    fn delete_boxed(&self, request: pb::DeleteSpaceRequest) -> BoxFuture<'_, Result<Vec<String>>> {
         Box::pin(async move {
             let mut retried = false;
             match self.cluster.call_admin_once(&request, &mut retried).await {
                 // An attempt whose answer was lost may have deleted it.
-                Err(error) if retried && !request.validate_only && error.code() == ErrorCode::UnknownSpace => Ok(()),
-                answer => answer.map(drop),
+                Err(error) if retried && !request.validate_only && error.code() == ErrorCode::UnknownSpace => {
+                    Ok(Vec::new())
+                }
+                answer => answer.map(|answer| answer.warnings),
             }
         })
     }
@@ -138,12 +152,25 @@ impl Spaces {
         Box::pin(async move { SpaceList::from_pb(self.cluster.call_admin(&request).await?) })
     }
 
-    /// Returns a space with its use, and with the topics that break its rules.
+    /// Returns a space with its use, its activity, and the topics that break its rules.
     ///
     /// # Errors
     /// `UNKNOWN_SPACE`, also for a space that [`list`](Self::list) would not show to this client.
     pub async fn describe(&self, name: &str) -> Result<SpaceDescription> {
         self.describe_boxed(pb::DescribeSpaceRequest { name: name.to_owned() }).await
+    }
+
+    /// Describes the spaces of a client that sees only those that it owns. Returns none for any other client.
+    ///
+    /// # Errors
+    /// As [`list`](Self::list).
+    pub async fn describe_own(&self) -> Result<Vec<SpaceDescription>> {
+        let listed = self.list_without_use().await?;
+        let mut own = Vec::new();
+        for described in if listed.is_complete { Vec::new() } else { listed.spaces } {
+            own.push(self.describe(&described.space.name).await?);
+        }
+        Ok(own)
     }
 
     #[inline(never)]

@@ -12,6 +12,10 @@ test('an owner sees only its own space, with each limit beside its use', async (
   await cluster.api('POST', 'spaces', { name: other, prefix: `${other}.` });
   t.after(() => Promise.all([own, other].map((name) => cluster.api('DELETE', `spaces/${name}`))));
 
+  const stranger = await cluster.user(unique('bob'));
+  const headers = { authorization: `Basic ${btoa(`${stranger}:${cluster.password(stranger)}`)}` };
+  assert.equal((await fetch(`${cluster.url(1)}/api/v1/topics/${own}.clicks`, { headers })).status, 403);
+
   const page = await open('#/spaces', { user });
   const rows = page.getByRole('table', { name: 'Spaces' }).locator('tbody tr');
   await rows.getByText('Full: partitions').waitFor();
@@ -21,6 +25,7 @@ test('an owner sees only its own space, with each limit beside its use', async (
 
   await page.getByRole('link', { name: own, exact: true }).click();
   await page.getByText('New topics and partitions are refused.').waitFor();
+  await page.getByRole('table', { name: 'Refused clients' }).getByText(stranger).first().waitFor();
   await page.getByRole('table', { name: 'Topics that break a rule' }).getByText(`${own}.clicks`).waitFor();
   await audit(page);
 });

@@ -30,6 +30,7 @@ const _: fn(&Record) -> &[Kind] = |record| match record {
     Record::QuotaChanged(_) => &[Kind::Quotas],
     Record::SpaceChanged(_) | Record::SpaceRemoved(_) => &[Kind::Spaces],
     Record::SchemaLossesRaised(_) => &[Kind::Schemas],
+    Record::FormerOwnersChanged(_) => &[Kind::Spaces],
     Record::QueueChanged(_) | Record::QueueRemoved(_) => &[Kind::Queues],
     Record::TopicKept(_)
     | Record::TopicUndeleted(_)

@@ -26,10 +26,24 @@ pub(crate) struct ExportArgs {
     only: Vec<Section>,
 }
 
+/// Without `--only`, the owner of a space gets the sections that it can apply.
+async fn within_own_spaces(args: ExportArgs, common: &Common) -> Outcome<ExportArgs> {
+    if !args.only.is_empty() {
+        return Ok(args);
+    }
+    let listed = connect(common).await?.spaces().list_without_use().await;
+    if !listed.is_ok_and(|listed| !listed.is_complete && !listed.spaces.is_empty()) {
+        return Ok(args);
+    }
+    say(format_args!("note: roles, quotas and spaces are for administrators, and are left out"));
+    Ok(ExportArgs { only: vec![Section::Topics, Section::Queues, Section::Acls, Section::Compatibility] })
+}
+
 pub(crate) async fn run(args: ExportArgs, common: &Common) -> Outcome {
     if common.output != Format::Table {
         return Err(Failure::usage("`flowstone export` writes only TOML; leave out -o"));
     }
+    let args = within_own_spaces(args, common).await?;
     let sections = if args.only.is_empty() { Section::ALL.into() } else { args.only.iter().copied().collect() };
     let client = connect(common).await?;
     let (mut state, topics) = state::fetch(&client, &sections, |_| true).await?;

@@ -1,13 +1,15 @@
 //! `flowstone quota`: limits the bytes, requests and connections of users, client ids and addresses.
 
 use crate::command_line::args::Common;
+use crate::commands::space;
 use crate::connect::connect;
 use crate::failure::Outcome;
 use crate::output::stdio::say;
 use crate::output::{self, Done, List, Row};
 use crate::values::principal;
 use clap::{ArgGroup, Args, Subcommand};
-use flowstone_client::security::{QuotaKind, Security};
+use flowstone_client::Client;
+use flowstone_client::security::QuotaKind;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -209,9 +211,10 @@ pub(crate) fn size(bytes: u64) -> String {
 }
 
 pub(crate) async fn run(command: QuotaCommand, common: &Common) -> Outcome {
-    let security = connect(common).await?.security();
+    let client = connect(common).await?;
+    let security = client.security();
     let (entity, result) = match command {
-        QuotaCommand::List => return list(&security, common).await,
+        QuotaCommand::List => return list(&client, common).await,
         QuotaCommand::Set(args) => {
             let values = [
                 args.bytes_in,
@@ -250,9 +253,13 @@ pub(crate) async fn run(command: QuotaCommand, common: &Common) -> Outcome {
     output::print_done(common.output, &List(vec![Done::new(&entity, result, false)]))
 }
 
-async fn list(security: &Security, common: &Common) -> Outcome {
+async fn list(client: &Client, common: &Common) -> Outcome {
+    let quotas = match client.security().list_quotas().await {
+        Ok(quotas) => quotas,
+        Err(error) => space::own_activity(client, error).await?.into_iter().flat_map(|own| own.quotas).collect(),
+    };
     let mut entities = BTreeMap::new();
-    for quota in security.list_quotas().await? {
+    for quota in quotas {
         let limits =
             entities.entry(quota.entity.clone()).or_insert(Limits { entity: quota.entity, ..Limits::default() });
         let limit = match quota.kind {

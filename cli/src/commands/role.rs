@@ -102,17 +102,13 @@ pub(crate) async fn run(command: RoleCommand, common: &Common) -> Outcome {
     output::print_done(common.output, &List(done.collect()))
 }
 
-/// Prints a note if `role` is not built in and no ACL names it. Prints nothing if the ACLs cannot be listed.
-async fn note_if_unused(security: &Security, role: &str) {
-    if BUILT_IN_ROLES.contains(&role) {
-        return;
-    }
-    let principal = format!("Role:{role}");
-    if security.list_acls().await.is_ok_and(|acls| acls.iter().all(|acl| acl.principal != principal)) {
+/// Prints a note if `role` allows nothing.
+pub(super) async fn note_if_unused(security: &Security, role: &str) {
+    if let Some(doubt) = security.doubt_about_role(role).await {
         let typed = role.to_ascii_lowercase();
         let near = BUILT_IN_ROLES.into_iter().find(|name| distance(typed.as_bytes(), name.as_bytes()) <= 2);
         let hint = near.map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
-        say(format_args!("note: role {role} is not built in and no ACL names it, so it allows nothing yet{hint}"));
+        say(format_args!("note: {doubt}{hint}"));
     }
 }
 

@@ -1,13 +1,14 @@
 //! `flowstone user`: creates, changes, deletes and lists users.
 
 use crate::command_line::args::Common;
-use crate::commands::role;
+use crate::commands::{role, space};
 use crate::connect::{connect, password};
 use crate::failure::{Failure, Outcome};
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Done, List, Row, Shown, shell};
 use crate::values::principal::{self, bare, warn_if_open};
 use clap::{Args, Subcommand};
+use flowstone_client::Client;
 use flowstone_client::security::{PrincipalChange, Security};
 use flowstone_security::Secret;
 use serde::Serialize;
@@ -19,6 +20,7 @@ Examples:
   flowstone user disable billing
   flowstone user list
 
+The owner of a space creates and deletes the users whose names have its prefix, such as ads.importer.
 The first administrator is created on a broker's machine, through the socket in its data directory:
   flowstone user create ann --role admin --server unix:/var/lib/flowstone/admin.sock";
 
@@ -28,6 +30,13 @@ Examples:
   flowstone user create ann --prompt --role admin
   flowstone user create billing --new-password-file /run/secrets/billing
   flowstone user create shipping --no-password          logs in with a certificate or an OIDC token";
+
+const PASSWD_EXAMPLES: &str = "\
+Examples:
+  flowstone user passwd billing
+  flowstone user passwd ann --prompt
+  flowstone user passwd billing --keep-old > new.password     both work, while you restart its programs
+  flowstone user passwd billing --drop-old                    then only the new one does";
 
 const UNTIL_FREED: &str = "until `flowstone user create` or `flowstone user enable`";
 
@@ -46,13 +55,19 @@ pub(crate) enum UserCommand {
         #[arg(long = "role", value_name = "ROLE", value_parser = role::parse)]
         roles: Vec<String>,
     },
-    /// Replace a user's password; clients with the old one are disconnected
-    #[command(after_help = "Examples:\n  flowstone user passwd billing\n  flowstone user passwd ann --prompt")]
+    /// Replace a user's password; clients with the old one are disconnected, unless you keep it
+    #[command(after_help = PASSWD_EXAMPLES)]
     Passwd {
         #[command(flatten)]
         named: Named,
         #[command(flatten)]
         new: NewPassword,
+        /// Keep the present password valid beside the new one, until --drop-old
+        #[arg(long, conflicts_with = "no_password")]
+        keep_old: bool,
+        /// Only end the password that --keep-old has kept, and disconnect the clients that still use it
+        #[arg(long, conflicts_with_all = ["keep_old", "new_password_file", "prompt", "no_password"])]
+        drop_old: bool,
     },
     /// Refuse all logins of a user, and disconnect its clients
     #[command(after_help = "Example:\n  flowstone user disable billing")]
@@ -145,6 +160,8 @@ struct Listed {
     mechanisms: Vec<String>,
     roles: Vec<String>,
     disabled: bool,
+    /// Whether a password is being replaced, and still valid.
+    old_password: bool,
 }
 
 impl Row for Listed {
@@ -155,7 +172,12 @@ impl Row for Listed {
         vec![
             self.user.clone(),
             if self.disabled { "disabled" } else { "enabled" }.to_owned(),
-            if self.mechanisms.is_empty() { "no" } else { "yes" }.to_owned(),
+            match (self.mechanisms.is_empty(), self.old_password) {
+                (true, _) => "no",
+                (false, false) => "yes",
+                (false, true) => "two",
+            }
+            .to_owned(),
             output::words(&self.roles),
             output::words(&self.mechanisms),
         ]
@@ -167,24 +189,34 @@ impl Row for Listed {
 }
 
 pub(crate) async fn run(command: UserCommand, common: &Common) -> Outcome {
-    if let UserCommand::Create { new, .. } | UserCommand::Passwd { new, .. } = &command
+    if let UserCommand::Create { new, .. } | UserCommand::Passwd { new, drop_old: false, .. } = &command
         && new.is_generated()
         && common.output == output::Format::Name
     {
         return Err(Failure::usage("-o name would not print the generated password; choose another form of output"));
     }
-    let security = connect(common).await?.security();
+    let client = connect(common).await?;
+    let security = client.security();
     let (principal, result) = match command {
         UserCommand::Create { named: Named { principal }, new, roles } => {
             let change = roles.iter().fold(PrincipalChange::create(&principal), PrincipalChange::grant_role);
-            return set_password(&security, &principal, change, (&new, true), common).await;
+            set_password(&security, &principal, change, (&new, true), common).await?;
+            for role in &roles {
+                role::note_if_unused(&security, role).await;
+            }
+            return Ok(());
         }
-        UserCommand::Passwd { named: Named { principal }, new } => {
+        UserCommand::Passwd { named: Named { principal }, drop_old: true, .. } => {
+            security.alter_principals([PrincipalChange::existing(&principal).drop_old_password()]).await?;
+            (principal, "has only its newest password")
+        }
+        UserCommand::Passwd { named: Named { principal }, new, keep_old, .. } => {
             let change = PrincipalChange::existing(&principal);
+            let change = if keep_old { change.keep_old_password() } else { change };
             let change = if new.no_password { change.remove_password() } else { change };
             return set_password(&security, &principal, change, (&new, false), common).await;
         }
-        UserCommand::List => return list(&security, common).await,
+        UserCommand::List => return list(&client, common).await,
         UserCommand::Disable(Named { principal }) => {
             security.disable_user(&principal).await?;
             (principal, "disabled")
@@ -244,14 +276,33 @@ async fn set_password(
     Ok(())
 }
 
-async fn list(security: &Security, common: &Common) -> Outcome {
-    let principals = security.list_principals().await?.into_iter();
+/// Lists the users of the spaces of an owner, whose list of all users has failed with `error`.
+async fn list_own(client: &Client, error: flowstone_client::Error, common: &Common) -> Outcome {
+    let users = space::own_activity(client, error).await?.into_iter().flat_map(|activity| activity.users);
+    let users = users.map(|user| Listed {
+        user: bare(&user.principal).to_owned(),
+        principal: user.principal,
+        mechanisms: user.mechanisms,
+        roles: Vec::new(),
+        disabled: user.disabled,
+        old_password: user.has_old_password,
+    });
+    output::print(common.output, &List(users.collect()))
+}
+
+async fn list(client: &Client, common: &Common) -> Outcome {
+    let security = client.security();
+    let principals = match security.list_principals().await {
+        Ok(principals) => principals.into_iter(),
+        Err(error) => return list_own(client, error, common).await,
+    };
     let users = principals.filter(|described| described.principal.starts_with("User:")).map(|described| Listed {
         user: bare(&described.principal).to_owned(),
         principal: described.principal,
         mechanisms: described.mechanisms,
         roles: described.roles,
         disabled: described.is_disabled,
+        old_password: described.has_old_password,
     });
     output::print(common.output, &List(users.collect()))?;
     let revoked = security.list_revoked_names().await?;

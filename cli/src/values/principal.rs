@@ -40,17 +40,10 @@ pub(crate) fn warn_if_open(access: AccessMode) {
     }
 }
 
-/// Prints a note if `principal` names a user that does not exist. Prints nothing if the users cannot be listed.
+/// Prints a note if `principal` names a user that does not exist, or a role without members.
 pub(crate) async fn note_if_unknown(security: &Security, principal: &str) {
-    let Some(user) = principal.strip_prefix("User:") else { return };
-    if matches!(user, "*" | "ANONYMOUS") {
-        return;
-    }
-    if security.list_principals().await.is_ok_and(|known| known.iter().all(|known| known.principal != principal)) {
-        say(format_args!(
-            "note: user {user} does not exist; unless it logs in with a certificate or a token, check the name with \
-             `flowstone user list`"
-        ));
+    if let Some(doubt) = security.doubt_about_grantee(principal).await {
+        say(format_args!("note: {doubt}"));
     }
 }
 

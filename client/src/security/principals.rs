@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 
 use super::{AccessMode, Security, principal};
+use crate::cluster::Cluster;
 use crate::error::{Error, ErrorCode, Result};
 use crate::secret::Secret;
 
@@ -60,6 +61,19 @@ impl PrincipalChange {
         self
     }
 
+    /// With [`password`](Self::password): the present password and its logins stay valid, until
+    /// [`drop_old_password`](Self::drop_old_password) or another password ends them. Needs feature level 7.
+    pub fn keep_old_password(mut self) -> Self {
+        self.change.keeps_old_password = true;
+        self
+    }
+
+    /// Ends the password that [`keep_old_password`](Self::keep_old_password) has kept, and its logins.
+    pub fn drop_old_password(mut self) -> Self {
+        self.change.drops_old_password = true;
+        self
+    }
+
     /// Removes the user's password. The user can still log in with a certificate or a JWT.
     pub fn remove_password(mut self) -> Self {
         self.change.remove_keys = HASHES.map(|(_, hash)| hash.into()).into();
@@ -86,26 +100,49 @@ impl PrincipalChange {
     }
 
     /// Converts this change into its protobuf message. Hashes a new password on the thread pool for blocking work.
-    async fn into_pb(mut self) -> Result<pb::PrincipalChange> {
+    async fn into_pb(mut self, cluster: &Cluster) -> Result<pb::PrincipalChange> {
         let Some(password) = self.password else { return Ok(self.change) };
         let password = password.text().await?;
         if password.expose().is_empty() {
             let message = format!("the new password of {} is empty; choose another one", self.change.principal);
             return Err(Error::new(ErrorCode::InvalidRequest, message));
         }
-        let key = move |(hash, number): (Hash, pb::ScramHash)| {
-            let keys = Keys::generate(hash, &password);
-            pb::ScramKey {
+        // SCRAM offers a client one salt, so two passwords must share it.
+        let mut salts = Vec::new();
+        if self.change.keeps_old_password {
+            salts = salts_of(cluster, &self.change.principal).await?;
+        }
+        let key = move |(hash, number): (Hash, pb::ScramHash)| -> Result<pb::ScramKey> {
+            let keys = match salts.iter().find(|old| old.hash() == number) {
+                Some(old) => Keys::with_salt(hash, &password, &old.salt, old.iterations)
+                    .map_err(|why| Error::new(ErrorCode::Internal, format!("the broker's salt is invalid: {why}")))?,
+                None => Keys::generate(hash, &password),
+            };
+            Ok(pb::ScramKey {
                 hash: number.into(),
                 salt: keys.salt.clone().into(),
                 iterations: keys.iterations,
                 stored_key: keys.stored_key.clone().into(),
                 server_key: keys.server_key.clone().into(),
-            }
+            })
         };
-        self.change.set_keys = crate::run_blocking(move || HASHES.map(key)).await?.into();
+        self.change.set_keys =
+            crate::run_blocking(move || HASHES.map(key)).await?.into_iter().collect::<Result<_>>()?;
         Ok(self.change)
     }
+}
+
+async fn salts_of(cluster: &Cluster, user: &str) -> Result<Vec<pb::ScramKey>> {
+    let (principal, existence) = (user.to_owned(), pb::Existence::Existing.into());
+    let changes = vec![pb::PrincipalChange { principal, existence, asks_for_salts: true, ..Default::default() }];
+    let request = pb::AlterPrincipalsRequest { changes };
+    let answer = cluster.call_admin(&request);
+    let salts = answer.await?.salts;
+    if salts.is_empty() {
+        let message = format!("the cluster tells of no password of {user} that could be kept; nothing was changed");
+        return Err(Error::new(ErrorCode::InvalidRequest, message));
+    }
+    Ok(salts)
 }
 
 fn role_name(role: &str) -> String {
@@ -124,6 +161,8 @@ pub struct PrincipalDescription {
     pub roles: Vec<String>,
     /// Whether the user is disabled.
     pub is_disabled: bool,
+    /// Whether a password is being replaced, and still valid.
+    pub has_old_password: bool,
 }
 
 impl Security {
@@ -133,7 +172,8 @@ impl Security {
     /// - `INVALID_REQUEST` if a name is invalid, a principal to create exists already, or a principal that must exist
     ///   does not. The client retries a call whose response was lost, so a creation or deletion can fail in this way
     ///   although it took effect.
-    /// - `PERMISSION_DENIED` if a client that is not an administrator changes an administrator.
+    /// - `PERMISSION_DENIED` if a client that is not an administrator changes an administrator, or if the owner of a
+    ///   space does more than create, delete and give passwords to the users of its space.
     pub fn alter_principals(
         &self,
         changes: impl IntoIterator<Item = PrincipalChange>,
@@ -146,7 +186,7 @@ impl Security {
         Box::pin(async move {
             let mut request = pb::AlterPrincipalsRequest::default();
             for change in changes {
-                request.changes.push(change.into_pb().await?);
+                request.changes.push(change.into_pb(&self.cluster).await?);
             }
             let answer = self.cluster.call_admin(&request);
             Ok(AccessMode::from_name(&answer.await?.access))
@@ -251,6 +291,7 @@ impl Security {
                     principal: stored.principal,
                     roles: stored.roles,
                     is_disabled: stored.disabled,
+                    has_old_password: !stored.old_keys.is_empty(),
                 }
             };
             let mut principals: Vec<_> = answer.await?.principals.into_iter().map(describe).collect();

@@ -25,6 +25,14 @@ pub struct Quota {
     pub value: u64,
 }
 
+impl Quota {
+    /// Returns `None` for a kind of a later release.
+    pub(crate) fn from_pb(pb::Quota { entity, key, value }: pb::Quota) -> Option<Self> {
+        let kind = QuotaKind::ALL.iter().copied().find(|kind| kind.as_str() == key)?;
+        Some(Self { entity, kind, value: value? })
+    }
+}
+
 impl Security {
     /// Sets the given limits of `entity`. Limits that are not given stay unchanged. `entity` is a user
     /// name, an IP address, or a string in the format of [`Quota::entity`].
@@ -93,11 +101,7 @@ impl Security {
         Box::pin(async move {
             let request = pb::ListQuotasRequest { every_key: true };
             let answer = self.cluster.call_admin(&request);
-            let mut quotas = Vec::new();
-            for pb::Quota { entity, key, value } in answer.await?.quotas {
-                let kind = QuotaKind::ALL.iter().copied().find(|kind| kind.as_str() == key);
-                quotas.extend(kind.zip(value).map(|(kind, value)| Quota { entity, kind, value }));
-            }
+            let mut quotas = Vec::from_iter(answer.await?.quotas.into_iter().filter_map(Quota::from_pb));
             quotas.sort();
             Ok(quotas)
         })

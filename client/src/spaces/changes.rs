@@ -28,6 +28,13 @@ impl NewSpace {
         Space { name: name.into(), prefix: prefix.into(), ..Space::default() }.into()
     }
 
+    /// Adds a further prefix.
+    #[must_use]
+    pub fn add_prefix(mut self, prefix: impl Into<String>) -> Self {
+        self.space.more_prefixes.push(prefix.into());
+        self
+    }
+
     /// Sets who may do everything in the space: `Role:NAME`, `Group:NAME`, or the name of a user.
     #[must_use]
     pub fn owner(mut self, owner: impl AsRef<str>) -> Self {
@@ -71,14 +78,29 @@ impl AlterSpace {
         Self { request: pb::AlterSpaceRequest { name: name.into(), ..Default::default() }, set: Limits::default() }
     }
 
-    /// Sets another prefix. Nothing is renamed: what lacks the new prefix leaves the space.
+    /// Replaces all prefixes. Nothing is renamed: what lacks the new prefix leaves the space.
     #[must_use]
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
         self.request.prefix = Some(prefix.into());
         self
     }
 
-    /// Replaces the owner, as in [`NewSpace::owner`].
+    /// Adds a further prefix, after [`prefix`](Self::prefix) has replaced the present ones if that is set.
+    #[must_use]
+    pub fn add_prefix(mut self, prefix: impl Into<String>) -> Self {
+        self.request.add_prefixes.push(prefix.into());
+        self
+    }
+
+    /// Sets whether the owner takes over what a former one has left: a new owner gets the space's users and permissions,
+    /// and a new prefix may have topics and queues of another owner.
+    #[must_use]
+    pub fn take_over(mut self, takes_over: bool) -> Self {
+        self.request.takes_over = takes_over;
+        self
+    }
+
+    /// Replaces the owner, as in [`NewSpace::owner`]. The users and permissions that the former one has made end.
     #[must_use]
     pub fn owner(mut self, owner: impl AsRef<str>) -> Self {
         self.request.owner = Some(principal(owner.as_ref()));

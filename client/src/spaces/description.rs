@@ -3,6 +3,7 @@
 use flowstone_protocol::pb;
 use serde::Serialize;
 
+use super::activity::SpaceActivity;
 use super::limits::{Limit, Limits};
 use crate::admin::fields::if_not_empty;
 use crate::error::{Error, ErrorCode, Result};
@@ -15,6 +16,8 @@ pub struct Space {
     pub name: String,
     /// The beginning of all names in the space. The empty prefix stands for all names outside the other spaces.
     pub prefix: String,
+    /// Further prefixes of the space; usually none.
+    pub more_prefixes: Vec<String>,
     /// `Role:NAME`, `Group:NAME` or `User:NAME`; `None` if the space has no owner.
     pub owner: Option<String>,
     /// How much the space may use.
@@ -40,6 +43,8 @@ pub struct SpaceDescription {
     pub breaches: Vec<Breach>,
     /// The mirror that has copied the space from its source; `None` if it is the cluster's own.
     pub mirror: Option<String>,
+    /// Its users, and what has hindered its clients. Only [`describe`](super::Spaces::describe) tells that.
+    pub activity: Option<SpaceActivity>,
 }
 
 /// What a space uses. `None` is unknown.
@@ -102,15 +107,28 @@ pub struct ChangedSpace {
 }
 
 impl Space {
+    /// Returns all prefixes of the space.
+    pub fn prefixes(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&self.prefix).chain(&self.more_prefixes).map(String::as_str)
+    }
+
     fn from_pb(space: pb::Space) -> Self {
-        let pb::Space { name, prefix, owner, limits, rules } = space;
-        Self { name, prefix, owner: if_not_empty(owner), limits: Limits::from_pb(limits.unwrap_or_default()), rules }
+        let pb::Space { name, prefix, more_prefixes, owner, limits, rules } = space;
+        Self {
+            name,
+            prefix,
+            more_prefixes,
+            owner: if_not_empty(owner),
+            limits: Limits::from_pb(limits.unwrap_or_default()),
+            rules,
+        }
     }
 
     pub(super) fn to_pb(&self) -> pb::Space {
         pb::Space {
             name: self.name.clone(),
             prefix: self.prefix.clone(),
+            more_prefixes: self.more_prefixes.clone(),
             owner: self.owner.clone().unwrap_or_default(),
             limits: Some(self.limits.to_pb()),
             rules: self.rules.clone(),
@@ -156,6 +174,7 @@ impl SpaceDescription {
             breach_count: described.breach_count,
             breaches: described.breaches.into_iter().map(breach).collect(),
             mirror: if_not_empty(described.mirror),
+            activity: described.activity.map(SpaceActivity::from_pb),
         })
     }
 }

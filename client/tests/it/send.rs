@@ -372,6 +372,8 @@ fn security(security: Security, name: String, password: Secret) {
         security.list_copied_principals().await?;
         security.list_copied_acls().await?;
         security.list_copied_quotas().await?;
+        security.doubt_about_grantee(&name).await;
+        security.doubt_about_role(&name).await;
         security.test_access(AccessTest::new(&name, Operation::Describe, Resource::Cluster)).await?;
         security.list_denials().await
     });
@@ -383,6 +385,8 @@ fn spaces(spaces: Spaces, name: String) {
         spaces.create(NewSpace::new(&name, &name)).await?;
         spaces.alter(AlterSpace::new(&name)).await?;
         spaces.delete(&name, false).await?;
+        spaces.plan_deletion(&name).await?;
+        spaces.describe_own().await?;
         spaces.list().await?;
         spaces.list_without_use().await?;
         spaces.describe(&name).await

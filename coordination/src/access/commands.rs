@@ -16,7 +16,7 @@ use super::mode::Mode;
 use super::names::{ADMIN, ROLE, USER, invalid};
 use super::principal::Principal;
 use super::quota::{Entity, Limits, QuotaKey};
-use super::records::{show_acls_by, show_decoy_key, show_principal, show_quota};
+use super::records::{Author, show_acls_by, show_decoy_key, show_principal, show_quota};
 use super::rules::{ACLS_MAX, AccessRules, PRINCIPALS_MAX, QUOTA_ENTITIES_MAX};
 
 /// Privilege level of the client that sends a command. The levels are ordered from least to most privileged.
@@ -40,6 +40,12 @@ pub enum AccessCommand {
         authority: Authority,
         /// Secret random bytes. If this command creates the cluster's first user, they become the secret from which
         /// brokers derive decoy SCRAM salts for logins with unknown user names.
+        random: [u8; 32],
+    },
+    /// The same for the owner of a space, whose user and groups are `login`. Each user must be one of its spaces'.
+    OwnUsers {
+        changes: Vec<pb::PrincipalChange>,
+        login: Vec<String>,
         random: [u8; 32],
     },
     /// Adds and removes ACLs. An ACL that is both added and removed exists afterwards.
@@ -68,7 +74,7 @@ pub enum AccessCommand {
 impl AccessCommand {
     /// Returns the users that the command deletes.
     pub(crate) fn deleted_users(&self) -> BTreeSet<&str> {
-        let Self::Principals { changes, .. } = self else { return BTreeSet::new() };
+        let (Self::Principals { changes, .. } | Self::OwnUsers { changes, .. }) = self else { return BTreeSet::new() };
         changes.iter().filter(|change| deletes_user(change)).map(|change| change.principal.as_str()).collect()
     }
 
@@ -96,6 +102,10 @@ impl fmt::Debug for AccessCommand {
                     .field("authority", authority)
                     .finish_non_exhaustive()
             }
+            Self::OwnUsers { changes, .. } => {
+                let names: Vec<&str> = changes.iter().map(|change| change.principal.as_str()).collect();
+                f.debug_struct("OwnUsers").field("names", &names).finish_non_exhaustive()
+            }
             Self::Acls(request) | Self::OwnAcls { request, .. } => request.fmt(f),
             Self::Quotas(request) => request.fmt(f),
             Self::LogOut { logouts, .. } => logouts.fmt(f),
@@ -119,17 +129,18 @@ pub(crate) fn decide(
     let new_version = applied.next().get().unsigned_abs();
     match command {
         AccessCommand::Principals { changes, authority, random } => {
-            let mut records = alter_principals(rules, changes, *authority, random, new_version, feature_level)?;
-            for user in command.deleted_users() {
-                records.extend(rules.remove_rules_of(user));
-            }
-            Ok(records)
+            alter_principals(rules, changes, (*authority, None), random, new_version, feature_level)
+        }
+        AccessCommand::OwnUsers { changes, login, random } => {
+            rules.check_owner_changes(login, changes)?;
+            let sender = (Authority::Operator, Some(login.as_slice()));
+            alter_principals(rules, changes, sender, random, new_version, feature_level)
         }
         AccessCommand::Copy { request, login, random } => {
             Ok(CopyPlan::new(rules, request, login, feature_level).records(random, new_version))
         }
-        AccessCommand::Acls(request) => alter_acls(rules, request, None),
-        AccessCommand::OwnAcls { request, login } => alter_acls(rules, request, Some(login.as_slice())),
+        AccessCommand::Acls(request) => alter_acls(rules, request, None, feature_level),
+        AccessCommand::OwnAcls { request, login } => alter_acls(rules, request, Some(login.as_slice()), feature_level),
         AccessCommand::Quotas(request) => alter_quotas(rules, request),
         AccessCommand::LogOut { logouts, now } if gates::ENDED_SESSIONS.is_open_at(feature_level) => {
             rules.logouts.add(logouts, *now)
@@ -150,6 +161,21 @@ pub(crate) fn check_level(feature_level: i32, what: &str) -> Result<(), Error> {
         gates::ACCESS_CONTROL
     );
     Err(Error::new(ErrorCode::Unsupported, message))
+}
+
+/// Checks that the cluster's feature level allows these `changes` of principals.
+///
+/// # Errors
+/// `UNSUPPORTED`.
+pub fn check_level_of_changes(changes: &[pb::PrincipalChange], is_by_owner: bool, level: i32) -> Result<(), Error> {
+    let has_two = changes.iter().any(|it| it.keeps_old_password || it.drops_old_password || it.asks_for_salts);
+    if gates::OWNERS.is_open_at(level) || !(is_by_owner || has_two) {
+        return Ok(());
+    }
+    let what = if is_by_owner { "the users of a space need" } else { "a second password needs" };
+    let text =
+        format!("{what} feature level {}, but the cluster is at level {level}; upgrade all brokers", gates::OWNERS);
+    Err(Error::new(ErrorCode::Unsupported, text))
 }
 
 /// Checks that a client with the privilege level `authority` may change the setting `security.access` to `mode`. That
@@ -194,14 +220,16 @@ fn deletes_user(change: &pb::PrincipalChange) -> bool {
     change.delete && change.principal.starts_with(USER)
 }
 
+/// `owner` is the login of a sender who changes the users of its spaces.
 fn alter_principals(
     rules: &AccessRules,
     changes: &[pb::PrincipalChange],
-    authority: Authority,
+    (authority, owner): (Authority, Option<&[String]>),
     random: &[u8],
     new_version: u64,
     feature_level: i32,
 ) -> Result<Vec<Kind>, Error> {
+    check_level_of_changes(changes, owner.is_some(), feature_level)?;
     let mut changed = Changed::new();
     for change in changes {
         let name = change.principal.as_str();
@@ -216,6 +244,8 @@ fn alter_principals(
         }
         if deletes_user(change) {
             after = rules.left_after_deleting(name, before.as_ref(), feature_level)?;
+        } else if let (Some(login), Some(user), false) = (owner, &mut after, change.set_keys.is_empty()) {
+            rules.note_maker(login, before.as_ref(), user);
         }
         changed.insert(name, after);
     }
@@ -241,6 +271,8 @@ fn alter_principals(
             records.push(show_principal(name, &after, OWN));
         }
     }
+    let deleted = BTreeSet::from_iter(changes.iter().filter(|it| deletes_user(it)).map(|it| it.principal.as_str()));
+    records.extend(deleted.into_iter().flat_map(|user| rules.remove_rules_of(user)));
     Ok(records)
 }
 
@@ -273,6 +305,7 @@ fn alter_acls(
     rules: &AccessRules,
     request: &pb::AlterAclsRequest,
     owner: Option<&[String]>,
+    feature_level: i32,
 ) -> Result<Vec<Kind>, Error> {
     let parse = |acls: &[pb::Acl]| acls.iter().map(Acl::from_pb).collect::<Result<BTreeSet<_>, _>>();
     let (mut added, mut removed) = (parse(&request.add)?, parse(&request.remove)?);
@@ -284,15 +317,25 @@ fn alter_acls(
         removed.iter().try_for_each(|acl| rules.check_owner_removes(login, acl))?;
     }
     removed.retain(|acl| rules.acls.contains(acl) && !added.contains(acl));
-    // An administrator who repeats an owner's denial makes it one that the owner cannot remove.
-    added.retain(|acl| !rules.acls.contains(acl) || (owner.is_none() && rules.owners_denials.contains(acl)));
+    let author = match owner {
+        Some(_) => Author::Owner,
+        None if gates::OWNERS.is_open_at(feature_level) => Author::Administrator,
+        None => Author::Unknown,
+    };
+    // An administrator who repeats an owner's ACL makes it its own: the owner cannot remove such a denial, and such a
+    // permission outlives the space.
+    let is_adopted = |acl: &Acl| match acl.denies {
+        true => author != Author::Owner && rules.owners_denials.contains(acl),
+        false => author == Author::Administrator && rules.is_owners_permission(acl),
+    };
+    added.retain(|acl| !rules.acls.contains(acl) || is_adopted(acl));
     let (before, new) = (rules.acls.count(), added.iter().filter(|acl| !rules.acls.contains(acl)).count());
     check_count("ACLs", before, before + new - removed.len(), ACLS_MAX)?;
     if owner.is_some() {
         rules.check_space_counts(added.iter(), removed.iter())?;
     }
     let is_change = !added.is_empty() || !removed.is_empty();
-    Ok(Vec::from_iter(is_change.then(|| show_acls_by(&added, &removed, OWN, owner.is_some()))))
+    Ok(Vec::from_iter(is_change.then(|| show_acls_by(&added, &removed, OWN, author))))
 }
 
 fn alter_quotas(rules: &AccessRules, request: &pb::AlterQuotasRequest) -> Result<Vec<Kind>, Error> {

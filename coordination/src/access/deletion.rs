@@ -7,7 +7,7 @@ use flowstone_levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::{Error, ErrorCode};
 
-use super::acl_index::PrincipalAcls;
+use super::acl::Acl;
 use super::copies::OWN;
 use super::principal::Principal;
 use super::quota::{Entity, Limits};
@@ -25,11 +25,7 @@ impl AccessRules {
         stored: Option<&Principal>,
         feature_level: i32,
     ) -> Result<Option<Principal>, Error> {
-        let roles = stored.into_iter().flat_map(|stored| &stored.roles);
-        let mut acls = roles.filter_map(|role| self.acls.of_role(role)).chain(self.acls.of(user));
-        let is_restricted = stored.is_some_and(|stored| stored.disabled)
-            || acls.any(PrincipalAcls::denies_something)
-            || self.quotas_of(user).next().is_some();
+        let is_restricted = self.is_restricted(user, stored);
         if gates::REVOKED_NAMES.is_open_at(feature_level) {
             let logs_in_otherwise = stored.is_some_and(|stored| stored.keys.is_empty());
             return Ok((is_restricted || logs_in_otherwise).then(Principal::revoked_name));
@@ -45,13 +41,25 @@ impl AccessRules {
         Err(Error::new(ErrorCode::Unsupported, message))
     }
 
+    /// Returns whether something holds `user` back. For the user of a space, the denials of owners do not count: an
+    /// owner could otherwise revoke any number of names.
+    pub(super) fn is_restricted(&self, user: &str, stored: Option<&Principal>) -> bool {
+        let roles = stored.into_iter().flat_map(|stored| &stored.roles);
+        let mut acls = roles.filter_map(|role| self.acls.of_role(role)).chain(self.acls.of(user));
+        let is_of_space = stored.is_some_and(Principal::is_of_space);
+        let restricts = |acl: &Acl| acl.denies && !(is_of_space && self.owners_denials.contains(acl));
+        stored.is_some_and(|stored| stored.disabled)
+            || acls.any(|acls| acls.iter().any(restricts))
+            || self.quotas_of(user).next().is_some()
+    }
+
     /// Returns the records that remove the ACLs and quotas of `user`, so that no later user of that name gets them.
     pub(super) fn remove_rules_of(&self, user: &str) -> impl Iterator<Item = Kind> {
         let acls = self.acls.of(user).map(|acls| show_acls([], acls.iter(), OWN));
         acls.into_iter().chain(self.quotas_of(user).map(|entity| show_quota(&entity, Limits::default(), OWN)))
     }
 
-    fn quotas_of(&self, user: &str) -> impl Iterator<Item = Entity> {
+    pub(super) fn quotas_of(&self, user: &str) -> impl Iterator<Item = Entity> {
         self.quotas.iter().map(|(entity, _)| entity).filter(move |entity| match entity {
             Entity::User(named) | Entity::Client { user: named, .. } => named == user,
             Entity::Address(_) => false,

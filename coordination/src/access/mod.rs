@@ -9,6 +9,7 @@
 //! - Only `admin` reads the metadata log.
 //! - ACLs may name subjects of the schema registry.
 //! - The owner of a space may do everything in it that no ACL denies, and manages the ACLs within it.
+//!   It also creates users, whose names have a prefix of the space.
 
 mod acl;
 mod acl_index;
@@ -17,6 +18,7 @@ mod copies;
 mod copy;
 mod decision;
 mod deletion;
+mod grants;
 mod logouts;
 mod mode;
 mod names;
@@ -27,6 +29,7 @@ mod records;
 mod resource;
 mod restore;
 mod rules;
+mod space_users;
 
 #[cfg(test)]
 mod command_tests;
@@ -37,14 +40,17 @@ mod deletion_tests;
 #[cfg(test)]
 mod owner_tests;
 #[cfg(test)]
+mod space_user_tests;
+#[cfg(test)]
 pub(crate) mod testing;
 
 pub use acl::Acl;
-pub use commands::{AccessCommand, Authority};
+pub use commands::{AccessCommand, Authority, check_level_of_changes};
 pub(crate) use commands::{check_level, check_mode_change, decide};
 pub use copies::Copies;
 pub use copy::CopyPlan;
 pub use decision::Decision;
+pub use grants::EndedGrants;
 pub use mode::Mode;
 pub use names::{ADMIN, ANONYMOUS, NAME_BYTES_MAX, UNKNOWN_GROUPS, VIEWER, check_principal};
 pub use principal::{ITERATIONS_MAX, ITERATIONS_MIN, Principal};

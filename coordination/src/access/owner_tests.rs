@@ -9,10 +9,10 @@ use super::{AccessCommand, Authority, Operation, Resource};
 use crate::metadata::commands::{MetadataCommand, SpaceCommand};
 use crate::metadata::table::FEATURE_LEVEL;
 
-const DENIED: Option<ErrorCode> = Some(ErrorCode::PermissionDenied);
+pub(super) const DENIED: Option<ErrorCode> = Some(ErrorCode::PermissionDenied);
 
 /// Returns a cluster in which `ada` owns `ads.` by a role, `pam` owns `pay-`, and `oli` all other names.
-fn shared() -> Cluster {
+pub(super) fn shared() -> Cluster {
     let mut cluster = Cluster::at_level(FEATURE_LEVEL);
     cluster.principals(Authority::Local, [grant("User:ada", "ads")]).expect("granted");
     for (name, prefix, owner) in [("ads", "ads.", "Role:ads"), ("pay", "pay-", "User:pam"), ("others", "", "User:oli")]
@@ -23,7 +23,7 @@ fn shared() -> Cluster {
     cluster
 }
 
-fn login(user: &str) -> Vec<String> {
+pub(super) fn login(user: &str) -> Vec<String> {
     vec![format!("User:{user}")]
 }
 
@@ -31,7 +31,7 @@ fn acl(resource_type: pb::ResourceType, name: &str, is_prefix: bool) -> pb::Acl 
     pb::Acl { resource_type: resource_type.into(), is_prefix, ..allow("User:bob", pb::AclOperation::Read, name) }
 }
 
-fn change(cluster: &mut Cluster, user: &str, add: Vec<pb::Acl>, remove: Vec<pb::Acl>) -> Option<ErrorCode> {
+pub(super) fn change(cluster: &mut Cluster, user: &str, add: Vec<pb::Acl>, remove: Vec<pb::Acl>) -> Option<ErrorCode> {
     let command = AccessCommand::OwnAcls { request: pb::AlterAclsRequest { add, remove }, login: login(user) };
     cluster.run(MetadataCommand::Access(command)).err().map(|error| error.code)
 }
@@ -44,6 +44,10 @@ fn owner_may_do_everything_in_its_space_that_is_not_denied() {
     for (user, resource, expected) in [
         ("ada", Resource::Topic("ads.clicks"), true),
         ("ada", Resource::Group("ads.reader"), true),
+        ("ada", Resource::Group("tables.ads.clicks"), true),
+        ("ada", Resource::Topic("tables.ads.clicks"), false),
+        ("oli", Resource::Group("tables.ads.clicks"), false),
+        ("oli", Resource::Group("tables.misc"), true),
         ("ada", Resource::TransactionalId("ads.1"), true),
         ("ada", Resource::Subject("ads.clicks-value"), true),
         ("ada", Resource::Topic("ads.kept"), false),
@@ -77,6 +81,11 @@ fn owner_changes_only_the_acls_that_lie_wholly_in_its_space() {
         ("ada", acl(Topic, "ads.clicks", false), None),
         ("ada", acl(Topic, "ads.", true), None),
         ("ada", acl(Group, "ads.r", true), None),
+        ("ada", acl(Group, "tables.ads.", true), None),
+        ("ada", acl(Group, "tables.", true), DENIED),
+        ("oli", acl(Group, "tables.a", true), DENIED),
+        ("oli", acl(Group, "ta", true), DENIED),
+        ("oli", acl(Group, "tables.m", true), None),
         ("ada", acl(Subject, "ads.", true), None),
         ("ada", acl(Topic, "ads", true), DENIED),
         ("ada", acl(Topic, "*", false), DENIED),

@@ -23,11 +23,11 @@ impl AccessRules {
         self.owners.values().any(|owner| self.is_owner(principals, owner))
     }
 
-    /// Returns whether an administrator has made `user` known: it is stored, owns a space, or has an ACL that no owner
-    /// of a space could have added.
+    /// Returns whether an administrator has made `user` known: it is stored and no user of a space, owns a space, or has
+    /// an ACL that no owner of a space could have added.
     pub fn knows_user(&self, user: &str) -> bool {
         let is_of_administrator = |acl: &Acl| self.owner_of_acl(acl).is_none_or(|owner| owner.principal.is_empty());
-        self.principal(user).is_some()
+        self.principal(user).is_some_and(|stored| !stored.is_of_space())
             || self.owners.values().any(|owner| owner.principal == user)
             || self.acls.of(user).is_some_and(|acls| acls.iter().any(is_of_administrator))
     }
@@ -40,6 +40,11 @@ impl AccessRules {
     /// Returns whether `resource` lies in a space that `principals` own.
     pub fn owns_resource(&self, principals: &[String], resource: Resource<'_>) -> bool {
         self.owner_of(resource).is_some_and(|owner| self.is_owner(principals, owner))
+    }
+
+    /// Returns the name of the space of `resource`, and its owner. That is empty if the space has none.
+    pub fn space_of(&self, resource: Resource<'_>) -> Option<(&str, &str)> {
+        self.owner_of(resource).map(|owner| (owner.space.as_str(), owner.principal.as_str()))
     }
 
     /// Checks that `principals` may add `acl` as the owner of a space.
@@ -116,7 +121,7 @@ impl AccessRules {
         }
     }
 
-    fn is_owner(&self, principals: &[String], owner: &Owner) -> bool {
+    pub(super) fn is_owner(&self, principals: &[String], owner: &Owner) -> bool {
         let is_named = match owner.principal.strip_prefix(ROLE) {
             Some(role) => self.has_role(principals, role),
             None => !owner.principal.is_empty() && principals.contains(&owner.principal),
@@ -132,15 +137,18 @@ impl AccessRules {
         if name.is_empty() || is_awaited || self.is_internal(resource) {
             return None;
         }
-        self.owners.of(name).map(|(_, owner)| owner)
+        let found =
+            if matches!(resource, Resource::Group(_)) { self.owners.of_group(name) } else { self.owners.of(name) };
+        found.map(|(_, owner)| owner)
     }
 
-    fn owner_of_acl(&self, acl: &Acl) -> Option<&Owner> {
+    pub(super) fn owner_of_acl(&self, acl: &Acl) -> Option<&Owner> {
         let name = acl.name.as_str();
         if !acl.is_prefix {
             return self.owner_of(Resource::from_pb(acl.resource_type, name).filter(|_| name != WILDCARD)?);
         }
-        let (_, owner) = self.owners.of_all(name)?;
+        let is_group = acl.resource_type == pb::ResourceType::Group;
+        let (_, owner) = if is_group { self.owners.of_all_groups(name) } else { self.owners.of_all(name) }?;
         let stays_inside = match acl.resource_type {
             // Only a prefix that denies applies to internal topics.
             pb::ResourceType::Topic if acl.denies => {

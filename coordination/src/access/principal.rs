@@ -14,6 +14,8 @@ pub const ITERATIONS_MAX: u32 = 16_384;
 const SALT_BYTES_MAX: usize = 128;
 /// Maximum number of roles of one principal.
 const ROLES_MAX: usize = 32;
+/// Sets the version of an old password apart from that of the new one, if one change gives both a version.
+pub(super) const OLD_VERSION: u64 = 1 << 52;
 
 /// Stored data of a user or a group of users. Its `Debug` output omits the SCRAM keys.
 #[derive(Clone, Default, PartialEq)]
@@ -29,6 +31,12 @@ pub struct Principal {
     /// Version of the user's credentials: 0 at first, and a new number whenever `keys` or `disabled` change. A user
     /// that is deleted and created again does not reuse its earlier version numbers.
     pub credential_version: u64,
+    /// Keys of the password that is being replaced, with the salts of `keys`. Usually empty.
+    pub old_keys: Vec<pb::ScramKey>,
+    /// Version of the logins with that password; 0 without one.
+    pub old_version: u64,
+    /// For the user of a space: the owners who have set its passwords, with their groups. Otherwise empty.
+    pub made_by: Vec<String>,
 }
 
 impl fmt::Debug for Principal {
@@ -47,6 +55,17 @@ impl Principal {
         Self { disabled: true, is_deleted: true, ..Self::default() }
     }
 
+    /// Returns whether the owner of a space has created this user.
+    pub fn is_of_space(&self) -> bool {
+        !self.made_by.is_empty()
+    }
+
+    /// Returns the keys of each password, with the version of its logins. The newer one comes first.
+    pub fn passwords(&self) -> impl Iterator<Item = (&[pb::ScramKey], u64)> {
+        let both = [(&self.keys[..], self.credential_version), (&self.old_keys[..], self.old_version)];
+        both.into_iter().filter(|(keys, _)| !keys.is_empty())
+    }
+
     pub(super) fn has_admin_role(&self) -> bool {
         self.roles.iter().any(|role| role == ADMIN)
     }
@@ -57,6 +76,9 @@ impl Principal {
         let old = before.unwrap_or(&empty);
         let keeps_logins = self.keys == old.keys && self.disabled == old.disabled;
         self.credential_version = if keeps_logins { old.credential_version } else { new_version };
+        let kept = old.passwords().find(|(keys, _)| **keys == self.old_keys[..] && self.disabled == old.disabled);
+        let unless_kept = if self.old_keys.is_empty() { 0 } else { new_version | OLD_VERSION };
+        self.old_version = kept.map_or(unless_kept, |(_, version)| version);
     }
 
     /// Applies `change` to the principal `before`, and returns the result. `before` is `None` if the principal does not
@@ -103,7 +125,7 @@ impl Principal {
         }
         let existed = before.is_some();
         let mut principal = before.unwrap_or_default();
-        principal.change_keys(change)?;
+        principal.change_passwords(change)?;
         principal.change_roles(change)?;
         principal.disabled = change.disabled.unwrap_or(principal.disabled);
 
@@ -113,6 +135,35 @@ impl Principal {
         let is_empty = principal.keys.is_empty() && principal.roles.is_empty() && !principal.disabled;
         let is_needless = is_empty && (is_group || (!existed && only_removes));
         Ok((!is_needless).then_some(principal))
+    }
+
+    fn change_passwords(&mut self, change: &pb::PrincipalChange) -> Result<(), Error> {
+        let (name, before) = (&change.principal, self.keys.clone());
+        if change.drops_old_password {
+            self.old_keys.clear();
+        }
+        self.change_keys(change)?;
+        if self.keys == before {
+            return Ok(());
+        }
+        if !change.keeps_old_password {
+            self.old_keys.clear();
+            return Ok(());
+        }
+        let has_other_salt = |new: &pb::ScramKey| {
+            before.iter().any(|old| old.hash == new.hash && (&old.salt, old.iterations) != (&new.salt, new.iterations))
+        };
+        let why = if !self.old_keys.is_empty() {
+            "has two passwords already; end the older one first, with `--drop-old`"
+        } else if before.is_empty() || self.keys.is_empty() {
+            "would not have two passwords; leave `--keep-old` out"
+        } else if self.keys.iter().any(has_other_salt) {
+            "has a password with other salts than the new one; try again"
+        } else {
+            self.old_keys = before;
+            return Ok(());
+        };
+        Err(invalid(format!("`{name}` {why}")))
     }
 
     fn change_keys(&mut self, change: &pb::PrincipalChange) -> Result<(), Error> {
@@ -132,6 +183,12 @@ impl Principal {
 
     fn change_roles(&mut self, change: &pb::PrincipalChange) -> Result<(), Error> {
         change.grant_roles.iter().chain(&change.revoke_roles).try_for_each(|role| check_role(role))?;
+        if self.is_of_space() && !change.grant_roles.is_empty() {
+            return Err(invalid(format!(
+                "the owner of a space knows the password of `{}`, and would get its roles; give the user ACLs instead",
+                change.principal
+            )));
+        }
         self.roles.retain(|role| !change.revoke_roles.contains(role));
         self.roles.extend(change.grant_roles.iter().cloned());
         self.roles.sort_unstable();

@@ -19,6 +19,14 @@ use super::rules::AccessRules;
 /// Error from decoding a metadata record: the name of the field that is malformed.
 type Malformed = &'static str;
 
+/// Who has added ACLs. The metadata keeps that for the denials of owners, and for the permissions of administrators.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Author {
+    Unknown,
+    Owner,
+    Administrator,
+}
+
 impl AccessRules {
     /// Returns the metadata records from which these users, groups, ACLs, quotas and logouts can be rebuilt. The
     /// enforcement mode (`security.access`) is left out, because it is stored as a cluster setting.
@@ -33,28 +41,37 @@ impl AccessRules {
         decoy.into_iter().chain(principals).chain(acls).chain(quotas).chain(self.logouts.checkpoint_records())
     }
 
-    /// Returns the records that add some of these rules' ACLs: one for the cluster's own, one for the denials of
-    /// owners, and one for each mirror's.
+    /// Returns the records that add some of these rules' ACLs: one for each mirror and author.
     pub(super) fn show_acls_as_marked<'a>(&self, acls: impl Iterator<Item = &'a Acl>) -> Vec<Kind> {
-        let mut by_mirror = BTreeMap::<(&str, bool), Vec<&Acl>>::new();
+        let mut by_mirror = BTreeMap::<(&str, Author), Vec<&Acl>>::new();
         for acl in acls {
-            by_mirror.entry((self.copies.acls.mirror(acl), self.owners_denials.contains(acl))).or_default().push(acl);
+            let author = if self.owners_denials.contains(acl) {
+                Author::Owner
+            } else if self.administrators_permissions.contains(acl) {
+                Author::Administrator
+            } else {
+                Author::Unknown
+            };
+            by_mirror.entry((self.copies.acls.mirror(acl), author)).or_default().push(acl);
         }
         let marked = by_mirror.into_iter();
-        marked.map(|((mirror, is_by_owner), acls)| show_acls_by(acls, [], mirror, is_by_owner)).collect()
+        marked.map(|((mirror, author), acls)| show_acls_by(acls, [], mirror, author)).collect()
     }
 
     pub(crate) fn change_principal(&mut self, record: PrincipalChanged) {
         // Copied, because a slice would keep the whole batch in memory.
-        let keys = record.keys.iter().map(|key| pb::ScramKey {
+        let copied = |key: &PasswordKey| pb::ScramKey {
             hash: key.hash,
             salt: Bytes::copy_from_slice(&key.salt),
             iterations: key.iterations,
             stored_key: Bytes::copy_from_slice(&key.stored_key),
             server_key: Bytes::copy_from_slice(&key.server_key),
-        });
+        };
         let principal = Principal {
-            keys: keys.collect(),
+            keys: record.keys.iter().map(copied).collect(),
+            old_keys: record.old_keys.iter().map(copied).collect(),
+            old_version: record.old_version,
+            made_by: record.made_by,
             roles: record.roles,
             disabled: record.disabled,
             is_deleted: record.is_deleted,
@@ -76,9 +93,13 @@ impl AccessRules {
         removed.iter().for_each(|acl| marks.set(acl, OWN));
         added.iter().for_each(|acl| marks.set(acl, &record.mirror));
         let of_owners = Arc::make_mut(&mut self.owners_denials);
+        let of_administrators = Arc::make_mut(&mut self.administrators_permissions);
         for acl in removed.iter().chain(&added) {
             of_owners.remove(acl);
+            of_administrators.remove(acl);
         }
+        let permissions = added.iter().filter(|acl| !acl.denies && record.is_by_administrator);
+        of_administrators.extend(permissions.cloned().map(Arc::new));
         of_owners.extend(added.iter().filter(|acl| acl.denies && record.is_by_owner).cloned());
         let acls = Arc::make_mut(&mut self.acls);
         // Last one first: the lists are sorted, so fewer ACLs have to move.
@@ -109,13 +130,16 @@ impl AccessRules {
 }
 
 pub(super) fn show_principal(name: &str, principal: &Principal, mirror: &str) -> Kind {
-    let keys = principal.keys.iter().cloned().map(|key| {
+    let shown = |key: pb::ScramKey| {
         let pb::ScramKey { hash, salt, iterations, stored_key, server_key } = key;
         PasswordKey { hash, salt, iterations, stored_key, server_key }
-    });
+    };
     Kind::PrincipalChanged(PrincipalChanged {
         name: name.to_owned(),
-        keys: keys.collect(),
+        keys: principal.keys.iter().cloned().map(shown).collect(),
+        old_keys: principal.old_keys.iter().cloned().map(shown).collect(),
+        old_version: principal.old_version,
+        made_by: principal.made_by.clone(),
         roles: principal.roles.clone(),
         disabled: principal.disabled,
         is_deleted: principal.is_deleted,
@@ -129,17 +153,18 @@ pub(super) fn show_acls<'a>(
     removed: impl IntoIterator<Item = &'a Acl>,
     mirror: &str,
 ) -> Kind {
-    show_acls_by(added, removed, mirror, false)
+    show_acls_by(added, removed, mirror, Author::Unknown)
 }
 
 pub(super) fn show_acls_by<'a>(
     added: impl IntoIterator<Item = &'a Acl>,
     removed: impl IntoIterator<Item = &'a Acl>,
     mirror: &str,
-    is_by_owner: bool,
+    author: Author,
 ) -> Kind {
     Kind::AclsChanged(AclsChanged {
-        is_by_owner,
+        is_by_owner: author == Author::Owner,
+        is_by_administrator: author == Author::Administrator,
         added: added.into_iter().map(show_acl).collect(),
         removed: removed.into_iter().map(show_acl).collect(),
         mirror: mirror.to_owned(),

@@ -3,7 +3,7 @@
 use flowstone_protocol::Offset;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 
-use super::principal::Principal;
+use super::principal::{OLD_VERSION, Principal};
 use super::records::{show_decoy_key, show_principal, show_quota};
 use super::rules::AccessRules;
 
@@ -21,7 +21,13 @@ impl AccessRules {
         let principals = old.stored_principals().filter_map(|(name, old)| {
             let merged = match self.principal(name) {
                 // A version of the old cluster could be given out again here.
-                None => Principal { credential_version: applied.next().get().unsigned_abs(), ..old.clone() },
+                None => {
+                    let credential_version = applied.next().get().unsigned_abs();
+                    let old_version = if old.old_keys.is_empty() { 0 } else { credential_version | OLD_VERSION };
+                    Principal { credential_version, old_version, ..old.clone() }
+                }
+                // Its owner would get the roles of a namesake.
+                Some(own) if own.is_of_space() => return None,
                 Some(own) if own.is_deleted || old.roles.iter().all(|role| own.roles.contains(role)) => return None,
                 Some(own) => {
                     let mut roles = [&own.roles[..], &old.roles[..]].concat();

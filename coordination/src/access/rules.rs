@@ -52,6 +52,8 @@ pub struct AccessRules {
     pub(super) owners: Arc<Prefixes<Owner>>,
     /// The denials that the owner of a space has added, and may remove. All others are an administrator's.
     pub(super) owners_denials: Arc<BTreeSet<Acl>>,
+    /// The permissions that an administrator of this cluster has added. All others in a space count as its owner's.
+    pub(super) administrators_permissions: Arc<BTreeSet<Arc<Acl>>>,
     /// Whether `__schemas` exists as the schema registry's topic. It follows from the metadata's topics.
     has_registry: bool,
     /// Whether `__usage` exists as an internal topic. It follows from the metadata's topics.
@@ -83,13 +85,17 @@ impl AccessRules {
         self.has_registry = has_registry;
     }
 
-    /// Returns the rules with these spaces, each as its name, prefix and owner; `None` if they have the same already.
-    pub(crate) fn with_owners<'a>(&self, spaces: impl Iterator<Item = (&'a str, &'a str, &'a str)>) -> Option<Self> {
+    /// Returns the rules with these prefixes, each as its space's name, itself, and its owner.
+    pub(crate) fn with_owners<'a>(&self, prefixes: impl Iterator<Item = (&'a str, &'a str, &'a str)>) -> Self {
         let mut owners = Prefixes::default();
-        for (space, prefix, principal) in spaces {
+        for (space, prefix, principal) in prefixes {
             owners.insert(prefix, Owner { space: space.to_owned(), principal: principal.to_owned() });
         }
-        (owners != *self.owners).then(|| Self { owners: Arc::new(owners), ..self.clone() })
+        Self { owners: Arc::new(owners), ..self.clone() }
+    }
+
+    pub(crate) fn has_owners_of(&self, other: &Self) -> bool {
+        self.owners == other.owners
     }
 
     pub(crate) fn set_has_usage(&mut self) {
@@ -119,6 +125,7 @@ impl AccessRules {
     /// 3. Nobody else may read the metadata log.
     /// 4. If a matching ACL denies the operation, it is denied. A denial of `User:*` also matches an anonymous client.
     ///    If `principals` ends with [`UNKNOWN_GROUPS`], the denials of all groups and of their roles match.
+    ///    An administrator's denials of an owner also match the users whose passwords that owner has set.
     /// 5. If a matching ACL allows the operation, it is allowed.
     /// 6. The owner of a space may do everything in it.
     /// 7. A viewer may describe everything.
@@ -142,10 +149,12 @@ impl AccessRules {
             return Decision::MetadataLog;
         }
         let host = host.map(|host| host.to_canonical());
-        let own = self.deciding_acl(principals, host, operation, resource);
-        let topic = resource.topic_of_subject().map(Resource::Topic);
-        let of_topic = topic.and_then(|topic| self.deciding_acl(principals, host, operation, topic));
-        if let Some(acl) = own.into_iter().chain(of_topic).min_by_key(|acl| !acl.denies) {
+        let resources = [Some(resource), resource.topic_of_subject().map(Resource::Topic)].into_iter().flatten();
+        let own = resources.clone().filter_map(|it| self.deciding_acl(principals, host, operation, it, |_| true));
+        let user = principals.first().and_then(|user| self.principal(user)).filter(|user| user.is_of_space());
+        let binds_owner = |acl: &Acl| acl.denies && !self.owners_denials.contains(acl);
+        let inherited = resources.filter_map(|it| self.deciding_acl(&user?.made_by, host, operation, it, binds_owner));
+        if let Some(acl) = own.chain(inherited).min_by_key(|acl| !acl.denies) {
             return Decision::ByAcl(acl);
         }
         if self.owns_resource(principals, resource) {
@@ -158,20 +167,21 @@ impl AccessRules {
             return Decision::InternalTopic;
         }
         if operation == Operation::Create && matches!(resource, Resource::Topic(_)) {
-            let on_cluster = self.deciding_acl(principals, host, operation, Resource::Cluster);
+            let on_cluster = self.deciding_acl(principals, host, operation, Resource::Cluster, |_| true);
             return on_cluster.filter(|acl| !acl.denies).map_or(Decision::NoAcl, Decision::ByAcl);
         }
         Decision::NoAcl
     }
 
     /// Returns the ACL that decides whether `principals` may perform `operation` on `resource`. A matching ACL that
-    /// denies takes precedence over one that allows. Returns `None` if no ACL matches.
+    /// denies takes precedence over one that allows. Returns `None` if no ACL that `counts` matches.
     fn deciding_acl<'a>(
         &'a self,
         principals: &[String],
         host: Option<IpAddr>,
         operation: Operation,
         resource: Resource<'_>,
+        counts: impl Fn(&Acl) -> bool,
     ) -> Option<&'a Acl> {
         let resource = (resource, self.is_internal(resource));
         let has_logged_in = principals.first().is_some_and(|user| user != ANONYMOUS);
@@ -180,7 +190,7 @@ impl AccessRules {
         let mut deciding: Option<&Acl> = None;
         for acls in named.filter_map(|principal| self.acls.of(principal)).chain(of_roles) {
             acls.visit(resource, host, &mut |acl| {
-                if acl.covers(operation) && deciding.is_none_or(|found| acl.denies && !found.denies) {
+                if acl.covers(operation) && counts(acl) && deciding.is_none_or(|found| acl.denies && !found.denies) {
                     deciding = Some(acl);
                 }
             });
@@ -188,7 +198,8 @@ impl AccessRules {
         let mut deny_by = |acls: &'a PrincipalAcls| {
             if acls.denies_something() {
                 acls.visit(resource, host, &mut |acl| {
-                    if acl.denies && acl.covers(operation) && deciding.is_none_or(|found| !found.denies) {
+                    if acl.denies && acl.covers(operation) && counts(acl) && deciding.is_none_or(|found| !found.denies)
+                    {
                         deciding = Some(acl);
                     }
                 });

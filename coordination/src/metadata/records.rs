@@ -68,6 +68,7 @@ impl MetadataTable {
             .chain(show_acted(self.past_actions().iter()))
             .chain(self.access().checkpoint_records())
             .chain(self.spaces().all().map(|space| Kind::SpaceChanged(space.to_record())))
+            .chain(self.spaces().former_owners().map(Kind::FormerOwnersChanged))
             .chain(self.archive().checkpoint_records())
             .chain(self.known_mirrors().checkpoint_records())
             .chain(self.queue_table().checkpoint_records())

@@ -95,6 +95,34 @@ fn no_topic_falls_to_the_owner_of_the_empty_prefix_unless_a_change_names_that_ow
     }
 }
 
+#[test]
+fn new_prefix_gives_an_owner_no_topic_of_another_unless_the_change_asks_for_that() {
+    let space = |name: &str, prefix: &str, owner: &str| {
+        let (name, prefix, owner) = (name.to_owned(), prefix.to_owned(), owner.to_owned());
+        SpaceCommand::Create(pb::Space { name, prefix, owner, ..Default::default() })
+    };
+    let change = |name: &str, owner: Option<&str>, added: &[&str], takes_over| {
+        let (name, owner) = (name.to_owned(), owner.map(str::to_owned));
+        let add_prefixes = added.iter().map(ToString::to_string).collect();
+        SpaceCommand::Alter(pb::AlterSpaceRequest { name, owner, add_prefixes, takes_over, ..Default::default() })
+    };
+    let mut cluster = with_ads(&[]);
+    assert_eq!(["ads.clicks", "old-views"].map(|name| create(&mut cluster, name, 1, 1)), [None; 2]);
+    for (command, refused_for) in [
+        (change("ads", Some("User:ada"), &["old-"], false), None),
+        (SpaceCommand::Delete("ads".into()), None),
+        (space("new", "ads.", "User:eve"), Some("ads.clicks")),
+        (space("new", "ad", "User:eve"), Some("ads.clicks")),
+        (space("new", "new.", "User:eve"), None),
+        (change("new", None, &["old-"], false), Some("old-views")),
+        (change("new", None, &["old-"], true), None),
+        (space("again", "ads.", "User:ada"), None),
+    ] {
+        let error = cluster.run(MetadataCommand::Space(Box::new(command.clone()))).err();
+        assert_eq!(error.as_ref().and_then(|error| error.message.split('`').nth(1)), refused_for, "{command:?}");
+    }
+}
+
 fn restoration(create: CreateTopic, hold: Option<HoldId>, beyond_limits: bool) -> MetadataCommand {
     MetadataCommand::Restore(RestoreCommand::Topic(Box::new(RestoreTopic {
         create,

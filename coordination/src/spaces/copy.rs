@@ -23,8 +23,9 @@ impl CopyPlan {
         let (mut plan, mut next) = (Self::default(), own.clone());
         for space in own.all().filter(|space| follows(space)) {
             let listed = request.spaces.iter().find(|listed| listed.name == space.name);
-            // A space whose prefix changes goes first, because another one may get that prefix.
-            if listed.is_none_or(|listed| listed.prefix != space.prefix) {
+            // A space whose prefixes change goes first, because another space may get one of them.
+            if listed.is_none_or(|listed| listed.prefix != space.prefix || listed.more_prefixes != space.more_prefixes)
+            {
                 next.remove(&space.name);
                 plan.removed.push(space.name.clone());
                 plan.described.changes.push(format!("space {}: delete", space.name));

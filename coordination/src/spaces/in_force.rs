@@ -46,7 +46,13 @@ impl SpacesInForce {
     /// `POLICY_VIOLATION`.
     pub fn check_new_group<'a>(&self, name: &str, existing: impl Iterator<Item = &'a Arc<str>>) -> Result<(), Error> {
         let remedy = "delete some with `flowstone group delete`";
-        self.check_new(name, existing, |space| (space.limits.groups, space.fill.groups), ("groups", remedy))
+        self.check_new(
+            name,
+            existing,
+            Spaces::of_group,
+            |space| (space.limits.groups, space.fill.groups),
+            ("groups", remedy),
+        )
     }
 
     /// As [`Self::check_new_group`], for a transactional id.
@@ -55,7 +61,13 @@ impl SpacesInForce {
     /// `POLICY_VIOLATION`.
     pub fn check_new_id<'a>(&self, id: &str, existing: impl Iterator<Item = &'a Arc<str>>) -> Result<(), Error> {
         let state = |space: &Space| (space.limits.transactional_ids, space.fill.transactional_ids);
-        self.check_new(id, existing, state, ("transactional ids", "reuse ids, wait until unused ones expire"))
+        self.check_new(
+            id,
+            existing,
+            Spaces::of,
+            state,
+            ("transactional ids", "reuse ids, wait until unused ones expire"),
+        )
     }
 
     /// The controller's count of all coordinators comes late. So one coordinator also stops by its own count, which keeps
@@ -64,16 +76,14 @@ impl SpacesInForce {
         &self,
         name: &str,
         existing: impl Iterator<Item = &'a Arc<str>>,
+        space_of: for<'s> fn(&'s Spaces, &str) -> Option<&'s Arc<Space>>,
         state: impl Fn(&Space) -> (Option<u64>, bool),
         (things, remedy): (&str, &str),
     ) -> Result<(), Error> {
         let spaces = Arc::clone(&self.spaces.read());
-        let Some(space) = spaces.of(name) else { return Ok(()) };
+        let Some(space) = space_of(&spaces, name) else { return Ok(()) };
         let (Some(limit), is_used_up) = state(space) else { return Ok(()) };
-        let is_inside = |other: &&Arc<str>| match space.prefix.as_str() {
-            "" => spaces.of(other).is_some_and(|own| own.prefix.is_empty()),
-            prefix => other.starts_with(prefix),
-        };
+        let is_inside = |other: &&Arc<str>| space_of(&spaces, other).is_some_and(|own| Arc::ptr_eq(own, space));
         let has_few = existing.size_hint().1.is_some_and(|all| (all as u64) < limit);
         if !is_used_up && (has_few || (existing.filter(is_inside).count() as u64) < limit) {
             return Ok(());

@@ -1,5 +1,7 @@
 //! One space, and the checks of what a user gives for it.
 
+use std::iter::once;
+
 use flowstone_protocol::internal::SpaceChanged;
 use flowstone_protocol::{Error, ErrorCode, pb};
 
@@ -12,15 +14,19 @@ use crate::config::units::show_bytes;
 const NAME_BYTES_MAX: usize = 64;
 /// Maximum length of a prefix, in bytes.
 const PREFIX_BYTES_MAX: usize = 200;
+/// Maximum number of prefixes of one space.
+const PREFIXES_MAX: usize = 32;
 /// Maximum number of rules of one space.
 const RULES_MAX: usize = 64;
 
-/// A prefix of names with an owner, limits, and rules for its topics.
+/// Prefixes of names with an owner, limits, and rules for its topics.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Space {
     pub name: String,
     /// Empty for all names outside the other spaces.
     pub prefix: String,
+    /// No prefix is empty if there are any, and none begins with another.
+    pub more_prefixes: Vec<String>,
     /// A principal such as `Role:team-ads`; empty for none.
     pub owner: String,
     pub limits: pb::SpaceLimits,
@@ -44,12 +50,7 @@ impl Space {
                  choose such a name"
             )));
         }
-        if space.prefix.len() > PREFIX_BYTES_MAX || !is_plain(&space.prefix) {
-            return Err(invalid(format!(
-                "the prefix of a space has up to {PREFIX_BYTES_MAX} letters, digits, `.`, `_` and `-`; give the \
-                 beginning of its names, without `*`"
-            )));
-        }
+        check_prefixes(&Vec::from_iter(once(&space.prefix).chain(&space.more_prefixes)))?;
         check_owner(&space.owner)?;
         let limits = space.limits.unwrap_or_default();
         if [limits.in_bytes_per_second, limits.out_bytes_per_second].contains(&Some(0)) {
@@ -58,6 +59,7 @@ impl Space {
         Ok(Self {
             name: space.name.clone(),
             prefix: space.prefix.clone(),
+            more_prefixes: space.more_prefixes.clone(),
             owner: space.owner.clone(),
             limits,
             rules: parse_rules(&space.rules)?,
@@ -66,10 +68,15 @@ impl Space {
         })
     }
 
+    pub fn prefixes(&self) -> impl Iterator<Item = &str> {
+        once(&self.prefix).chain(&self.more_prefixes).map(String::as_str)
+    }
+
     pub fn to_pb(&self) -> pb::Space {
         pb::Space {
             name: self.name.clone(),
             prefix: self.prefix.clone(),
+            more_prefixes: self.more_prefixes.clone(),
             owner: self.owner.clone(),
             limits: Some(self.limits),
             rules: self.rules.iter().map(Rule::to_string).collect(),
@@ -95,9 +102,14 @@ impl Space {
         }
         let added = parse_rules(&request.add_rules)?;
         rules.retain(|rule| !added.iter().any(|new| new.replaces(rule)));
+        let prefix = request.prefix.clone().unwrap_or_else(|| self.prefix.clone());
+        let kept = if request.prefix.is_some() { &[][..] } else { &self.more_prefixes[..] };
+        let new = request.add_prefixes.iter().filter(|new| **new != prefix && !kept.contains(new));
+        let more_prefixes = kept.iter().chain(new).cloned().collect();
         let altered = Self::from_pb(&pb::Space {
             name: self.name.clone(),
-            prefix: request.prefix.clone().unwrap_or_else(|| self.prefix.clone()),
+            prefix,
+            more_prefixes,
             owner: request.owner.clone().unwrap_or_else(|| self.owner.clone()),
             limits: Some(altered_limits(self.limits, request)?),
             rules: rules.iter().chain(&added).map(Rule::to_string).collect(),
@@ -141,14 +153,23 @@ impl Space {
 
     /// Reads a stored space without checking it again. Returns `None` if the record is malformed.
     pub(crate) fn from_record(record: SpaceChanged) -> Option<Self> {
-        let pb::Space { name, prefix, owner, limits, rules } = record.space?;
+        let pb::Space { name, prefix, more_prefixes, owner, limits, rules } = record.space?;
         let rules = rules.iter().map(|rule| Rule::split(rule)).collect::<Option<_>>()?;
         let fill = Fill {
             disk: record.is_disk_full,
             groups: record.has_all_groups,
             transactional_ids: record.has_all_transactional_ids,
         };
-        Some(Self { name, prefix, owner, limits: limits.unwrap_or_default(), rules, fill, mirror: record.mirror })
+        Some(Self {
+            name,
+            prefix,
+            more_prefixes,
+            owner,
+            limits: limits.unwrap_or_default(),
+            rules,
+            fill,
+            mirror: record.mirror,
+        })
     }
 }
 
@@ -202,6 +223,25 @@ fn parse_rules(texts: &[String]) -> Result<Vec<Rule>, Error> {
         }
     }
     Ok(rules)
+}
+
+fn check_prefixes(prefixes: &[&String]) -> Result<(), Error> {
+    if prefixes.len() > PREFIXES_MAX {
+        return Err(invalid(format!("a space has at most {PREFIXES_MAX} prefixes; give fewer")));
+    }
+    if prefixes.iter().any(|prefix| prefix.len() > PREFIX_BYTES_MAX || !is_plain(prefix)) {
+        return Err(invalid(format!(
+            "the prefix of a space has up to {PREFIX_BYTES_MAX} letters, digits, `.`, `_` and `-`; give the beginning \
+             of its names, without `*`"
+        )));
+    }
+    for (position, first) in prefixes.iter().enumerate() {
+        let overlaps = |other: &&&String| first.starts_with(other.as_str()) || other.starts_with(first.as_str());
+        if let Some(second) = prefixes[position + 1..].iter().find(overlaps) {
+            return Err(invalid(format!("the prefixes `{first}` and `{second}` overlap; keep one of them")));
+        }
+    }
+    Ok(())
 }
 
 fn check_owner(owner: &str) -> Result<(), Error> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flowstone_protocol::internal::{FormerOwner, FormerOwnersChanged};
 use flowstone_protocol::{Error, ErrorCode};
 
 use super::space::Space;
@@ -16,6 +17,8 @@ pub const SPACES_MAX: usize = 1_000;
 pub struct Spaces {
     by_name: BTreeMap<String, Arc<Space>>,
     by_prefix: Prefixes<Arc<Space>>,
+    /// The last owner of each prefix that has had topics or queues without an owner at the last change of a space.
+    former_owners: BTreeMap<String, String>,
 }
 
 impl Spaces {
@@ -28,31 +31,62 @@ impl Spaces {
         self.by_name.values()
     }
 
+    /// Returns each prefix as its space's name, itself, and its owner.
+    pub(crate) fn owners(&self) -> impl Iterator<Item = (&str, &str, &str)> {
+        self.all()
+            .flat_map(|space| space.prefixes().map(move |prefix| (space.name.as_str(), prefix, space.owner.as_str())))
+    }
+
     pub fn named(&self, name: &str) -> Option<&Arc<Space>> {
         self.by_name.get(name)
     }
 
-    /// Returns the space of a group, a queue or a transactional id. For a topic, ask the metadata, which knows the
+    /// Returns the space of a name, such as a transactional id. For a topic, ask the metadata, which knows the
     /// internal ones. Does not allocate.
     pub fn of(&self, name: &str) -> Option<&Arc<Space>> {
         self.by_prefix.of(name).map(|(_, space)| space)
     }
 
+    /// Returns the space of a group or a queue. Does not allocate.
+    pub fn of_group(&self, name: &str) -> Option<&Arc<Space>> {
+        self.by_prefix.of_group(name).map(|(_, space)| space)
+    }
+
+    /// Returns the owner that the topic or queue `name` has or last had, after the prefix by which it did.
+    pub fn last_owner(&self, name: &str) -> Option<(&str, &str)> {
+        let present = self.by_prefix.of(name).map(|(prefix, space)| (prefix, space.owner.as_str()));
+        present.filter(|(_, owner)| !owner.is_empty()).or_else(|| {
+            let mut starts = (0..=name.len()).rev().filter_map(|length| name.get(..length));
+            let (prefix, owner) = starts.find_map(|start| self.former_owners.get_key_value(start))?;
+            Some((prefix.as_str(), owner.as_str()))
+        })
+    }
+
+    /// Returns the record of the former owners; `None` if there are none.
+    pub(crate) fn former_owners(&self) -> Option<FormerOwnersChanged> {
+        let shown = |(prefix, owner): (&String, &String)| FormerOwner { prefix: prefix.clone(), owner: owner.clone() };
+        let owners = Vec::from_iter(self.former_owners.iter().map(shown));
+        (!owners.is_empty()).then_some(FormerOwnersChanged { owners })
+    }
+
+    pub(crate) fn set_former_owners(&mut self, record: FormerOwnersChanged) {
+        self.former_owners = record.owners.into_iter().map(|former| (former.prefix, former.owner)).collect();
+    }
+
     /// Checks that the cluster can have `space`, in place of one with its name.
     ///
     /// # Errors
-    /// `INVALID_REQUEST` if its prefix overlaps that of another space, or if there are too many.
+    /// `INVALID_REQUEST` if a prefix overlaps that of another space, or if there are too many.
     pub fn check_fits(&self, space: &Space) -> Result<(), Error> {
-        let overlaps = |other: &Space| match (space.prefix.as_str(), other.prefix.as_str()) {
-            ("", "") => true,
-            ("", _) | (_, "") => false,
-            (new, old) => new.starts_with(old) || old.starts_with(new),
-        };
-        let text = if let Some(other) = self.all().find(|other| other.name != space.name && overlaps(other)) {
+        let overlap =
+            |new: &str, old: &str| new.is_empty() == old.is_empty() && (new.starts_with(old) || old.starts_with(new));
+        let others = self.all().filter(|other| other.name != space.name);
+        let mut taken = others.flat_map(|other| other.prefixes().map(move |old| (old, &other.name)));
+        let found = taken.find_map(|(old, other)| Some((space.prefixes().find(|new| overlap(new, old))?, old, other)));
+        let text = if let Some((new, old, other)) = found {
             format!(
-                "the prefix `{}` overlaps the prefix `{}` of space `{}`, and a name can be in only one space; choose \
-                 another prefix",
-                space.prefix, other.prefix, other.name
+                "the prefix `{new}` overlaps the prefix `{old}` of space `{other}`, and a name can be in only one space; choose \
+                 another prefix"
             )
         } else if self.by_name.len() >= SPACES_MAX && self.named(&space.name).is_none() {
             format!("the cluster has {SPACES_MAX} spaces, its limit; delete some first")
@@ -66,13 +100,13 @@ impl Spaces {
     pub fn put(&mut self, space: Space) {
         self.remove(&space.name);
         let space = Arc::new(space);
-        self.by_prefix.insert(&space.prefix, Arc::clone(&space));
+        space.prefixes().for_each(|prefix| self.by_prefix.insert(prefix, Arc::clone(&space)));
         self.by_name.insert(space.name.clone(), space);
     }
 
     pub fn remove(&mut self, name: &str) {
         if let Some(space) = self.by_name.remove(name) {
-            self.by_prefix.remove(&space.prefix);
+            space.prefixes().for_each(|prefix| self.by_prefix.remove(prefix));
         }
     }
 }

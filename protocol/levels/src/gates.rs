@@ -272,5 +272,9 @@ pub const SKIPPED_OFFSETS: FeatureGate = FeatureGate::at(7);
 /// user.
 pub const REVOKED_NAMES: FeatureGate = FeatureGate::at(7);
 
+/// From this level on, a space has several prefixes and users of its own, what its owner has granted ends with it, and
+/// a user has two passwords. Older brokers would drop these fields, and cannot read the record of former owners.
+pub const OWNERS: FeatureGate = FeatureGate::at(7);
+
 /// From this level on, the metadata stores logouts from the console. Older brokers cannot read these records.
 pub const ENDED_SESSIONS: FeatureGate = FeatureGate::at(7);

@@ -104,6 +104,12 @@ impl Keys {
         Keys::derive(hash, &hash.salt_password(password, &salt, ITERATIONS), &salt, ITERATIONS)
     }
 
+    /// Derives keys from a password with a given salt. Takes some milliseconds.
+    pub fn with_salt(hash: Hash, password: &Secret, salt: &[u8], iterations: u32) -> Result<Keys, SaslError> {
+        let iterations = check_iterations(iterations.into(), ITERATIONS)?;
+        Keys::from_salted_password(hash, &hash.salt_password(password, salt, iterations), salt, iterations)
+    }
+
     /// Derives keys from a password that is already hashed, which is what Kafka's tools send.
     pub fn from_salted_password(hash: Hash, salted: &[u8], salt: &[u8], iterations: u32) -> Result<Keys, SaslError> {
         if salted.len() != hash.output_bytes() {

@@ -5,7 +5,7 @@ use super::syntax::{attribute, check_extensions, check_nonce, decode, encode, un
 use crate::sasl::{self, SaslError};
 
 /// The first message that a client sends in a SCRAM login, parsed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ClientFirst {
     hash: Hash,
     user: String,

@@ -1,5 +1,7 @@
 //! ACLs, the test of a permission, and denied requests.
 
+use std::collections::BTreeSet;
+
 use flowstone_client::security::{AccessDecision, AccessTest, Acl, Denial, Operation, Resource, principal};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -10,6 +12,9 @@ use super::list::{Listed, Listing};
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::route::Answer;
+
+/// Maximum number of principals of one request that are looked up for its warnings.
+const DOUBTED_MAX: usize = 10;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -120,8 +125,13 @@ pub(super) async fn add(call: Call) -> Answer {
             "the operation `{operation}` does not apply to {resource}; choose another"
         )));
     }
-    let access = call.security()?.add_acls(acls).await?;
-    ok(&json!({ "access": access }))
+    let principals = BTreeSet::from_iter(acls.iter().map(|acl| acl.principal.clone()));
+    let (security, mut warnings) = (call.security()?, Vec::new());
+    let access = security.add_acls(acls).await?;
+    for principal in principals.into_iter().take(DOUBTED_MAX) {
+        warnings.extend(security.doubt_about_grantee(&principal).await);
+    }
+    ok(&json!({ "access": access, "warnings": warnings }))
 }
 
 pub(super) async fn remove(call: Call) -> Answer {

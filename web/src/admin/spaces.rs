@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use flowstone_client::Client;
+use flowstone_client::security::{Operation, Resource};
 use flowstone_client::spaces::{AlterSpace, ChangedSpace, Limit, NewSpace, SpaceDescription};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -27,6 +29,8 @@ struct Creation {
     name: String,
     prefix: String,
     #[serde(default)]
+    more_prefixes: Vec<String>,
+    #[serde(default)]
     owner: Option<String>,
     #[serde(default)]
     limits: Limits,
@@ -39,6 +43,8 @@ struct Creation {
 struct Change {
     #[serde(deserialize_with = "given")]
     prefix: Option<String>,
+    add_prefixes: Vec<String>,
+    take_over: bool,
     /// `Some(None)` stands for null, which removes the owner.
     #[serde(deserialize_with = "given")]
     owner: Option<Option<String>>,
@@ -86,12 +92,13 @@ pub(super) async fn describe(call: Call) -> Answer {
 
 pub(super) async fn create(call: Call) -> Answer {
     let dry_run = call.is_dry_run()?;
-    let Creation { name, prefix, owner, limits, rules } = call.json().await?;
+    let Creation { name, prefix, more_prefixes, owner, limits, rules } = call.json().await?;
     let mut new = NewSpace::new(name, prefix).validate_only(dry_run);
     for (limit, value) in known(limits)?.into_iter().filter_map(|(limit, value)| Some((limit, value?))) {
         new = new.limit(limit, value);
     }
     let new = owner.into_iter().fold(new, NewSpace::owner);
+    let new = more_prefixes.into_iter().fold(new, NewSpace::add_prefix);
     let new = rules.into_iter().fold(new, NewSpace::require);
     let changed = call.client()?.spaces().create(new).await?;
     Ok(json(if dry_run { StatusCode::OK } else { StatusCode::CREATED }, &Changed { changed, dry_run }))
@@ -99,7 +106,8 @@ pub(super) async fn create(call: Call) -> Answer {
 
 pub(super) async fn alter(call: Call) -> Answer {
     let dry_run = call.is_dry_run()?;
-    let Change { prefix, owner, limits, add_rules, remove_rules, clear_rules } = call.json().await?;
+    let Change { prefix, add_prefixes, take_over, owner, limits, add_rules, remove_rules, clear_rules } =
+        call.json().await?;
     let change = AlterSpace::new(call.name("space")).clear_rules(clear_rules).validate_only(dry_run);
     let change = match owner {
         Some(Some(owner)) => change.owner(owner),
@@ -107,6 +115,7 @@ pub(super) async fn alter(call: Call) -> Answer {
         None => change,
     };
     let change = prefix.into_iter().fold(change, AlterSpace::prefix);
+    let change = add_prefixes.into_iter().fold(change, AlterSpace::add_prefix).take_over(take_over);
     let change = known(limits)?.into_iter().fold(change, |change, (limit, value)| change.limit(limit, value));
     let change = remove_rules.into_iter().fold(change, AlterSpace::remove_rule);
     let change = add_rules.into_iter().fold(change, AlterSpace::require);
@@ -119,6 +128,23 @@ pub(super) async fn delete(call: Call) -> Answer {
     let (name, dry_run) = (call.name("space"), call.is_dry_run()?);
     call.client()?.spaces().delete(name, dry_run).await?;
     done(name, "deleted", dry_run)
+}
+
+/// Fails unless the visitor may alter the cluster, or owns a space. A broker decides about the request itself.
+pub(super) async fn needs_cluster_or_space(call: &Call) -> Result<(), Failure> {
+    if !call.allowed(&Resource::Cluster).contains(&Operation::Alter)
+        && owns_a_space(&call.client()?).await == Some(true)
+    {
+        return Ok(());
+    }
+    call.needs(Operation::Alter, &Resource::Cluster)
+}
+
+async fn owns_a_space(client: &Client) -> Option<bool> {
+    let me = client.security().who_am_i().await.ok()?;
+    let listed = client.spaces().list_without_use().await.ok()?;
+    let mut owners = listed.spaces.into_iter().filter_map(|described| described.space.owner);
+    Some(owners.any(|owner| owner == me.principal || me.memberships.contains(&owner)))
 }
 
 fn limit_named(name: &str) -> Option<Limit> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flowstone_client::Secret;
-use flowstone_client::security::{AccessMode, BUILT_IN_ROLES, Operation, PrincipalChange, Resource};
+use flowstone_client::security::{AccessMode, BUILT_IN_ROLES, PrincipalChange, Resource};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::answers::{done, ok};
 use super::asking::{given, not_empty, read};
 use super::list::{Listed, Listing};
+use super::spaces::needs_cluster_or_space;
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::response::json;
@@ -23,6 +24,7 @@ struct User {
     mechanisms: Vec<String>,
     roles: Vec<String>,
     disabled: bool,
+    old_password: bool,
 }
 
 impl Listed for User {
@@ -66,6 +68,8 @@ struct NewPassword {
     #[serde(deserialize_with = "given")]
     password: Option<String>,
     no_password: bool,
+    keep_old: bool,
+    drop_old: bool,
 }
 
 #[derive(Deserialize)]
@@ -91,6 +95,7 @@ pub(super) async fn list(call: Call) -> Answer {
             mechanisms: it.mechanisms,
             roles: it.roles,
             disabled: it.is_disabled,
+            old_password: it.has_old_password,
         })
     });
     ok(&listing.page(users.collect(), Vec::new())?.allowing(call.allowed(&Resource::Cluster)))
@@ -99,7 +104,14 @@ pub(super) async fn list(call: Call) -> Answer {
 pub(super) async fn create(call: Call) -> Answer {
     let NewUser { user, password, no_password, roles } = call.json().await?;
     let change = roles.iter().fold(PrincipalChange::create(principal_of(&user)), PrincipalChange::grant_role);
-    Ok(json(StatusCode::CREATED, &with_password(&call, &user, change, NewPassword { password, no_password }).await?))
+    let new = NewPassword { password, no_password, ..NewPassword::default() };
+    let mut created = with_password(&call, &user, change, new).await?;
+    let (security, mut warnings) = (call.security()?, Vec::new());
+    for role in &roles {
+        warnings.extend(security.doubt_about_role(role).await);
+    }
+    created["warnings"] = warnings.into();
+    Ok(json(StatusCode::CREATED, &created))
 }
 
 pub(super) async fn set_password(call: Call) -> Answer {
@@ -110,11 +122,23 @@ pub(super) async fn set_password(call: Call) -> Answer {
 /// Applies `change` together with a new password. Returns the answer, which has the password if it was generated.
 async fn with_password(call: &Call, user: &str, change: PrincipalChange, new: NewPassword) -> Result<Value, Failure> {
     // Hashing a password takes long, and happens before a broker sees the request.
-    call.needs(Operation::Alter, &Resource::Cluster)?;
+    needs_cluster_or_space(call).await?;
+    let change = if new.keep_old { change.keep_old_password() } else { change };
     let (change, generated) = match new {
-        NewPassword { password: None, no_password: true } => (change.remove_password(), None),
-        NewPassword { password: Some(password), no_password: false } => (change.password(Secret::new(password)), None),
-        NewPassword { password: None, no_password: false } => {
+        NewPassword { password: None, no_password: false, keep_old: false, drop_old: true } => {
+            (change.drop_old_password(), None)
+        }
+        NewPassword { drop_old: true, .. } => {
+            return Err(Failure::invalid("`drop_old` stands alone; leave the rest out"));
+        }
+        NewPassword { no_password: true, keep_old: true, .. } => {
+            return Err(Failure::invalid("`keep_old` contradicts `no_password`; give one of them"));
+        }
+        NewPassword { password: None, no_password: true, .. } => (change.remove_password(), None),
+        NewPassword { password: Some(password), no_password: false, .. } => {
+            (change.password(Secret::new(password)), None)
+        }
+        NewPassword { password: None, no_password: false, .. } => {
             let password = Secret::generate();
             (change.password(password.clone()), Some(password.reveal().await?))
         }
@@ -153,19 +177,22 @@ pub(super) async fn roles(call: Call) -> Answer {
 }
 
 pub(super) async fn grant(call: Call) -> Answer {
-    change_members(&call, |member, role| PrincipalChange::create_or_change(member).grant_role(role)).await
+    let access =
+        change_members(&call, |member, role| PrincipalChange::create_or_change(member).grant_role(role)).await?;
+    let warnings = Vec::from_iter(call.security()?.doubt_about_role(call.name("role")).await);
+    ok(&json!({ "access": access, "warnings": warnings }))
 }
 
 pub(super) async fn revoke(call: Call) -> Answer {
-    change_members(&call, |member, role| PrincipalChange::existing(member).revoke_role(role)).await
+    let access = change_members(&call, |member, role| PrincipalChange::existing(member).revoke_role(role)).await?;
+    ok(&json!({ "access": access }))
 }
 
-async fn change_members(call: &Call, change: fn(&str, &str) -> PrincipalChange) -> Answer {
+async fn change_members(call: &Call, change: fn(&str, &str) -> PrincipalChange) -> Result<AccessMode, Failure> {
     let Members { principals } = call.json().await?;
     not_empty("principals", &principals)?;
     let changes = principals.iter().map(|member| change(member, call.name("role"))).collect();
-    let access = apply(call, changes).await?;
-    ok(&json!({ "access": access }))
+    apply(call, changes).await
 }
 
 async fn apply(call: &Call, changes: Vec<PrincipalChange>) -> Result<AccessMode, Failure> {

@@ -182,9 +182,9 @@ impl Audit {
 mod tests {
     use serde_json::Value;
 
-    use super::denials::DENIALS_MAX;
     use super::repeats::{DIFFERENT_MAX, INTERVAL};
     use super::*;
+    use crate::access::recent::RECENT_MAX;
 
     fn deny(audit: &Audit, topic: &str) {
         audit.denied("User:ann", None, Operation::Write, Resource::Topic(topic), None, true);
@@ -242,8 +242,8 @@ mod tests {
         assert_eq!(taken(&audit), ["Login 1"]);
 
         let denials = audit.denials();
-        assert_eq!((denials.len(), denials[0].name.as_str()), (DENIALS_MAX, "6"));
-        let repeated = &denials[DENIALS_MAX - 2];
+        assert_eq!((denials.len(), denials[0].name.as_str()), (RECENT_MAX, "6"));
+        let repeated = &denials[RECENT_MAX - 2];
         assert_eq!((repeated.name.as_str(), repeated.count), ("repeated", DIFFERENT_MAX as u64 + 5));
     }
 }

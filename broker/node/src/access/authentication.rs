@@ -35,7 +35,7 @@ pub(super) const UNKNOWN: &str = "unknown";
 #[derive(Debug)]
 pub struct Access {
     pub(super) me: BrokerId,
-    policy: Arc<Policy>,
+    pub(super) policy: Arc<Policy>,
     pub audit: Arc<Audit>,
     pub(super) token_keys: TokenKeys,
     /// Verifier of JWTs from the OIDC provider. `None` if the setting `oidc.issuer` is not set.
@@ -222,31 +222,42 @@ impl Access {
         user: &str,
         password: &Secret,
     ) -> Result<Caller, Error> {
-        let has = |hash| stored_keys(&self.policy.rules(), user, hash).is_some();
-        let hash = if has(Hash::Sha512) && !has(Hash::Sha256) { Hash::Sha512 } else { Hash::Sha256 };
-        let (mut keys, attempt) = self.begin(user, hash);
-        if attempt.version.is_err() {
-            // Right passwords are cached. That of a disabled user must not fail faster than a wrong one.
-            keys = Keys::decoy(hash, &self.spare_decoy_key, user);
+        let mut failed = None;
+        for (mut keys, attempt) in self.begin(user, &Hash::ALL) {
+            if attempt.version.is_err() {
+                // Right passwords are cached. That of a disabled user must not fail faster than a wrong one.
+                keys = Keys::decoy(keys.hash, &self.spare_decoy_key, user);
+            }
+            if self.passwords.verify(keys, password).await? {
+                return self.finish(origin, mechanism, attempt, true).await;
+            }
+            failed = Some(attempt);
         }
-        let is_right = self.passwords.verify(keys, password).await?;
-        self.finish(origin, mechanism, attempt, is_right).await
+        self.finish(origin, mechanism, failed.expect("even an unknown user has keys"), false).await
     }
 
-    /// Begins a password login. Returns the SCRAM keys to verify the password with, and the login attempt to pass to
-    /// `finish`. An unknown user gets fake keys, so that the login fails like one with a wrong password.
-    pub(super) fn begin(&self, user: &str, hash: Hash) -> (Keys, Attempt) {
+    /// Begins a password login. Returns, for each password of the user, its SCRAM keys for the first of `hashes` that it
+    /// has, and the login attempt to pass to `finish`. An unknown user gets fake keys, so that the login fails like one
+    /// with a wrong password.
+    pub(super) fn begin(&self, user: &str, hashes: &[Hash]) -> Vec<(Keys, Attempt)> {
         let rules = self.policy.rules();
-        let keys = stored_keys(&rules, user, hash);
-        let version = match rules.principal(&format!("User:{user}")) {
-            None => Err("unknown user"),
-            Some(stored) if stored.is_deleted => Err("deleted user"),
-            Some(stored) if stored.disabled => Err("disabled user"),
-            Some(_) if keys.is_none() => Err("the user has no password for this mechanism"),
-            Some(stored) => Ok(stored.credential_version),
+        let stored = rules.principal(&format!("User:{user}"));
+        let obstacle = match stored {
+            None => Some("unknown user"),
+            Some(stored) if stored.is_deleted => Some("deleted user"),
+            Some(stored) if stored.disabled => Some("disabled user"),
+            Some(_) => None,
         };
-        let keys = keys.unwrap_or_else(|| Keys::decoy(hash, rules.decoy_key().unwrap_or(&self.spare_decoy_key), user));
-        (keys, Attempt { user: user.to_owned(), version })
+        let attempt = |version| Attempt { user: user.to_owned(), version: obstacle.map_or(version, Err) };
+        let passwords = stored.into_iter().flat_map(|stored| stored.passwords());
+        let mut begun = Vec::from_iter(passwords.filter_map(|(keys, version)| {
+            Some((hashes.iter().find_map(|hash| stored_keys(keys, *hash))?, attempt(Ok(version))))
+        }));
+        if begun.is_empty() {
+            let decoy = Keys::decoy(hashes[0], rules.decoy_key().unwrap_or(&self.spare_decoy_key), user);
+            begun.push((decoy, attempt(Err("the user has no password for this mechanism"))));
+        }
+        begun
     }
 
     /// Completes a password login. `is_right` is true if the client's password matches the SCRAM keys that
@@ -274,7 +285,12 @@ impl Access {
         if identity.is_err() {
             self.failures.failed(address, &user, Instant::now());
         }
-        self.audit.login(&format!("User:{}", repeated(&user)), address, mechanism, identity.as_ref().err().copied());
+        let (principal, failure) = (format!("User:{}", repeated(&user)), identity.as_ref().err().copied());
+        self.audit.login(&principal, address, mechanism, failure);
+        // Invented names must not displace the failures that an owner looks for.
+        if let Some(reason) = failure.filter(|_| self.policy.rules().principal(&principal).is_some()) {
+            self.policy.failed_logins.lock().note((principal, address, reason), 1, now());
+        }
         // A right password waits, too. Otherwise the delay itself would tell a guesser that the password is wrong.
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
@@ -327,13 +343,13 @@ impl Access {
     }
 }
 
-/// Returns the stored SCRAM keys of `user` for the hash function `hash`, or `None` if the metadata has none.
-fn stored_keys(rules: &AccessRules, user: &str, hash: Hash) -> Option<Keys> {
+/// Returns those of a password's stored `keys` that are for the hash function `hash`.
+fn stored_keys(keys: &[pb::ScramKey], hash: Hash) -> Option<Keys> {
     let wanted = match hash {
         Hash::Sha256 => pb::ScramHash::Sha256,
         Hash::Sha512 => pb::ScramHash::Sha512,
     };
-    let key = rules.principal(&format!("User:{user}"))?.keys.iter().find(|key| key.hash() == wanted)?;
+    let key = keys.iter().find(|key| key.hash() == wanted)?;
     Some(Keys {
         hash,
         salt: key.salt.to_vec(),

@@ -16,7 +16,7 @@ use flowstone_protocol::peer::ForwardedClient;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, pb};
 use tokio::sync::watch;
 
-use super::denial::{denied, login_needed};
+use super::denial::{denied, for_administrators, login_needed};
 use super::identity::{Identity, Proof, check_issuers};
 use super::policy::Policy;
 use super::quotas::ConnectionQuota;
@@ -198,7 +198,14 @@ impl Caller {
         if !(is_internal && operation == Operation::Describe) {
             client.policy.audit.denied(principal, client.origin.ip(), operation, resource, denial.acl(), is_enforced);
         }
-        if is_enforced { Err(denied(&client.identity, operation, resource, denial.acl())) } else { Ok(()) }
+        let is_of_team = || rules.owns_a_space(&client.identity.principals) || rules.space_of_user(principal).is_some();
+        match denial {
+            _ if !is_enforced => Ok(()),
+            Decision::NoAcl if resource == Resource::Cluster && is_of_team() => {
+                Err(for_administrators(&client.identity, operation))
+            }
+            _ => Err(denied(&client.identity, operation, resource, denial.acl())),
+        }
     }
 
     /// Checks that the caller may perform `operation`, which changes `resource`. If so, also writes `request` to the
@@ -243,6 +250,28 @@ impl Caller {
         let Some(client) = self.as_client() else { return false };
         let rules = client.policy.rules();
         client.denial(&rules, operation, Resource::Cluster).is_some() && rules.owns_a_space(&client.identity.principals)
+    }
+
+    /// Returns whether the caller is refused `operation` on the cluster, but owns a space. A call may then serve it within
+    /// its spaces.
+    pub fn is_confined(&self, operation: Operation) -> bool {
+        !self.may(operation, Resource::Cluster) && self.acts_as_owner(operation)
+    }
+
+    /// Returns the owner that the space of `resource` names, if the caller is that owner, or has that role or group.
+    pub fn as_owner_of(&self, resource: Resource<'_>) -> Option<String> {
+        let client = self.as_client()?;
+        let rules = client.policy.rules();
+        let (_, owner) = rules.space_of(resource)?;
+        rules.owns_resource(&client.identity.principals, resource).then(|| owner.to_owned())
+    }
+
+    /// Returns whether `user` is the caller, or a user of one of its spaces.
+    pub fn owns_user(&self, user: &str) -> bool {
+        let Some(client) = self.as_client() else { return false };
+        let rules = client.policy.rules();
+        user == self.principal()
+            || rules.space_of_user(user).is_some_and(|space| rules.owns(&client.identity.principals, space))
     }
 
     /// Returns the caller's privilege level, which decides whether it may change administrators and the setting

@@ -15,6 +15,14 @@ pub(super) fn login_needed() -> Error {
     Error::new(ErrorCode::PermissionDenied, format!("this cluster serves only clients that have logged in; {LOG_IN}"))
 }
 
+/// Builds the error for the owner of a space, or for one of its users, that lacks a permission on the cluster. An ACL for
+/// the cluster reaches into every space, so none is advised.
+pub(super) fn for_administrators(identity: &Identity, operation: Operation) -> Error {
+    let (principal, (verb, _)) = (identity.principal(), words(operation));
+    let text = format!("{principal} may not {verb} the cluster; this is for administrators, so ask one");
+    Error::new(ErrorCode::PermissionDenied, text)
+}
+
 /// Builds the error for a denied operation. `denying` is the ACL that explicitly denies the operation, or `None` if the
 /// operation is denied only because no ACL allows it.
 pub(super) fn denied(

@@ -30,8 +30,8 @@ pub(super) enum Proof {
     None,
     LocalSocket,
     Certificate,
-    /// The client has logged in with a password, by SCRAM or PLAIN. The login ends when the user's `credential_version`
-    /// in the metadata changes.
+    /// The client has logged in with a password, by SCRAM or PLAIN. The login ends when no password of the user has
+    /// this `credential_version` any more.
     Password {
         credential_version: u64,
     },
@@ -148,7 +148,7 @@ impl Identity {
         }
         if let Proof::Password { credential_version }
         | Proof::Cookie { credential_version: Some(credential_version), .. } = self.proof
-            && stored.is_none_or(|stored| stored.credential_version != credential_version)
+            && stored.is_none_or(|stored| stored.passwords().all(|(_, version)| version != credential_version))
         {
             return Err(unauthenticated(format!("{user} has a new password or was deleted; log in again")));
         }

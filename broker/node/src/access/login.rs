@@ -25,7 +25,8 @@ enum Expects {
     Password,
     Jwt,
     ScramFirst(Hash),
-    ScramFinal(Hash, Box<Challenge>, Attempt),
+    /// There is a challenge for each password of the user. All have sent the same message.
+    ScramFinal(Hash, Vec<(Challenge, Attempt)>),
     /// No further message is expected, because the login has succeeded or failed.
     Nothing,
 }
@@ -95,13 +96,20 @@ impl Login {
             }
             Expects::ScramFirst(hash) => {
                 let first = ClientFirst::parse(hash, message).map_err(|why| malformed(hash.mechanism(), &why))?;
-                let (keys, attempt) = access.begin(first.user(), hash);
-                let (challenge, reply) = first.challenge(keys, &scram::nonce());
-                self.expects = Expects::ScramFinal(hash, Box::new(challenge), attempt);
+                let (nonce, mut challenges, mut reply) = (scram::nonce(), Vec::new(), None);
+                for (keys, attempt) in access.begin(first.user(), &[hash]) {
+                    let (challenge, message) = first.clone().challenge(keys, &nonce);
+                    challenges.push((challenge, attempt));
+                    reply.get_or_insert(message);
+                }
+                let reply = reply.expect("even an unknown user has keys");
+                self.expects = Expects::ScramFinal(hash, challenges);
                 return Ok(Step { reply, caller: None });
             }
-            Expects::ScramFinal(hash, challenge, attempt) => {
-                let reply = match challenge.finish(message) {
+            Expects::ScramFinal(hash, challenges) => {
+                let tried = challenges.into_iter().map(|(challenge, attempt)| (challenge.finish(message), attempt));
+                let (proved, attempt) = tried.min_by_key(|(proved, _)| proved.is_err()).expect("there is a challenge");
+                let reply = match proved {
                     Ok(reply) => Some(reply),
                     Err(ScramError::WrongProof) => None,
                     Err(why) => return Err(malformed(hash.mechanism(), &why)),

@@ -12,6 +12,7 @@
 //! The code that accepts a request gets a [`Caller`] from [`Access`], and passes it to every function that reads,
 //! writes or changes something for this request. The [`Caller`] is the only place for permission checks.
 
+mod activity;
 mod admission;
 pub mod audit;
 mod authentication;
@@ -24,6 +25,7 @@ mod passwords;
 mod policy;
 mod quotas;
 mod reach;
+mod recent;
 mod sessions;
 mod token_keys;
 mod user_counters;
@@ -32,6 +34,7 @@ mod work_clock;
 pub use flowstone_broker_net::sockets::origin::{Channel, Origin};
 pub use flowstone_coordination::access::{Mode, Operation, Resource};
 
+pub(crate) use self::activity::newest_events;
 pub use self::authentication::Access;
 pub use self::caller::Caller;
 pub(crate) use self::caller::CallerWatch;

@@ -41,6 +41,8 @@ pub(super) struct Passwords {
     /// Cache of passwords that were verified as correct, stored as keyed hashes. Each hash also covers the user's SCRAM
     /// keys, so it no longer matches when those keys change.
     verified: Mutex<HashSet<[u8; 32]>>,
+    /// The same for wrong passwords. Clients that repeat an outdated one would otherwise fill the queue of all others.
+    refused: Mutex<HashSet<[u8; 32]>>,
     cache_key: [u8; 32],
 }
 
@@ -50,6 +52,7 @@ impl Default for Passwords {
             waiting: Semaphore::new(MAX_WAITING),
             hashing: Arc::new(Semaphore::new(MAX_HASHING)),
             verified: Mutex::default(),
+            refused: Mutex::default(),
             cache_key: random(),
         }
     }
@@ -62,34 +65,39 @@ impl fmt::Debug for Passwords {
 }
 
 impl Passwords {
-    /// Returns whether `password` matches `keys`, the user's stored SCRAM keys. A correct password is cached to speed
-    /// up later checks. A wrong password is hashed every time, so all failed checks take equally long.
+    /// Returns whether `password` matches `keys`, the user's stored SCRAM keys. The result is cached to speed up
+    /// later checks, for the fake keys of unknown users too.
     ///
     /// # Errors
     /// `OVERLOADED` if too many logins are already queued for password hashing.
     pub(super) async fn verify(&self, keys: Keys, password: &Secret) -> Result<bool, Error> {
         let tag = keys.cache_tag(password, &self.cache_key);
-        if self.verified.lock().contains(&tag) {
-            return Ok(true);
+        if let Some(is_right) = self.cached(&tag) {
+            return Ok(is_right);
         }
         let overloaded =
             || Error::new(ErrorCode::Overloaded, "too many passwords are waiting to be verified; try again");
         let _waiting = self.waiting.try_acquire().map_err(|_| overloaded())?;
         let hashing = Arc::clone(&self.hashing).acquire_owned().await.map_err(|_| overloaded())?;
         // After a restart, many clients of one user arrive together. The first ones fill the cache for the others.
-        if self.verified.lock().contains(&tag) {
-            return Ok(true);
+        if let Some(is_right) = self.cached(&tag) {
+            return Ok(is_right);
         }
         let password = password.clone();
         // The thread holds the permit, because it goes on hashing if the client disconnects.
         let hashed = tokio::task::spawn_blocking(move || (keys.verify_password(&password), hashing)).await;
-        let Ok((true, _hashing)) = hashed else { return Ok(false) };
-        let mut verified = self.verified.lock();
-        if verified.len() >= MAX_CACHED {
-            verified.clear();
+        let Ok((is_right, _hashing)) = hashed else { return Ok(false) };
+        let mut cache = if is_right { self.verified.lock() } else { self.refused.lock() };
+        if cache.len() >= MAX_CACHED {
+            cache.clear();
         }
-        verified.insert(tag);
-        Ok(true)
+        cache.insert(tag);
+        Ok(is_right)
+    }
+
+    fn cached(&self, tag: &[u8; 32]) -> Option<bool> {
+        let is_right = self.verified.lock().contains(tag);
+        (is_right || self.refused.lock().contains(tag)).then_some(is_right)
     }
 }
 
@@ -202,8 +210,17 @@ mod tests {
         assert_eq!(passwords.verify(other, &password).await, Ok(true));
     }
 
+    #[tokio::test]
+    async fn repeated_wrong_password_takes_no_place_in_the_queue() {
+        let (passwords, wrong) = (Passwords::default(), Secret::new("old"));
+        let keys = Keys::generate(Hash::Sha256, &Secret::new("new"));
+        assert_eq!(passwords.verify(keys.clone(), &wrong).await, Ok(false));
+        let _busy = passwords.hashing.try_acquire_many(MAX_HASHING as u32).unwrap();
+        assert_eq!(passwords.verify(keys, &wrong).now_or_never(), Some(Ok(false)));
+    }
+
     #[test]
-    fn delay_starts_after_three_failures_and_doubles_to_ten_seconds() {
+    fn delay_starts_after_three_failures_and_doubles_to_three_seconds() {
         let (failures, now) = (Failures::default(), Instant::now());
         for expected_ms in [0, 0, 0, 200, 400, 800, 1600].into_iter().chain([3_000; 100]) {
             assert_eq!(failures.delay(ip("10.0.0.7"), "billing", now).as_millis(), expected_ms);

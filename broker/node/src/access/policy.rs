@@ -1,6 +1,7 @@
 //! Holds this broker's current access rules, such as ACLs, together with the audit log and the quota usage. All
 //! requests share them.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,10 +10,12 @@ use flowstone_broker_net::sockets::origin::Origin;
 use flowstone_coordination::access::{AccessRules, Mode};
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::table::MetadataTable;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::audit::Audit;
-use super::quotas::Quotas;
+use super::quotas::{Brake, Quotas};
+use super::recent::Recent;
 use super::user_counters::UserMetrics;
 
 /// State that all permission checks on this broker share: the access rules, the audit log and the quota usage.
@@ -33,6 +36,10 @@ pub(super) struct Policy {
     pub(super) audit: Arc<Audit>,
     pub(super) quotas: Arc<Quotas>,
     pub(super) users: UserMetrics,
+    /// The failed logins of stored users with a password: the principal, its address and the reason.
+    pub(super) failed_logins: Mutex<Recent<(String, Option<IpAddr>, &'static str)>>,
+    /// The milliseconds for which each limit has paused each principal.
+    pub(super) slowdowns: Mutex<Recent<(String, Brake)>>,
 }
 
 impl Policy {
@@ -48,6 +55,8 @@ impl Policy {
             audit,
             quotas: Arc::default(),
             users: UserMetrics::default(),
+            failed_logins: Mutex::default(),
+            slowdowns: Mutex::default(),
         }
     }
 

@@ -4,8 +4,10 @@
 //! Each rate has a token bucket. A request is never refused for its size. It is served, the bucket's balance goes
 //! negative (into debt), and the client waits until the balance is zero again. [`turns`] says when it waits first.
 
+mod brake;
 mod bucket;
 mod load;
+mod meter;
 mod turns;
 mod waiting_room;
 
@@ -20,9 +22,11 @@ use flowstone_coordination::access::{AccessRules, QuotaKey, SharedBy};
 use flowstone_protocol::{Error, ErrorCode};
 use parking_lot::Mutex;
 
+pub(super) use self::brake::Brake;
 use self::bucket::Bucket;
 pub use self::bucket::THROTTLE_MAX;
 pub use self::load::{Load, TopicRef, Usage};
+use self::meter::Meter;
 pub use self::turns::{ReadTurn, WriteTurn};
 use self::waiting_room::WaitingRoom;
 use crate::names::repeated;
@@ -76,6 +80,8 @@ pub(crate) struct Quotas {
     /// the id, nor take the place of a user's.
     client_ids: Mutex<Accounts<u64>>,
     spaces: Mutex<Accounts<String>>,
+    /// The bytes written and read, by the name of each space that has had a rate. Only administrators add names.
+    meters: Mutex<HashMap<String, [Meter; 2]>>,
     hasher: RandomState,
     /// When a paused client id was last logged.
     logged_at: Mutex<Option<Instant>>,
@@ -98,6 +104,33 @@ impl Quotas {
     /// Returns the time until no bucket of `load` is in debt.
     pub(super) fn owed(&self, rules: &AccessRules, who: Charged<'_>, load: &Load, now: Instant) -> Duration {
         self.longest(rules, who, load, now, |bucket, _| bucket.owed(now))
+    }
+
+    /// Returns the limit of `load` that is deepest in debt.
+    pub(super) fn brake(&self, rules: &AccessRules, who: Charged<'_>, load: &Load, now: Instant) -> Option<Brake> {
+        let key = load.usage.key();
+        let own = who
+            .limit(rules, load.usage)
+            .map(|limit| (self.owed(rules, who, &Load::new(load.usage, 0), now), Brake { space: None, key, limit }));
+        let of_spaces = load.spaces.iter().map(|space| {
+            let owed = self.spaces.lock().with_bucket(space.name.as_str(), key, space.rate, now, |it| it.owed(now));
+            (owed, Brake { space: Some(space.name.clone()), key, limit: space.rate })
+        });
+        own.into_iter().chain(of_spaces).max_by_key(|(owed, _)| *owed).map(|(_, brake)| brake)
+    }
+
+    /// Counts a load that is served for the rates of its spaces.
+    pub(super) fn measure(&self, load: &Load, now: Instant) {
+        let mut meters = self.meters.lock();
+        for space in &load.spaces {
+            let both = meters.entry(space.name.clone()).or_default();
+            both[usize::from(load.usage == Usage::BytesOut)].add(space.bytes, now);
+        }
+    }
+
+    /// Returns the bytes per second that are written to `space`, and that are read from it.
+    pub(super) fn rates(&self, space: &str, now: Instant) -> [u64; 2] {
+        self.meters.lock().get(space).copied().unwrap_or_default().map(|meter| meter.rate(now) as u64)
     }
 
     /// Puts a load into the lines of all its buckets, unless one of them is full.

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_coordination::access::{AccessCommand, AccessRules, Acl, Copies, Decision, QuotaKey, check_principal};
+use flowstone_coordination::access::{
+    AccessCommand, AccessRules, Acl, Copies, Decision, QuotaKey, check_level_of_changes, check_principal,
+};
 use flowstone_coordination::metadata::commands::{MetadataCommand, may_copy_access};
 use flowstone_levels::gates;
 use flowstone_protocol::internal::LogoutsChanged;
@@ -30,14 +32,54 @@ pub fn alter_principals<'a>(
     request: pb::AlterPrincipalsRequest,
 ) -> BoxFuture<'a, Result<pb::AlterPrincipalsResponse, Error>> {
     Box::pin(async move {
-        caller.check(Operation::Alter, Resource::Cluster)?;
+        let rules = node.access.rules();
+        let as_owner = caller.acts_as_owner(Operation::Alter);
+        let as_owner = as_owner.then(|| rules.check_owner_changes(caller.principals(), &request.changes));
+        let is_by_owner = matches!(as_owner, Some(Ok(())));
+        if !is_by_owner {
+            let refusal = as_owner.and_then(Result::err);
+            caller.check(Operation::Alter, Resource::Cluster).map_err(|denial| refusal.unwrap_or(denial))?;
+        }
+        // An older controller would ignore what it does not know.
+        check_level_of_changes(&request.changes, is_by_owner, node.table.with(|table| table.feature_level()))?;
+        if request.changes.iter().any(|change| change.asks_for_salts) {
+            return Ok(pb::AlterPrincipalsResponse { access: access(node), salts: salts(&rules, &request.changes)? });
+        }
         for change in &request.changes {
             caller.record_change(Operation::Alter, Resource::Cluster, describe_change(change));
         }
-        node.control.run(node, caller, calls::AlterPrincipals(request)).await?;
+        match is_by_owner {
+            true => node.control.run(node, caller, calls::AlterOwnUsers(request)).await?,
+            false => node.control.run(node, caller, calls::AlterPrincipals(request)).await?,
+        }
         spread_rules(node).await;
-        Ok(pb::AlterPrincipalsResponse { access: access(node) })
+        Ok(pb::AlterPrincipalsResponse { access: access(node), salts: Vec::new() })
     })
+}
+
+/// Returns the salts of the one user that `changes` name. They are no secret: a SCRAM login tells them to anybody.
+fn salts(rules: &AccessRules, changes: &[pb::PrincipalChange]) -> Result<Vec<pb::ScramKey>, Error> {
+    let [change] = changes else {
+        return Err(Error::new(ErrorCode::InvalidRequest, "`asks_for_salts` needs a request of its own"));
+    };
+    let keys = rules.principal(&change.principal).into_iter().flat_map(|user| &user.keys);
+    let salt = |key: &pb::ScramKey| pb::ScramKey { salt: key.salt.clone(), ..without_secrets(key) };
+    Ok(keys.map(salt).collect())
+}
+
+fn without_secrets(key: &pb::ScramKey) -> pb::ScramKey {
+    pb::ScramKey { hash: key.hash, iterations: key.iterations, ..Default::default() }
+}
+
+impl Runs<calls::AlterOwnUsers> for Node {
+    fn run<'a>(
+        &'a self,
+        caller: &'a Caller,
+        calls::AlterOwnUsers(request): calls::AlterOwnUsers,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        let login = caller.principals().to_vec();
+        Box::pin(decide(self, AccessCommand::OwnUsers { changes: request.changes, login, random: random() }))
+    }
 }
 
 impl Runs<calls::AlterPrincipals> for Node {
@@ -90,6 +132,8 @@ fn describe_change(change: &pb::PrincipalChange) -> String {
     let mut parts = Vec::new();
     parts.extend((change.existence() == pb::Existence::New).then(|| "create".to_owned()));
     parts.extend((!change.set_keys.is_empty()).then(|| "set password".to_owned()));
+    parts.extend(change.keeps_old_password.then(|| "keep old password".to_owned()));
+    parts.extend(change.drops_old_password.then(|| "end old password".to_owned()));
     parts.extend((!change.remove_keys.is_empty()).then(|| "remove password".to_owned()));
     parts.extend(change.grant_roles.iter().map(|role| format!("grant role {role}")));
     parts.extend(change.revoke_roles.iter().map(|role| format!("revoke role {role}")));
@@ -105,8 +149,8 @@ pub async fn list_principals(
     caller.check(Operation::Describe, Resource::Cluster)?;
     let (deleted, mut principals): (Vec<_>, Vec<_>) =
         described_principals(&node.access.rules()).into_iter().partition(|principal| principal.deleted);
-    for key in principals.iter_mut().flat_map(|principal| &mut principal.keys) {
-        *key = pb::ScramKey { hash: key.hash, iterations: key.iterations, ..Default::default() };
+    for key in principals.iter_mut().flat_map(|it| it.keys.iter_mut().chain(&mut it.old_keys)) {
+        *key = without_secrets(key);
     }
     let revoked_names = Vec::from_iter(deleted.into_iter().map(|deleted| deleted.principal));
     let mut copied = copied(node, Copies::principals_of);
@@ -122,7 +166,11 @@ pub(super) fn described_principals(rules: &AccessRules) -> Vec<pb::PrincipalDesc
         roles: principal.roles.clone(),
         disabled: principal.disabled,
         deleted: principal.is_deleted,
-        password_mark: Some(principal.keys.iter().map(|key| murmur2(&key.salt)).fold(0, u32::wrapping_add)),
+        password_mark: Some(
+            principal.keys.iter().chain(&principal.old_keys).map(|key| murmur2(&key.salt)).fold(0, u32::wrapping_add),
+        ),
+        old_keys: principal.old_keys.clone(),
+        made_by: principal.made_by.clone(),
     });
     principals.collect()
 }
@@ -255,10 +303,12 @@ pub async fn test_access(
     caller: &Caller,
     request: pb::TestAccessRequest,
 ) -> Result<pb::TestAccessResponse, Error> {
-    caller.check(Operation::Describe, Resource::Cluster)?;
     let invalid = |message: String| Error::new(ErrorCode::InvalidRequest, message);
     let operation = Operation::from_pb(request.operation());
     let resource = Resource::from_pb(request.resource_type(), &request.name);
+    if resource.is_none_or(|resource| caller.as_owner_of(resource).is_none()) {
+        caller.check(Operation::Describe, Resource::Cluster)?;
+    }
     let (Some(operation), Some(resource), false) = (operation, resource, request.principals.is_empty()) else {
         return Err(invalid("name a principal, a single operation and a resource to test".to_owned()));
     };
@@ -284,13 +334,16 @@ fn decided_again(rules: &AccessRules, denial: &pb::Denial) -> pb::TestAccessResp
 }
 
 /// Lists the requests that lacked a permission, including those that were served because permissions were not enforced.
-/// Asks all brokers, and merges duplicate entries.
+/// Asks all brokers, and merges duplicate entries. The owner of a space gets those for the names of its spaces.
 pub async fn list_denials(
     node: &Node,
     caller: &Caller,
     request: pb::ListDenialsRequest,
 ) -> Result<pb::ListDenialsResponse, Error> {
-    caller.check(Operation::Describe, Resource::Cluster)?;
+    let is_confined = caller.is_confined(Operation::Describe);
+    if !is_confined {
+        caller.check(Operation::Describe, Resource::Cluster)?;
+    }
     let ask =
         async |(broker, _)| (broker, send(&node.control.peers, broker, &calls::ListDenials(()), ANSWER_MAX).await);
     let (mut all, mut silent_brokers) = (node.access.audit.denials(), Vec::new());
@@ -301,6 +354,10 @@ pub async fn list_denials(
         }
     }
     all.retain(|denial| request.with_subjects || denial.resource_type() != pb::ResourceType::Subject);
+    all.retain(|denial| {
+        !is_confined
+            || Resource::from_pb(denial.resource_type(), &denial.name).and_then(|it| caller.as_owner_of(it)).is_some()
+    });
     let mut merged = BTreeMap::new();
     for denial in all {
         let pb::Denial { principal, host, operation, resource_type, name, count, last_ms } = denial.clone();

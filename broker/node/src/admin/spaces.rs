@@ -1,13 +1,14 @@
 //! The calls of the service `Spaces`. [`watch`] is the controller's task that finds out which spaces are full.
 
+mod activity;
 mod count;
 mod metrics;
 pub mod watch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use flowstone_coordination::access::Mode;
+use flowstone_coordination::access::{EndedGrants, Mode};
 use flowstone_coordination::metadata::commands::{
     MetadataCommand, SpaceCommand, altered_space, copied_spaces, created_space, deleted_space,
 };
@@ -41,7 +42,7 @@ pub fn create<'a>(
             node.control.run(node, caller, calls::CreateSpace(wanted)).await?;
             spread_rules(node).await;
         }
-        let (space, warnings) = outcome(node, &table, space).await;
+        let (space, warnings) = outcome(node, &table, space, false).await;
         Ok(pb::CreateSpaceResponse { space, warnings })
     })
 }
@@ -56,11 +57,12 @@ pub fn alter<'a>(
         let table = begin_change(node, caller, &request, request.validate_only).await?;
         let space = altered_space(&table, &request)?;
         let before = table.spaces().named(&request.name).map(|before| before.to_pb());
+        let takes_over = request.takes_over;
         if !request.validate_only {
             node.control.run(node, caller, calls::AlterSpace(request)).await?;
             spread_rules(node).await;
         }
-        let (space, warnings) = outcome(node, &table, space).await;
+        let (space, warnings) = outcome(node, &table, space, takes_over).await;
         Ok(pb::AlterSpaceResponse { space, warnings, before })
     })
 }
@@ -74,11 +76,12 @@ pub fn delete<'a>(
     Box::pin(async move {
         let table = begin_change(node, caller, &request, request.validate_only).await?;
         let space = deleted_space(&table, &request.name)?.to_pb();
+        let warnings = warnings_of(&table.ended_grants(&request.name, None, false));
         if !request.validate_only {
             node.control.run(node, caller, calls::DeleteSpace(request)).await?;
             spread_rules(node).await;
         }
-        Ok(pb::DeleteSpaceResponse { space: Some(space) })
+        Ok(pb::DeleteSpaceResponse { space: Some(space), warnings })
     })
 }
 
@@ -121,8 +124,9 @@ pub fn describe<'a>(
         let table = node.table.with(MetadataTable::clone);
         let space = table.spaces().named(&request.name).filter(|space| caller.may_see_space(&space.name));
         let space = space.ok_or_else(|| unknown_space(&request.name))?;
-        let count = Count::of(node, &table, true).await;
-        Ok(pb::DescribeSpaceResponse { space: Some(described_whole(node, &table, space, &count).await) })
+        let (count, activity) = tokio::join!(Count::of(node, &table, true), activity::gather(node, &table, space));
+        let described = described_whole(node, &table, space, &count).await;
+        Ok(pb::DescribeSpaceResponse { space: Some(pb::SpaceDescription { activity: Some(activity), ..described }) })
     })
 }
 
@@ -197,7 +201,12 @@ async fn begin_change(
 }
 
 /// Describes `space` as a change of `before` leaves it, with the warnings about it.
-async fn outcome(node: &Node, before: &MetadataTable, space: Space) -> (Option<pb::SpaceDescription>, Vec<String>) {
+async fn outcome(
+    node: &Node,
+    before: &MetadataTable,
+    space: Space,
+    takes_over: bool,
+) -> (Option<pb::SpaceDescription>, Vec<String>) {
     let table = before.with_space(space.clone());
     let count = Count::of(node, &table, true).await;
     let mut warnings = Vec::from_iter(beyond_disks(&table, &count));
@@ -208,19 +217,33 @@ async fn outcome(node: &Node, before: &MetadataTable, space: Space) -> (Option<p
                 .to_owned(),
         );
     }
-    let wider: Vec<_> = table.access().acls_reaching_into(&space.prefix).collect();
+    let ended = before.ended_grants(&space.name, Some(&space), takes_over);
+    warnings.extend(warnings_of(&ended));
+    let (rules, ended_acls) = (table.access(), BTreeSet::from_iter(&ended.acls));
+    let wider = space.prefixes().flat_map(|prefix| rules.acls_reaching_into(prefix));
+    let wider = BTreeSet::from_iter(wider.filter(|acl| !ended_acls.contains(acl)));
     if let Some(first) = wider.first() {
         let number = wider.len();
         warnings.push(format!("{number} ACL(s) for wider names also allow access to the space, such as: {first}"));
     }
-    // The owner of the empty prefix may have left them for names that it has had until now.
-    let has_new_names = before.spaces().named(&space.name).is_none_or(|old| old.prefix != space.prefix);
-    let older: Vec<_> = table.access().acls_within(&space.prefix).collect();
-    if let Some(first) = older.first().filter(|_| has_new_names && !space.prefix.is_empty()) {
+    let old = before.spaces().named(&space.name);
+    let is_new = |prefix: &&str| !prefix.is_empty() && old.is_none_or(|old| old.prefixes().all(|it| it != *prefix));
+    let older = space.prefixes().filter(is_new).flat_map(|prefix| rules.acls_within(prefix));
+    let older = BTreeSet::from_iter(older.filter(|acl| !ended_acls.contains(acl)));
+    if let Some(first) = older.first() {
         let number = older.len();
         warnings.push(format!("{number} ACL(s) already apply to names of the space, and stay, such as: {first}"));
     }
-    (Some(described_whole(node, &table, &Arc::new(space), &count).await), warnings)
+    (Some(described_whole(node, &table, &Arc::new(space.clone()), &count).await), warnings)
+}
+
+fn warnings_of(EndedGrants { users, acls }: &EndedGrants) -> Vec<String> {
+    let users = users
+        .first()
+        .map(|first| format!("{} user(s) of the owner end with this change, such as {first}", users.len()));
+    let acls =
+        acls.first().map(|first| format!("{} ACL(s) of the owner end with this change, such as: {first}", acls.len()));
+    users.into_iter().chain(acls).collect()
 }
 
 async fn described_whole(
@@ -265,6 +288,7 @@ fn described(
         breach_count: table.breaches_in(space).count() as u64,
         breaches: Vec::new(),
         mirror: space.mirror.clone(),
+        activity: None,
     }
 }
 

@@ -324,6 +324,11 @@ broker_calls! {
     CopySpaces(pb::CopySpacesRequest) -> (), Harmless, "CopySpaces";
     /// Asks a broker what the spaces use in the partitions that it leads.
     CountSpaces(CountSpacesRequest) -> CountSpacesResponse, Harmless, "CountSpaces";
+    /// Like [`AlterPrincipals`], for a caller who may change only the users of its spaces. This call and the next need
+    /// feature level 7.
+    AlterOwnUsers(pb::AlterPrincipalsRequest) -> (), Harmful, "AlterOwnUsers";
+    /// Asks a broker for its refusals, slowdowns and rates of a space.
+    SpaceActivity(pb::DescribeSpaceRequest) -> pb::SpaceActivity, Harmless, "SpaceActivity";
     /// Asks the controller to add these to the logins from which a user has logged out.
     AddLogouts(LogoutsChanged) -> (), Harmless, "AddLogouts";
     /// Waits until the called broker has applied the newest users, ACLs and quotas.

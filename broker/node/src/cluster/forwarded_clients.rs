@@ -57,6 +57,8 @@ fn check(node: &Node, caller: &Caller, message: ForwardRequest) -> Result<(), Er
                 on_topic(AlterConfigs, &request.name)
             }
         }
+        // The commands of these check the owner themselves.
+        calls::AlterOwnAcls::NAME | calls::AlterOwnUsers::NAME => Ok(()),
         calls::ClusterHealth::NAME => caller.check(Describe, Resource::Cluster),
         calls::AlterClusterConfig::NAME | calls::AlterQuotas::NAME => caller.check(AlterConfigs, Resource::Cluster),
         // All other calls move partitions, or change brokers, users or ACLs.

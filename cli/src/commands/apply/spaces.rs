@@ -51,9 +51,12 @@ pub(super) fn read(node: Node<'_>, earlier: &KnownSpaces) -> Result<Space, Mista
 
     let mut space = Space::default();
     space.name = node.key.to_owned();
-    space.prefix = prefix.parse(parse_prefix)?;
+    let mut prefixes = prefix.elements().into_iter().map(|prefix| prefix.parse(parse_prefix));
+    space.prefix = prefixes.next().ok_or_else(|| prefix.mistake("a space needs at least one prefix"))??;
+    space.more_prefixes = prefixes.collect::<Result<_, _>>()?;
+    let overlaps = |other: &&Space| other.prefixes().any(|old| space.prefixes().any(|new| overlap(old, new)));
     // The cluster checks each new space alone, and would find this only after it has created the first.
-    if let Some(other) = earlier.by_name.values().find(|other| overlap(&other.prefix, &space.prefix)) {
+    if let Some(other) = earlier.by_name.values().find(overlaps) {
         return Err(prefix.mistake(format!("the prefix overlaps that of space {}; change one of them", other.name)));
     }
     space.owner = owner.map(|owner| owner.parse(principal::parse)).transpose()?;
@@ -79,7 +82,9 @@ fn overlap(a: &str, b: &str) -> bool {
 
 /// Returns the lines of a space's table.
 pub(super) fn write(space: &Space) -> Vec<String> {
-    let mut lines = vec![format!("\n[spaces.{}]\nprefix = {}", Key::new(&space.name), Value::from(&space.prefix))];
+    let prefix =
+        if space.more_prefixes.is_empty() { Value::from(&space.prefix) } else { Value::from_iter(space.prefixes()) };
+    let mut lines = vec![format!("\n[spaces.{}]\nprefix = {prefix}", Key::new(&space.name))];
     lines.extend(space.owner.as_ref().map(|owner| format!("owner = {}", Value::from(owner))));
     for (key, limit) in KEYS {
         let Some(text) = space.limits.get(limit).map(|value| limits::exact(limit, value)) else { continue };
@@ -126,6 +131,7 @@ impl SpaceChange {
             return spaces.create(NewSpace::from(after.clone()).validate_only(validate_only)).await;
         }
         let change = AlterSpace::new(&after.name).prefix(&after.prefix).without_owner().clear_rules(true);
+        let change = after.more_prefixes.iter().fold(change, AlterSpace::add_prefix);
         let change = after.owner.iter().fold(change, |change, owner| change.owner(owner));
         let change = KEYS.into_iter().fold(change, |change, (_, limit)| change.limit(limit, after.limits.get(limit)));
         let change = after.rules.iter().fold(change, |change, rule| change.require(rule));
@@ -154,7 +160,7 @@ impl SpaceChange {
 impl KnownSpaces {
     /// Returns the name of the space to which `topic` belongs.
     pub(super) fn of_topic(&self, topic: &str) -> Option<&str> {
-        let fitting = self.by_name.values().filter(|space| topic.starts_with(&space.prefix));
+        let fitting = self.by_name.values().filter(|space| space.prefixes().any(|it| topic.starts_with(it)));
         fitting.max_by_key(|space| space.prefix.len()).map(|space| space.name.as_str())
     }
 }

@@ -28,9 +28,9 @@ pub(crate) struct CreateArgs {
     /// Name of the space
     #[arg(value_name = "NAME")]
     new_space: String,
-    /// The beginning of its names; '' stands for all names outside the other spaces
-    #[arg(long, value_parser = parse_prefix)]
-    prefix: String,
+    /// The beginning of its names; '' stands for all names outside the other spaces; repeatable
+    #[arg(long, required = true, value_parser = parse_prefix)]
+    prefix: Vec<String>,
     #[command(flatten)]
     terms: Terms,
     /// Only show the space as it would be, with its use and the topics that break its rules
@@ -45,14 +45,21 @@ A limit below the present use removes nothing, and refuses only what is new.
 Examples:
   flowstone space alter ads --disk 3TB --dry-run
   flowstone space alter ads --require 'retention.ms<=30d' --remove-rule replicas
+  flowstone space alter ads --add-prefix legacy-clicks-
   flowstone space alter ads --unset in,out")]
 pub(crate) struct AlterArgs {
     /// Name of the space
     #[arg(value_name = "NAME")]
     space: String,
-    /// Another prefix; nothing is renamed, so what lacks it leaves the space
+    /// Replace all prefixes; nothing is renamed, so what lacks the new ones leaves the space; repeatable
     #[arg(long, value_parser = parse_prefix)]
-    prefix: Option<String>,
+    prefix: Vec<String>,
+    /// Add a prefix to the present ones; repeatable
+    #[arg(long = "add-prefix", value_name = "PREFIX", value_parser = parse_prefix)]
+    added_prefixes: Vec<String>,
+    /// Let the owner take over what a former one has left: its users and ACLs, and its topics under a new prefix
+    #[arg(long)]
+    take_over: bool,
     #[command(flatten)]
     terms: Terms,
     /// Remove a rule; a key alone removes all rules on it; repeatable
@@ -150,7 +157,8 @@ pub(crate) fn parse_rule(text: &str) -> Result<String, String> {
 
 pub(super) async fn create(args: CreateArgs, common: &Common) -> Outcome {
     let CreateArgs { new_space, prefix, terms, dry_run } = args;
-    let new = NewSpace::new(&new_space, prefix).validate_only(dry_run);
+    let (first, more) = prefix.split_first().expect("the flag is required");
+    let new = more.iter().fold(NewSpace::new(&new_space, first), NewSpace::add_prefix).validate_only(dry_run);
     let new = terms.limits().into_iter().fold(new, |new, (limit, value)| new.limit(limit, value));
     let new = terms.owner.iter().fold(new, |new, owner| new.owner(owner));
     let new = terms.rules.iter().fold(new, |new, rule| new.require(rule));
@@ -195,7 +203,7 @@ impl AlterArgs {
             return Err(Failure::usage(format!("--{key} contradicts `--unset {key}`; leave one out")));
         }
         let lists = set.len() + terms.rules.len() + self.removed_rules.len() + self.unset.len();
-        if lists == 0 && terms.owner.is_none() && self.prefix.is_none() {
+        if lists + self.prefix.len() + self.added_prefixes.len() == 0 && terms.owner.is_none() {
             return Err(Failure::usage("nothing to change; add a flag, such as --disk 3TB"));
         }
 
@@ -207,7 +215,8 @@ impl AlterArgs {
         for (limit, value) in removed.chain(set.iter().map(|(limit, value)| (*limit, Some(*value)))) {
             change = change.limit(limit, value);
         }
-        let change = self.prefix.iter().fold(change, |change, prefix| change.prefix(prefix));
+        let change = self.prefix.first().into_iter().fold(change.take_over(self.take_over), AlterSpace::prefix);
+        let change = self.prefix.iter().skip(1).chain(&self.added_prefixes).fold(change, AlterSpace::add_prefix);
         let change = terms.owner.iter().fold(change, |change, owner| change.owner(owner));
         let change = self.removed_rules.iter().fold(change, |change, rule| change.remove_rule(rule));
         Ok(terms.rules.iter().fold(change, |change, rule| change.require(rule)))
@@ -232,11 +241,13 @@ async fn report(client: &Client, changed: ChangedSpace, dry_run: bool, common: &
 pub(super) async fn delete(args: DeleteArgs, common: &Common) -> Outcome {
     let (name, spaces) = (&args.space, connect(common).await?.spaces());
     // This finds a missing permission before the question.
-    spaces.delete(name, true).await?;
+    for warning in spaces.plan_deletion(name).await? {
+        say(format_args!("warning: {warning}"));
+    }
     let described = spaces.describe(name).await?;
     let rights = described.space.owner.map(|owner| format!(", and the rights of {owner} in it")).unwrap_or_default();
     let effect =
-        format!("ends its limits and rules{rights}; its {} and all ACLs stay", counted(described.used.topics, "topic"));
+        format!("ends its limits and rules{rights}; the cluster keeps its {}", counted(described.used.topics, "topic"));
     if args.dry_run {
         say(format_args!("dry run: space {name} would be deleted, which {effect}"));
     } else {

@@ -75,7 +75,7 @@ pub(crate) fn refused(limit: Limit) -> &'static str {
     }
 }
 
-fn decimal_bytes(bytes: u64) -> String {
+pub(super) fn decimal_bytes(bytes: u64) -> String {
     let units = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")];
     match units.into_iter().find(|(factor, _)| bytes as f64 >= *factor) {
         Some((factor, unit)) => format!("{:.1}{unit}", bytes as f64 / factor),

@@ -1,5 +1,6 @@
 //! Shows spaces, and what a change does to one.
 
+use super::activity;
 use super::limits::{self, KEYS};
 use crate::output::{self, Row, Shown};
 use flowstone_client::spaces::{Breach, ChangedSpace, Limit, Space, SpaceDescription};
@@ -81,7 +82,11 @@ impl Shown for SpaceDescription {
         let mut rows = vec![["LIMIT", "USED", "MAX", "REFUSES"].map(str::to_owned).to_vec()];
         for (key, limit) in KEYS {
             let (name, used) = match limit {
-                Limit::BytesIn | Limit::BytesOut => (format!("{key}/s"), "-".to_owned()),
+                Limit::BytesIn | Limit::BytesOut => {
+                    let measured = self.activity.as_ref();
+                    let rate = measured.and_then(|it| if limit == Limit::BytesIn { it.bytes_in } else { it.bytes_out });
+                    (format!("{key}/s"), or_dash(rate.map(limits::decimal_bytes)))
+                }
                 _ => (key.to_owned(), limits::used(self, limit)),
             };
             let refused = self.reached.contains(&limit).then(|| limits::refused(limit).to_owned());
@@ -94,6 +99,7 @@ impl Shown for SpaceDescription {
         if let more @ 1.. = self.breach_count.saturating_sub(self.breaches.len() as u64) {
             text += &format!("and {more} more\n");
         }
+        text.extend(self.activity.as_ref().map(|events| activity::tables(events, wide)));
         text
     }
 
@@ -167,7 +173,11 @@ pub(crate) fn why_full(described: &SpaceDescription, limit: Limit) -> String {
 }
 
 fn prefix(space: &Space) -> String {
-    if space.prefix.is_empty() { "''".to_owned() } else { space.prefix.escape_debug().to_string() }
+    if space.prefix.is_empty() {
+        "''".to_owned()
+    } else {
+        Vec::from_iter(space.prefixes()).join(",").escape_debug().to_string()
+    }
 }
 
 fn max(space: &Space, limit: Limit) -> Option<String> {

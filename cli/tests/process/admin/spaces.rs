@@ -139,7 +139,7 @@ fn space_is_created_shown_changed_and_deleted() {
 
     cluster.admin("space delete ads --dry-run").ok();
     cluster.admin("topic create ads.new -p 2").fails(1, &["3 of its 4 partitions"]);
-    cluster.admin("space delete ads").fails(0, &["1 topic and all ACLs stay"]);
+    cluster.admin("space delete ads").fails(0, &["the cluster keeps its 1 topic"]);
     cluster.admin("space delete ads").fails(3, &["ads"]);
     cluster.admin("topic create ads.new -p 2").ok();
 }

@@ -126,6 +126,8 @@ impl<'a> CopyPlan<'a> {
                 let old = old.unwrap_or(&empty);
                 let password = if new.keys.is_empty() { "remove password" } else { "set password" };
                 parts.extend((new.keys != old.keys).then(|| password.to_owned()));
+                let drops_old = new.keys == old.keys && new.old_keys != old.old_keys;
+                parts.extend(drops_old.then(|| "end the old password".to_owned()));
                 parts.extend((new.roles != old.roles).then(|| format!("set roles to [{}]", new.roles.join(", "))));
                 let state = if new.disabled { "disable" } else { "enable" };
                 parts.extend((new.disabled != old.disabled).then(|| state.to_owned()));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_levels::gates;
-use flowstone_protocol::pb;
+use flowstone_protocol::{Error, pb};
 
 use super::plan::{Change, CopyPlan};
 use crate::access::names::{ADMIN, ANONYMOUS, EVERY_USER, ROLE, USER, excerpt};
@@ -23,7 +23,8 @@ pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::PrincipalDescriptio
     plan.changes.extend(deleted.into_iter().map(Change::DeletePrincipal));
     for (name, new) in wanted {
         let is_alike = |old: &Principal| {
-            old.roles == new.roles && old.disabled == new.disabled && old.is_deleted == new.is_deleted
+            (&old.roles, old.disabled, old.is_deleted) == (&new.roles, new.disabled, new.is_deleted)
+                && (&old.old_keys, &old.made_by) == (&new.old_keys, &new.made_by)
         };
         match rules.principal(name) {
             _ if login.contains(name) => plan.note("users not copied, since the copier logs in as them", name),
@@ -77,7 +78,15 @@ fn wanted<'s>(
             disabled: Some(listed.disabled),
             ..pb::PrincipalChange::default()
         };
-        match Principal::changed(None, &creation) {
+        let with_rest = |principal: Option<Principal>| -> Result<_, Error> {
+            if !gates::OWNERS.is_open_at(feature_level) {
+                return Ok(principal);
+            }
+            let old = pb::PrincipalChange { set_keys: listed.old_keys.clone(), ..creation.clone() };
+            let old_keys = Principal::changed(None, &old)?.unwrap_or_default().keys;
+            Ok(principal.map(|principal| Principal { old_keys, made_by: listed.made_by.clone(), ..principal }))
+        };
+        match Principal::changed(None, &creation).and_then(with_rest) {
             // Below that level, a revoked name is stored as the disabled user as which it is listed.
             Ok(Some(_)) if listed.deleted && gates::REVOKED_NAMES.is_open_at(feature_level) => {
                 wanted.insert(&listed.principal, Principal::revoked_name());

@@ -24,9 +24,7 @@ fn users(users: &[(&str, u8, &[&str])]) -> pb::AccessLists {
         principal: format!("User:{name}"),
         keys: vec![key(*password)],
         roles: roles.iter().map(ToString::to_string).collect(),
-        disabled: false,
-        password_mark: None,
-        deleted: false,
+        ..Default::default()
     });
     let principals = Some(pb::ListPrincipalsResponse { principals: described.collect(), ..Default::default() });
     pb::AccessLists { principals, ..Default::default() }

@@ -89,7 +89,7 @@ pub(super) fn check_inherited(table: &MetadataTable, defaults: &TopicOverrides) 
 
 /// Checks that the cluster may store a queue, or its settings, under `name`.
 pub(super) fn check_queue(table: &MetadataTable, name: &str) -> Result<(), Error> {
-    let space = table.spaces().of(name).filter(|_| table.queue_table().configs(name).is_none());
+    let space = table.spaces().of_group(name).filter(|_| table.queue_table().configs(name).is_none());
     let Some(space) = space else { return Ok(()) };
     let Some(limit) = space.limits.groups.filter(|limit| table.queues_in(space) >= *limit) else { return Ok(()) };
     let text = format!(

@@ -1,15 +1,16 @@
 //! Commands about spaces. None of them changes a topic.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_levels::gates;
-use flowstone_protocol::internal::SpaceRemoved;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
-use flowstone_protocol::{Error, ErrorCode, pb};
+use flowstone_protocol::internal::{FormerOwner, FormerOwnersChanged, SpaceRemoved};
+use flowstone_protocol::{Error, ErrorCode, pb, shell};
 
 use super::super::table::MetadataTable;
 use super::super::upgrade::check_level;
 use super::copied_access::check_copy;
+use crate::access::EndedGrants;
 use crate::spaces::{CopyPlan, Fill, Space, Spaces, unknown_space};
 
 /// Maximum number of spaces that one step of a restore adds.
@@ -41,8 +42,13 @@ pub fn created_space(table: &MetadataTable, wanted: &pb::Space) -> Result<Space,
         let text = format!("space `{}` exists already; choose another name, or alter it", space.name);
         return Err(Error::new(ErrorCode::SpaceAlreadyExists, text));
     }
-    table.spaces().check_fits(&space)?;
-    check_gives_nothing_away(table, |spaces| spaces.put(space.clone()))?;
+    check_stores(table, &space)?;
+    let remedy = format!(
+        "create the space without an owner, and then run `flowstone space alter {} --owner {}`",
+        space.name,
+        shell::quoted(&space.owner)
+    );
+    check_takes_nothing(table, &space, &remedy)?;
     Ok(space)
 }
 
@@ -52,8 +58,15 @@ pub fn created_space(table: &MetadataTable, wanted: &pb::Space) -> Result<Space,
 /// Why the controller would refuse the command.
 pub fn altered_space(table: &MetadataTable, request: &pb::AlterSpaceRequest) -> Result<Space, Error> {
     let space = table.spaces().named(&request.name).ok_or_else(|| unknown_space(&request.name))?.altered(request)?;
-    table.spaces().check_fits(&space)?;
-    check_gives_nothing_away(table, |spaces| spaces.put(space.clone()))?;
+    check_stores(table, &space)?;
+    if !request.takes_over {
+        check_takes_nothing(table, &space, "add `--take-over`")?;
+        return Ok(space);
+    }
+    check_level(table, gates::OWNERS, "taking a space over")?;
+    if space.owner.is_empty() {
+        return Err(Error::new(ErrorCode::InvalidRequest, "only an owner can take something over; name one"));
+    }
     Ok(space)
 }
 
@@ -65,6 +78,98 @@ pub fn deleted_space<'a>(table: &'a MetadataTable, name: &str) -> Result<&'a Spa
     let space: &Space = table.spaces().named(name).ok_or_else(|| unknown_space(name))?;
     check_gives_nothing_away(table, |spaces| spaces.remove(name))?;
     Ok(space)
+}
+
+/// Checks that the cluster may store `space`, in place of one with its name.
+fn check_stores(table: &MetadataTable, space: &Space) -> Result<(), Error> {
+    if !space.more_prefixes.is_empty() {
+        check_level(table, gates::OWNERS, "a space with several prefixes")?;
+    }
+    if table.access().principal(&space.owner).is_some_and(|owner| owner.is_of_space()) {
+        let text = format!("the owner of a space knows the password of {}; name another owner", space.owner);
+        return Err(Error::new(ErrorCode::InvalidRequest, text));
+    }
+    table.spaces().check_fits(space)?;
+    check_gives_nothing_away(table, |spaces| spaces.put(space.clone()))
+}
+
+/// Refuses a `space` whose new prefixes would give its owner a topic or queue that has or last had another owner.
+fn check_takes_nothing(table: &MetadataTable, space: &Space, remedy: &str) -> Result<(), Error> {
+    if space.owner.is_empty() {
+        return Ok(());
+    }
+    let (before, after) = (table.spaces(), replaced(table, &space.name, Some(space)));
+    let is_inside = |spaces: &Spaces, name: &str| spaces.of(name).is_some_and(|own| own.name == space.name);
+    let new = names(table).filter(|name| is_inside(&after, name) && !is_inside(before, name));
+    let mut owned = new.filter_map(|name| Some((name, before.last_owner(name)?.1)));
+    let Some((name, former)) = owned.find(|(_, former)| *former != space.owner) else { return Ok(()) };
+    let text = format!(
+        "this would give `{name}`, whose last owner is {former}, to {}; delete what {former} has left there, or, if \
+         that is meant, {remedy}",
+        space.owner
+    );
+    Err(Error::new(ErrorCode::InvalidRequest, text))
+}
+
+/// Returns the names of the queues, and of the topics that are not internal.
+fn names(table: &MetadataTable) -> impl Iterator<Item = &str> {
+    let topics = table.topics().map(|topic| topic.name.as_str());
+    topics.filter(|name| !table.access().is_internal_topic(name)).chain(table.queues().map(|queue| queue.name.as_str()))
+}
+
+/// Returns the table's spaces, with `space` in place of the one called `name`.
+fn replaced(table: &MetadataTable, name: &str, space: Option<&Space>) -> Spaces {
+    let mut spaces = Spaces::clone(table.spaces());
+    match space {
+        Some(space) => spaces.put(space.clone()),
+        None => spaces.remove(name),
+    }
+    spaces
+}
+
+impl MetadataTable {
+    /// Returns what ends if `space` replaces the one called `name`. With `takes_over`, a change of its owner ends nothing.
+    pub fn ended_grants(&self, name: &str, space: Option<&Space>, takes_over: bool) -> EndedGrants {
+        let mut before = Spaces::clone(self.spaces());
+        if let (true, Some(old), Some(new)) = (takes_over, self.spaces().named(name), space) {
+            before.put(Space { owner: new.owner.clone(), ..Space::clone(old) });
+        }
+        ended_between(self, &before, &replaced(self, name, space))
+    }
+}
+
+fn ended_between(table: &MetadataTable, before: &Spaces, after: &Spaces) -> EndedGrants {
+    if !gates::OWNERS.is_open_at(table.feature_level()) {
+        return EndedGrants::default();
+    }
+    table.access().with_owners(before.owners()).ended_by(&table.access().with_owners(after.owners()))
+}
+
+/// Returns the records that remove `ended`, and that remember the owners who leave something behind in `after`.
+fn aftermath(table: &MetadataTable, ended: &EndedGrants, after: &Spaces) -> Vec<Kind> {
+    if !gates::OWNERS.is_open_at(table.feature_level()) {
+        return Vec::new();
+    }
+    let unowned = names(table).filter(|name| after.of(name).is_none_or(|space| space.owner.is_empty()));
+    let former = BTreeMap::from_iter(unowned.filter_map(|name| table.spaces().last_owner(name)));
+    let shown = |(prefix, owner): (&str, &str)| FormerOwner { prefix: prefix.to_owned(), owner: owner.to_owned() };
+    let record = FormerOwnersChanged { owners: former.into_iter().map(shown).collect() };
+    let mut records = table.access().remove_ended(ended, table.applied());
+    if record != table.spaces().former_owners().unwrap_or_default() {
+        records.push(Kind::FormerOwnersChanged(record));
+    }
+    records
+}
+
+/// Returns the records that put `space` in place of the one called `name`.
+fn replace(table: &MetadataTable, name: &str, space: Option<&Space>, takes_over: bool) -> Vec<Kind> {
+    if table.spaces().named(name).map(|stored| &**stored) == space {
+        return Vec::new();
+    }
+    let ended = table.ended_grants(name, space, takes_over);
+    let mut records = aftermath(table, &ended, &replaced(table, name, space));
+    records.push(space.map_or_else(|| Kind::SpaceRemoved(SpaceRemoved { name: name.to_owned() }), show));
+    records
 }
 
 /// Refuses a `change` by which a topic or queue of others would fall to the owner of the empty prefix. Such a change
@@ -98,7 +203,15 @@ fn check_gives_nothing_away(table: &MetadataTable, change: impl FnOnce(&mut Spac
 /// Returns the records that leave the spaces of deleted `users` without an owner.
 pub(super) fn disown(table: &MetadataTable, users: &BTreeSet<&str>) -> Vec<Kind> {
     let owned = table.spaces().all().filter(|space| users.contains(space.owner.as_str()));
-    owned.map(|space| show(&Space { owner: String::new(), ..Space::clone(space) })).collect()
+    let disowned = Vec::from_iter(owned.map(|space| Space { owner: String::new(), ..Space::clone(space) }));
+    if disowned.is_empty() {
+        return Vec::new();
+    }
+    let mut after = Spaces::clone(table.spaces());
+    disowned.iter().for_each(|space| after.put(space.clone()));
+    let mut records = aftermath(table, &ended_between(table, table.spaces(), &after), &after);
+    records.extend(disowned.iter().map(show));
+    records
 }
 
 /// Returns what [`SpaceCommand::Copy`] would do.
@@ -118,30 +231,36 @@ pub fn copied_spaces(table: &MetadataTable, request: &pb::CopySpacesRequest) -> 
     if !request.spaces.is_empty() {
         check_level(table, gates::SPACES, "at the destination, a space")?;
     }
+    if request.spaces.iter().any(|space| !space.more_prefixes.is_empty()) {
+        check_level(table, gates::OWNERS, "at the destination, a space with several prefixes")?;
+    }
     Ok(CopyPlan::new(table.spaces(), request))
 }
 
 pub(super) fn decide(table: &MetadataTable, command: SpaceCommand) -> Result<Vec<Kind>, Error> {
-    let spaces = table.spaces();
-    let changed = match command {
-        SpaceCommand::Create(wanted) => Some(created_space(table, &wanted)?),
-        SpaceCommand::Alter(request) => Some(altered_space(table, &request)?),
-        SpaceCommand::Delete(name) => {
-            deleted_space(table, &name)?;
-            return Ok(vec![Kind::SpaceRemoved(SpaceRemoved { name })]);
+    Ok(match command {
+        SpaceCommand::Create(wanted) => replace(table, &wanted.name, Some(&created_space(table, &wanted)?), false),
+        SpaceCommand::Alter(request) => {
+            replace(table, &request.name, Some(&altered_space(table, &request)?), request.takes_over)
         }
+        SpaceCommand::Delete(name) => replace(table, &deleted_space(table, &name)?.name, None, false),
         SpaceCommand::Copy(request) => {
             let CopyPlan { removed, stored, .. } =
                 copied_spaces(table, &pb::CopySpacesRequest { validate_only: false, ..request })?;
-            let removals = removed.into_iter().map(|name| Kind::SpaceRemoved(SpaceRemoved { name }));
-            return Ok(removals.chain(stored.iter().map(show)).collect());
+            let mut after = Spaces::clone(table.spaces());
+            removed.iter().for_each(|name| after.remove(name));
+            stored.iter().for_each(|space| after.put(space.clone()));
+            // The source has ended the grants, and the copier follows that by itself.
+            let mut records = aftermath(table, &EndedGrants::default(), &after);
+            records.extend(removed.into_iter().map(|name| Kind::SpaceRemoved(SpaceRemoved { name })));
+            records.extend(stored.iter().map(show));
+            records
         }
         SpaceCommand::Fill { name, limits, fill } => {
-            spaces.named(&name).filter(|space| space.limits == limits).map(|it| Space { fill, ..Space::clone(it) })
+            let counted = table.spaces().named(&name).filter(|space| space.limits == limits && space.fill != fill);
+            Vec::from_iter(counted.map(|space| show(&Space { fill, ..Space::clone(space) })))
         }
-    };
-    let is_change = |space: &Space| spaces.named(&space.name).is_none_or(|stored| **stored != *space);
-    Ok(Vec::from_iter(changed.filter(is_change).as_ref().map(show)))
+    })
 }
 
 /// Returns records that add some of the spaces of a backup; none if all are there that fit beside the cluster's own.
@@ -149,12 +268,18 @@ pub(super) fn restore(table: &MetadataTable, old: &Spaces) -> Result<Vec<Kind>, 
     let (mut spaces, mut records) = (Spaces::clone(table.spaces()), Vec::new());
     for space in old.all() {
         check_level(table, gates::SPACES, "restoring a backup with spaces")?;
+        if !space.more_prefixes.is_empty() {
+            check_level(table, gates::OWNERS, "restoring a space with several prefixes")?;
+        }
         if records.len() < STEP_MAX && spaces.named(&space.name).is_none() && spaces.check_fits(space).is_ok() {
             // The restored topics begin without local records, so the next count decides.
             let space = Space { fill: Fill::default(), ..Space::clone(space) };
             records.push(show(&space));
             spaces.put(space);
         }
+    }
+    if spaces.former_owners().is_none() && gates::OWNERS.is_open_at(table.feature_level()) {
+        records.extend(old.former_owners().map(Kind::FormerOwnersChanged));
     }
     Ok(records)
 }

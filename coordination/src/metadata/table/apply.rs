@@ -494,6 +494,10 @@ impl MetadataTable {
                 self.change_spaces(|spaces| spaces.put(space));
                 Ok(())
             }
+            Kind::FormerOwnersChanged(record) => {
+                self.change_spaces(|spaces| spaces.set_former_owners(record));
+                Ok(())
+            }
             Kind::SpaceRemoved(record) => {
                 self.change_spaces(|spaces| spaces.remove(&record.name));
                 Ok(())

@@ -1,5 +1,6 @@
 //! The table's part about spaces.
 
+use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
@@ -23,9 +24,13 @@ impl MetadataTable {
 
     /// Returns the topics of one of this table's spaces, sorted by name.
     pub fn topics_in<'a>(&'a self, space: &'a Space) -> impl Iterator<Item = &'a Arc<Topic>> {
-        let from_prefix = self.names.range::<str, _>((Included(space.prefix.as_str()), Unbounded));
-        from_prefix
-            .take_while(|(name, _)| name.starts_with(&space.prefix))
+        let with_prefix = move |prefix: &'a str| {
+            let from_prefix = self.names.range::<str, _>((Included(prefix), Unbounded));
+            from_prefix.take_while(move |(name, _)| name.starts_with(prefix))
+        };
+        BTreeSet::from_iter(space.prefixes())
+            .into_iter()
+            .flat_map(with_prefix)
             .filter(|(name, _)| self.space_of_topic(name).is_some_and(|own| own.name == space.name))
             .filter_map(|(_, id)| self.topics.get(id))
     }
@@ -37,7 +42,7 @@ impl MetadataTable {
     /// Counts a space's queues, and the names for which only settings are stored.
     pub fn queues_in(&self, space: &Space) -> u64 {
         let names = self.queues().map(|queue| queue.name.as_str()).chain(self.queues.presets().map(|(name, _)| name));
-        names.filter(|name| self.spaces.of(name).is_some_and(|own| own.name == space.name)).count() as u64
+        names.filter(|name| self.spaces.of_group(name).is_some_and(|own| own.name == space.name)).count() as u64
     }
 
     /// Returns each rule of a space that one of its topics breaks, sorted by topic.
@@ -66,8 +71,8 @@ impl MetadataTable {
 
     pub(super) fn change_spaces(&mut self, change: impl FnOnce(&mut Spaces)) {
         change(Arc::make_mut(&mut self.spaces));
-        let owners = self.spaces.all().map(|it| (it.name.as_str(), it.prefix.as_str(), it.owner.as_str()));
-        if let Some(access) = self.access.with_owners(owners) {
+        let access = self.access.with_owners(self.spaces.owners());
+        if !access.has_owners_of(&self.access) {
             self.access = Arc::new(access);
         }
     }

@@ -25,6 +25,14 @@ struct Target<'a> {
 impl Target<'_> {
     fn old(&self, source: &Salvage) -> Result<Arc<Topic>, Error> {
         let name = &self.request.topic;
+        let owner = source.loaded.table.space_of_topic(name).map_or("", |space| space.owner.as_str());
+        if !self.request.owner.is_empty() && self.request.owner != owner {
+            let text = format!(
+                "{} did not own `{name}` when backup {} was made; this is for administrators, so ask one",
+                self.request.owner, source.loaded.manifest.summary.id.number
+            );
+            return Err(Error::new(ErrorCode::PermissionDenied, text));
+        }
         named(&source.loaded.table, name).cloned().ok_or_else(|| {
             let text = format!(
                 "backup {} has no topic `{name}`; leave the backup's number out to use the newest one that has it, or \

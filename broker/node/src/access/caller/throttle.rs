@@ -10,7 +10,8 @@ use flowstone_protocol::{Error, ErrorCode};
 use futures::future::BoxFuture;
 
 use super::{Caller, Client};
-use crate::access::quotas::{Charged, Load, Quotas, Slot, THROTTLE_MAX, TopicRef, Usage};
+use crate::access::quotas::{Brake, Charged, Load, Quotas, Slot, THROTTLE_MAX, TopicRef, Usage};
+use crate::clock;
 
 /// The client id of every copier.
 const COPIER_ID: &str = "flowstone-mirror";
@@ -34,6 +35,19 @@ impl Client {
             let counters = self.counters.get_or_init(|| self.policy.users.counters(self.identity.principal()));
             counters.count(load.usage, load.amount, wait, Instant::now);
         }
+        if load.has_spaces() {
+            self.policy.quotas.measure(load, Instant::now());
+        }
+        if !wait.is_zero()
+            && let Some(brake) = self.brake(load)
+        {
+            let event = (self.identity.principal().to_owned(), brake);
+            self.policy.slowdowns.lock().note(event, wait.as_millis() as u64, clock::now());
+        }
+    }
+
+    fn brake(&self, load: &Load) -> Option<Brake> {
+        self.with_quotas(load, |quotas, rules, who| quotas.brake(rules, who, load, Instant::now()))
     }
 }
 
@@ -108,6 +122,11 @@ impl Caller {
     pub fn owed(&self, load: &Load) -> Duration {
         let Some(client) = self.as_client() else { return Duration::ZERO };
         client.with_quotas(load, |quotas, rules, who| quotas.owed(rules, who, load, Instant::now()))
+    }
+
+    /// Names the limit that pauses the caller longest for `load`, for people. Returns an empty text if it has none.
+    pub fn slowed_by(&self, load: &Load) -> String {
+        self.as_client().and_then(|client| client.brake(load)).map(|brake| brake.to_string()).unwrap_or_default()
     }
 
     /// Lets a request wait until the debt of its quotas is paid, and charges `load`. The future gives the time for

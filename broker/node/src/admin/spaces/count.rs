@@ -50,7 +50,7 @@ impl Count {
     /// Asks the running brokers about the spaces of `table`. Without `with_names`, groups and transactional ids stay
     /// unknown.
     pub(super) async fn of(node: &Node, table: &MetadataTable, with_names: bool) -> Self {
-        let prefixes = table.spaces().all().map(|space| space.prefix.clone()).collect();
+        let prefixes = table.spaces().all().flat_map(|space| space.prefixes()).map(str::to_owned).collect();
         let call = &CountSpaces(CountSpacesRequest { prefixes, with_names });
         let ask = |(broker, is_fenced): (BrokerId, bool)| async move {
             if broker == node.id {
@@ -79,9 +79,12 @@ fn added_up(table: &MetadataTable, answers: &[CountSpacesResponse]) -> BTreeMap<
     let coordinators = |kind| table.internal_topic(kind).map_or(0, |topic| topic.partitions.len() as u64);
     let of_groups = answers.iter().map(|answer| answer.group_coordinators).sum();
     let of_ids = answers.iter().map(|answer| answer.transaction_coordinators).sum();
-    let counted = table.spaces().all().enumerate().map(|(position, space)| {
+    let mut end = 0;
+    let counted = table.spaces().all().map(|space| {
+        let positions = end..end + space.prefixes().count();
+        end = positions.end;
         let sum = |field: fn(&SpaceCount) -> u64| {
-            answers.iter().filter_map(|answer| answer.spaces.get(position)).map(field).sum::<u64>()
+            answers.iter().filter_map(|answer| answer.spaces.get(positions.clone())).flatten().map(field).sum::<u64>()
         };
         let counted = Counted {
             disk: Measured::of(sum(|it| it.disk_bytes), sum(|it| it.partitions), table.partitions_in(space)),
@@ -134,7 +137,9 @@ fn count_led(table: &MetadataTable, open: &[Arc<OpenPartition>], request: &Count
             MachineView::Groups(view) if request.with_names => {
                 group_coordinators += 1;
                 view.with(|it| {
-                    it.groups().filter_map(|(name, _)| position_of(name)).for_each(|at| spaces[at].groups += 1)
+                    it.groups()
+                        .filter_map(|(name, _)| positions.of_group(name))
+                        .for_each(|(_, at)| spaces[*at].groups += 1)
                 });
             }
             MachineView::Transactions(view) if request.with_names => {

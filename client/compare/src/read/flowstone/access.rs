@@ -55,7 +55,7 @@ pub(super) async fn spaces(spaces: &Spaces) -> Known<Facts> {
     for space in listed.spaces.iter().map(|described| &described.space) {
         let name = space.name.as_str();
         facts.set(&[name], Value::Present);
-        facts.text(&[name, "prefix"], &space.prefix);
+        facts.text(&[name, "prefix"], Vec::from_iter(space.prefixes()).join(" "));
         if let Some(owner) = &space.owner {
             facts.text(&[name, "owner"], owner);
         }

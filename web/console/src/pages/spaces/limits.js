@@ -59,8 +59,8 @@ export function stateOf(space) {
 }
 
 /** @param {Space} space */
-export function prefixOf({ prefix }) {
-  return prefix === '' ? h('span.dim', 'All other names') : h('span.m', shown(prefix));
+export function prefixOf({ prefix, more_prefixes: more }) {
+  return prefix === '' ? h('span.dim', 'All other names') : [prefix, ...more].map((each) => h('div.m', shown(each)));
 }
 
 /** @param {Space} space */

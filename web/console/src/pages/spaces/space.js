@@ -1,4 +1,4 @@
-// One space: its limits beside their use, its rules, and the topics that break them.
+// One space: its limits beside their use, its clients, its rules, and the topics that break them.
 
 import { href } from '../../kit/address.js';
 import { api } from '../../kit/api.js';
@@ -8,6 +8,7 @@ import { card, causes, facts, header, updated, warning } from '../../kit/layout.
 import { loaded } from '../../kit/states.js';
 import { localTable } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
+import { activityCards } from './activity.js';
 import { LIMITS, ownerOf, prefixOf, useOf } from './limits.js';
 
 /** @import { Child } from '../../kit/dom.js' */
@@ -24,6 +25,7 @@ export function spacePage(page, name) {
       causes(refusals(space)),
       space.used.silent_brokers.length > 0 && warning(`Some use is unknown, since these brokers have not answered: ${space.used.silent_brokers.join(', ')}.`),
       card('Limits', limits(space)),
+      space.activity !== null && activityCards(page, space.activity),
       card('Definition', definition(space)),
       space.breaches.length > 0 && card('Topics that break a rule', breaches(page, space)),
     ]),
@@ -43,12 +45,13 @@ function refusals({ reached }) {
 function limits(space) {
   const { bytes_in: bytesIn, bytes_out: bytesOut } = space.limits;
   const perBroker = (/** @type {number | null} */ max) => (max === null ? h('span.dim', 'No limit') : `At most ${rate(max)} on each broker`);
+  const busiest = (/** @type {number | null | undefined} */ used) => typeof used === 'number' && `; ${rate(used)} on the busiest`;
   return facts([
     ...LIMITS.map((limit) => /** @type {[string, Child]} */ (
       [limit.title, [useOf(space, limit), space.limits[limit.name] === null && h('span.dim', ', no limit')]]
     )),
-    ['Written', perBroker(bytesIn)],
-    ['Read', perBroker(bytesOut)],
+    ['Written', [perBroker(bytesIn), busiest(space.activity?.bytes_in)]],
+    ['Read', [perBroker(bytesOut), busiest(space.activity?.bytes_out)]],
     space.used.deleted_bytes === null && ['Deleted topics', 'Of unknown size'],
     Number(space.used.deleted_bytes) > 0 && ['Deleted topics', `${bytes(space.used.deleted_bytes)}, which do not count for the limit`],
   ]);
