@@ -55,8 +55,10 @@ pub(crate) fn serve(node: Arc<Node>, request: http::Request<Body>) -> http::Resp
     let user_agent = request.headers().get(http::header::USER_AGENT).and_then(|value| value.to_str().ok());
     let is_old_client = user_agent.is_some_and(knows_only_murmur2);
     let timeout = call_timeout(request.headers());
+    let tells_pauses = request.headers().contains_key("tell-pauses");
     let requests = ProduceRequests::new(request.into_body(), node.config.limits.request_bytes);
     let mut session = ProduceSession::new(node, caller, requests, held, is_old_client);
+    session.tells_pauses = tells_pauses;
     if let Some(timeout) = timeout {
         session.writer.set_timeout(timeout);
     }
@@ -74,6 +76,10 @@ struct ProduceSession {
     holds_last: bool,
     /// The request that waits for a quota. No further one is read meanwhile.
     waiting: Option<pb::ProduceRequest>,
+    /// Whether the client wants to learn at once that a request waits. It cannot tell that from a broker that hangs.
+    tells_pauses: bool,
+    /// Whether such a notice is to be sent.
+    owes_notice: bool,
     writer: Writer<Sender>,
     answers: Arc<Answers>,
     guard: StreamGuard,
@@ -133,6 +139,8 @@ impl ProduceSession {
             held,
             holds_last: false,
             waiting: None,
+            tells_pauses: false,
+            owes_notice: false,
             answers: Arc::default(),
             ending: None,
         }
@@ -195,6 +203,7 @@ impl ProduceSession {
         let load = self.guard.load(&self.node, Usage::BytesIn, topic, request.batch.len());
         if self.guard.lines_up(&load, request.acks() != pb::Acks::None, &self.held) {
             self.waiting = Some(request);
+            self.owes_notice = self.tells_pauses;
         } else {
             self.guard.charge_load(&load);
             self.take(request);
@@ -241,13 +250,14 @@ impl Stream for ProduceSession {
         session.answers.session.register(cx.waker());
         session.drive(cx);
         let mut state = session.answers.state.lock();
-        if !state.ready.is_empty() {
+        if std::mem::take(&mut session.owes_notice) || !state.ready.is_empty() {
             let results = std::mem::take(&mut state.ready);
             drop(state);
             session.busy_poll.answered();
             return Poll::Ready(Some(Ok(pb::ProduceResponse {
                 results,
                 throttled_ms: session.guard.take_throttled_ms(),
+                throttled_by: session.guard.throttled_by(),
             })));
         }
         let idle = state.in_flight == 0;

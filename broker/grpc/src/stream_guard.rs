@@ -25,6 +25,8 @@ pub(super) struct StreamGuard {
     pause: Option<Pin<Box<Sleep>>>,
     /// Total length of the stream's quota pauses that have not been reported to the client yet.
     unreported: Duration,
+    /// The limit that has last held a write up, for people.
+    cause: String,
     reads: ReadTurn,
     writes: WriteTurn,
     /// The turn of the request that waits before it writes, and since when it waits.
@@ -49,6 +51,7 @@ impl StreamGuard {
             events: events.boxed(),
             pause: None,
             unreported: Duration::ZERO,
+            cause: String::new(),
             reads: ReadTurn::default(),
             writes: WriteTurn::default(),
             line: None,
@@ -76,12 +79,16 @@ impl StreamGuard {
 
     /// Charges bytes or requests to the client's own quotas. Begins a pause if a quota is used up.
     pub(super) fn charge(&mut self, usage: Usage, amount: usize) {
-        self.pause_for(self.caller.throttle(usage, amount));
+        self.charge_load(&Load::new(usage, amount));
     }
 
     /// Charges a load that is served at once. Begins a pause if a quota is used up.
     pub(super) fn charge_load(&mut self, load: &Load) {
-        self.pause_for(self.caller.charge(load));
+        let pause = self.caller.charge(load);
+        if !pause.is_zero() {
+            self.cause = self.caller.slowed_by(load);
+        }
+        self.pause_for(pause);
     }
 
     /// Like [`Self::charge_load`], for records that are sent.
@@ -107,6 +114,7 @@ impl StreamGuard {
             return false;
         }
         held.free_oldest();
+        self.cause = self.caller.slowed_by(load);
         let turn = self.caller.line_up(load.clone(), is_answered).unwrap_or_else(|error| Box::pin(ready(Err(error))));
         self.line = Some((turn, Instant::now()));
         true
@@ -140,6 +148,11 @@ impl StreamGuard {
     pub(super) fn is_throttled(&mut self, cx: &mut Context<'_>) -> bool {
         self.pause.take_if(|pause| pause.poll_unpin(cx).is_ready());
         self.pause.is_some()
+    }
+
+    /// Names the limit for which a write waits or the stream pauses. Returns an empty text if neither does.
+    pub(super) fn throttled_by(&self) -> String {
+        if self.pause.is_some() || self.line.is_some() { self.cause.clone() } else { String::new() }
     }
 
     /// Returns the total length, in milliseconds, of the quota throttling pauses that have begun since the last call.

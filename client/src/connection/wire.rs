@@ -157,6 +157,7 @@ where
     // gRPC's format has at most eight digits. Its own header would limit the whole stream.
     let timeout = format!("{}m", timeout.as_millis().min(99_999_999));
     let request = http::Request::post("/flowstone.v1.Log/Produce").header("client-timeout", timeout);
+    let request = request.header("tell-pauses", "1");
     send(channel, request, messages, message_bytes_max).await
 }
 

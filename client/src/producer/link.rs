@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use crate::error::Error;
+use crate::error::{Error, ErrorCode};
 use crate::locked;
 use crate::producer::batcher::{Batch, PartitionBatches};
 use crate::producer::outbox::{Outbound, Outbox};
@@ -55,6 +55,8 @@ struct LinkState {
     /// Time until which the producer assumes that a quota is delaying the broker's responses. `None` if the broker has
     /// not throttled this stream.
     throttled_until: Option<Instant>,
+    /// The limit that holds the stream up, as the broker's last response has named it.
+    throttled_by: Option<Error>,
 }
 
 impl Link {
@@ -109,6 +111,16 @@ impl Link {
         locked(&self.state).throttled_until = Some(Instant::now() + expected);
     }
 
+    /// Stores the `throttled_by` of a response.
+    pub(super) fn set_throttled_by(&self, limit: &str) {
+        locked(&self.state).throttled_by =
+            (!limit.is_empty()).then(|| Error::new(ErrorCode::Overloaded, limit.to_owned()));
+    }
+
+    pub(super) fn throttled_by(&self) -> Option<Error> {
+        locked(&self.state).throttled_by.clone()
+    }
+
     /// Returns the partitions with a request that was already in flight at the previous call of this function and is
     /// still unanswered. Returns no partitions while a quota throttles the stream, because late answers are expected
     /// then.
@@ -148,6 +160,7 @@ impl Link {
         let mut state = locked(&self.state);
         state.outbound = None;
         state.throttled_until = None;
+        state.throttled_by = None;
         let mut queues: Vec<Arc<PartitionQueue>> = Vec::new();
         for (_, queue) in state.pending.drain() {
             if !queues.iter().any(|known| Arc::ptr_eq(known, &queue)) {

@@ -684,7 +684,7 @@ impl ProducerCore {
             links.iter().flat_map(|link| link.stalled_partitions().into_iter().map(move |queue| (link, queue)))
         {
             self.cluster.mark_stale(&queue.topic);
-            obstacle.get_or_insert_with(|| (self.answer_of(link), None));
+            obstacle.get_or_insert_with(|| (self.answer_of(link), link.throttled_by()));
         }
         for queue in self.all_queues() {
             {
@@ -701,7 +701,11 @@ impl ProducerCore {
                     Some(link) if !link.is_up() => {
                         obstacle.get_or_insert_with(|| (self.answer_of(link), state.batches.trouble().cloned()));
                     }
-                    Some(_) => {}
+                    Some(link) => {
+                        if let Some(limit) = link.throttled_by() {
+                            state.batches.set_trouble(limit);
+                        }
+                    }
                 }
             }
             if self.end_batches(&queue, |batches| batches.expire(now)) {

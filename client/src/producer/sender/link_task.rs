@@ -118,6 +118,7 @@ async fn serve_link(core: &Arc<ProducerCore>, link: &Arc<Link>, answered: &mut b
         match answers.message::<pb::ProduceResponse>().await {
             Some(Ok(response)) => {
                 *answered = true;
+                link.set_throttled_by(&response.throttled_by);
                 if response.throttled_ms > 0 {
                     link.throttled(response.throttled_ms);
                     core.cluster.waits().throttled(&address, QuotaKind::BytesIn, response.throttled_ms);

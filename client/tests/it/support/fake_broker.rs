@@ -657,6 +657,7 @@ impl Log for Service {
             };
             let told = |answer: Result<i64, Error>| pb::ProduceResponse {
                 throttled_ms: 0,
+                throttled_by: String::new(),
                 results: vec![pb::ProduceResult {
                     request_id: request.request_id,
                     base_offset: *answer.as_ref().unwrap_or(&-1),
