@@ -79,19 +79,23 @@ impl Guard {
             || self.tls.as_ref().is_some_and(|tls| tls.certificates().covers(host))
     }
 
-    /// Checks that the sender of an HTTP request may describe the cluster, which is required for reading metrics.
-    pub(super) async fn check_describe(&self, origin: &Origin, headers: &HeaderMap) -> Result<(), Refusal> {
+    /// Checks that the sender of an HTTP request may describe the cluster, which is required for reading all metrics.
+    /// Returns the sender if it only owns a space, and so gets a part of them.
+    pub(super) async fn check_describe(&self, origin: &Origin, headers: &HeaderMap) -> Result<Option<Caller>, Refusal> {
         if self.lacks_tls(origin) {
             return Err(Refusal(StatusCode::BAD_REQUEST, "this listener requires TLS; use https://".to_owned()));
         }
         if self.access.mode(origin) == Mode::Open {
-            return Ok(());
+            return Ok(None);
         }
         let caller = self.caller(origin, headers).await.map_err(|error| match error.code {
             ErrorCode::Overloaded => Refusal(StatusCode::SERVICE_UNAVAILABLE, error.message),
             _ => Refusal(StatusCode::UNAUTHORIZED, error.message),
         })?;
-        caller.check(Operation::Describe, Resource::Cluster).map_err(|error| {
+        if caller.is_confined(Operation::Describe) {
+            return Ok(Some(caller));
+        }
+        caller.check(Operation::Describe, Resource::Cluster).map(|()| None).map_err(|error| {
             if caller.is_authenticated() {
                 return Refusal(StatusCode::FORBIDDEN, error.message);
             }

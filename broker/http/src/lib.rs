@@ -8,6 +8,7 @@ pub mod api;
 mod connections;
 mod credentials;
 mod guard;
+mod own_metrics;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,11 +117,18 @@ async fn show_metrics(
     Extension(origin): Extension<Origin>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = served.guard.check_describe(&origin, &headers).await {
-        return refusal.into_response();
-    }
+    let owner = match served.guard.check_describe(&origin, &headers).await {
+        Ok(owner) => owner,
+        Err(refusal) => return refusal.into_response(),
+    };
+    let encode = move || {
+        served.metrics.encode().map(|text| match &owner {
+            Some(owner) => own_metrics::of_owner(&text, owner),
+            None => text,
+        })
+    };
     // Runs on a blocking thread, because encoding the metrics of thousands of partitions takes a while.
-    let text = tokio::time::timeout(REQUEST_MAX, tokio::task::spawn_blocking(move || served.metrics.encode())).await;
+    let text = tokio::time::timeout(REQUEST_MAX, tokio::task::spawn_blocking(encode)).await;
     match text {
         Ok(Ok(Ok(text))) => {
             let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";

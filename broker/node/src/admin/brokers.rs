@@ -22,18 +22,34 @@ pub async fn describe(
     caller: &Caller,
     _request: pb::DescribeClusterRequest,
 ) -> Result<pb::DescribeClusterResponse, Error> {
-    caller.check(Operation::Describe, Resource::Cluster)?;
+    // The owner of a space learns of the brokers, and of the topics that it may describe.
+    let is_confined = caller.is_confined(Operation::Describe);
+    if !is_confined {
+        caller.check(Operation::Describe, Resource::Cluster)?;
+    }
+    let sees = |topic: &str| !is_confined || caller.may(Operation::Describe, Resource::Topic(topic));
+    let (topics, partitions) = node.table.with(|table| match is_confined {
+        true => {
+            let seen = table.topics().filter(|topic| sees(&topic.name));
+            seen.fold((0, 0), |(topics, partitions), topic| (topics + 1, partitions + topic.partitions.len() as i32))
+        }
+        false => (table.topic_count() as i32, table.partition_count() as i32),
+    });
     let controller_id = controller(node);
     Ok(node.table.with(|table| pb::DescribeClusterResponse {
         cluster_id: node.cluster.to_string(),
         controller_id,
         brokers: table.brokers().map(|broker| broker_message(broker)).collect(),
-        topics: table.topic_count() as i32,
-        partitions: table.partition_count() as i32,
+        topics,
+        partitions,
         feature_level: table.bootstrap_record().map_or(0, |record| record.feature_level),
         uptime_ms: i64::try_from(node.ready_since.elapsed().as_millis()).unwrap_or(i64::MAX),
         broker_id: node.id.get(),
-        recoveries: table.recoveries().map(|recovery| show_recovery(table, recovery)).collect(),
+        recoveries: table
+            .recoveries()
+            .map(|recovery| show_recovery(table, recovery))
+            .filter(|it| sees(&it.topic))
+            .collect(),
         admin_address: node.admin_address.clone(),
         clock_ms: now().get(),
         cluster_name: table.config().name().unwrap_or_default().to_owned(),
