@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use crate::Archive;
 use crate::jobs::{Reporter, Stage};
-use crate::{afresh, backups, broker_calls, restores, status};
+use crate::{afresh, backups, broker_calls, owners, restores, status};
 
 /// Number of audited requests that are remembered, so that their repetitions are not audited.
 const AUDITED_MAX: usize = 64;
@@ -82,7 +82,7 @@ macro_rules! long_calls {
             caller: &'a Caller,
             request: pb::$request,
         ) -> BoxFuture<'a, Result<pb::$response, Error>> {
-            Box::pin(forward(archive, caller, broker_calls::$call(request)))
+            Box::pin(forward(archive, caller, broker_calls::$call(request), None))
         }
     )*};
 }
@@ -94,8 +94,26 @@ long_calls! {
     verify_backup(VerifyBackupRequest) -> VerifyBackupResponse, VerifyBackup, Alter = backups::verify;
     release_hold(ReleaseHoldRequest) -> ReleaseHoldResponse, ReleaseHold, Admin = backups::release;
     adopt_cluster(AdoptClusterRequest) -> AdoptClusterResponse, AdoptCluster, Admin = backups::adopt;
-    restore_topic(RestoreTopicRequest) -> RestoreTopicResponse, RestoreTopic, Admin = restores::restore_topic;
+    restore_any_topic(RestoreTopicRequest) -> RestoreTopicResponse, RestoreTopic, Admin = restores::restore_topic;
     restore_cluster(RestoreClusterRequest) -> RestoreClusterResponse, RestoreCluster, Admin = restores::restore_cluster;
+}
+
+pub fn restore_topic<'a>(
+    archive: &'a Archive,
+    caller: &'a Caller,
+    request: pb::RestoreTopicRequest,
+) -> BoxFuture<'a, Result<pb::RestoreTopicResponse, Error>> {
+    Box::pin(async move {
+        let Some(owner) = owners::of_restore(&archive.node, caller, &request)? else {
+            return restore_any_topic(archive, caller, pb::RestoreTopicRequest { owner: String::new(), ..request })
+                .await;
+        };
+        let name = owners::new_name(&request).to_owned();
+        let call = broker_calls::RestoreTopic(pb::RestoreTopicRequest { owner, ..request });
+        let mut restored = forward(archive, caller, call, Some(&name)).await?;
+        owners::hide_others(caller, restored.restore.iter_mut().filter_map(|restore| restore.backup.as_mut()));
+        Ok(restored)
+    })
 }
 
 pub fn list_backups<'a>(
@@ -104,6 +122,13 @@ pub fn list_backups<'a>(
     request: pb::ListBackupsRequest,
 ) -> BoxFuture<'a, Result<pb::ListBackupsResponse, Error>> {
     Box::pin(async move {
+        if owners::lists_own_topic(caller, &request) {
+            let mut listed =
+                forward(archive, caller, broker_calls::ListBackups(request.clone()), Some(&request.topic)).await?;
+            owners::hide_others(caller, listed.backups.iter_mut());
+            let (holds, clusters, unreadable) = Default::default();
+            return Ok(pb::ListBackupsResponse { holds, clusters, unreadable, ..listed });
+        }
         let mut listed = list_unfiltered(archive, caller, request).await?;
         let newest = listed.clusters.iter_mut().filter_map(|cluster| cluster.newest.as_mut());
         hide_in_backups(caller, listed.backups.iter_mut().chain(newest));
@@ -128,8 +153,15 @@ pub fn describe_archive<'a>(
     })
 }
 
-async fn forward<C: LongCall>(archive: &Archive, caller: &Caller, mut call: C) -> Result<C::Response, Error> {
+/// `own_topic` is set if the caller may make the call as the owner of that topic.
+async fn forward<C: LongCall>(
+    archive: &Archive,
+    caller: &Caller,
+    mut call: C,
+    own_topic: Option<&str>,
+) -> Result<C::Response, Error> {
     match C::NEEDS {
+        _ if own_topic.is_some() => {}
         Needs::Describe => caller.check(Operation::Describe, Resource::Cluster)?,
         Needs::Alter => caller.check(Operation::Alter, Resource::Cluster)?,
         Needs::Admin => caller.check_admin()?,
@@ -146,7 +178,10 @@ async fn forward<C: LongCall>(archive: &Archive, caller: &Caller, mut call: C) -
     }
     check_level(archive)?;
     if C::NEEDS != Needs::Describe && archive.audited.is_new(caller, C::NAME, &encoded) {
-        caller.check_change(Operation::Alter, Resource::Cluster, call.request())?;
+        match own_topic {
+            Some(topic) => caller.check_change(Operation::Create, Resource::Topic(topic), call.request())?,
+            None => caller.check_change(Operation::Alter, Resource::Cluster, call.request())?,
+        }
     }
     loop {
         let mut response = call_controller(&archive.node, &call).await?;

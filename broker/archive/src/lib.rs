@@ -22,6 +22,7 @@ mod erasures;
 mod jobs;
 mod marker;
 mod metrics;
+mod owners;
 mod reads;
 mod restores;
 mod runtime;

@@ -31,7 +31,7 @@ async fn shared() -> Secured {
         let limits =
             Some(pb::SpaceLimits { partitions: one, groups: one, transactional_ids: one, ..Default::default() });
         let (prefix, owner) = (format!("{name}."), format!("User:{name}"));
-        let space = Some(pb::Space { name: name.to_owned(), prefix, owner, limits, rules: Vec::new() });
+        let space = Some(pb::Space { name: name.to_owned(), prefix, owner, limits, ..Default::default() });
         let request = pb::CreateSpaceRequest { space, validate_only: false };
         SpacesClient::new(secured.local.clone()).create_space(request).await.expect("created");
     }

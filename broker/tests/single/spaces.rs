@@ -19,7 +19,7 @@ fn answer<T>(result: Result<tonic::Response<T>, tonic::Status>) -> Result<T, Err
 /// Creates the space of the names that begin with `name` and a dot. The user `name` owns it.
 async fn create_space(channel: Channel, name: &str, limits: pb::SpaceLimits) -> Result<pb::CreateSpaceResponse, Error> {
     let (prefix, owner) = (format!("{name}."), format!("User:{name}"));
-    let space = Some(pb::Space { name: name.to_owned(), prefix, owner, limits: Some(limits), rules: Vec::new() });
+    let space = Some(pb::Space { name: name.to_owned(), prefix, owner, limits: Some(limits), ..Default::default() });
     answer(SpacesClient::new(channel).create_space(pb::CreateSpaceRequest { space, validate_only: false }).await)
 }
 

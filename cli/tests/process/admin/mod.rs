@@ -13,6 +13,7 @@ mod groups;
 mod limits;
 mod mirrors;
 mod operations;
+mod owners;
 mod parcels;
 mod protection;
 mod repairs;

@@ -386,7 +386,7 @@ fn write_appends(file: &File, file_bytes: u64, flush: bool, inbox: &mpsc::Receiv
             warning: String::new(),
         };
         // An error means that the client no longer waits for an answer.
-        let _ = append.answer.send(Ok(pb::ProduceResponse { results: vec![result], throttled_ms: 0 }));
+        let _ = append.answer.send(Ok(pb::ProduceResponse { results: vec![result], ..Default::default() }));
         at += bytes;
         offset = offset.next();
     }
