@@ -1,6 +1,6 @@
 //! Lists and describes transactions, and aborts open ones.
 
-use flowstone_client::security::{Operation, Resource};
+use flowstone_client::security::Resource;
 use flowstone_client::{ErrorCode, TransactionState, TransactionSummary};
 use flowstone_notation::moment::parse_span;
 use serde_json::{Value, json};
@@ -48,7 +48,7 @@ fn with_allowed(call: &Call, id: &str, mut transaction: Value) -> Value {
 pub(super) async fn abort(call: Call) -> Answer {
     call.has_no_body().await?;
     let (admin, id, dry_run) = (call.admin()?, call.name("transaction"), call.is_dry_run()?);
-    call.needs(Operation::Alter, &Resource::Cluster)?;
+    super::spaces::needs_cluster_or_space(&call).await?;
     if dry_run {
         let state = admin.describe_transaction(id).await?.summary.state;
         if !matches!(state, TransactionState::Ongoing | TransactionState::PrepareAbort) {

@@ -182,7 +182,12 @@ async fn end_at_once(
 /// - `NOT_COORDINATOR` if this broker does not coordinate the id.
 pub async fn abort(node: &Node, caller: &Caller, id: &str) -> Result<(), Error> {
     check_id(id)?;
-    caller.check_change(Operation::Alter, Resource::Cluster, &("AbortTransaction", id))?;
+    // The owner of the id could also abort the transaction by starting a producer with that id.
+    let own = Resource::TransactionalId(id);
+    let is_by_owner = caller.is_confined(Operation::Alter) && caller.as_owner_of(own).is_some();
+    let (operation, resource) =
+        if is_by_owner { (Operation::Write, own) } else { (Operation::Alter, Resource::Cluster) };
+    caller.check_change(operation, resource, &("AbortTransaction", id))?;
     match decided(node, id, TransactionCommand::Abort { id: id.to_owned(), fresh: fresh_producer() }).await? {
         TransactionReply::Done => Ok(()),
         _ => Err(odd_answer()),

@@ -27,7 +27,15 @@ pub fn forget<'a>(
     request: pb::ForgetTransactionalIdsRequest,
 ) -> BoxFuture<'a, Result<pb::ForgetTransactionalIdsResponse, Error>> {
     Box::pin(async move {
-        caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
+        let own = Resource::TransactionalId(&request.prefix);
+        let is_by_owner = caller.is_confined(Operation::Alter) && caller.as_owner_of(own).is_some();
+        let (operation, resource) =
+            if is_by_owner { (Operation::Write, own) } else { (Operation::Alter, Resource::Cluster) };
+        caller.check_change(operation, resource, &request)?;
+        // Within the space of the empty prefix, a prefix can lead into other spaces.
+        let is_own = |id: Resource<'_>| caller.as_owner_of(id).is_some() && caller.may(Operation::Write, id);
+        let is_chosen =
+            |id: &str| id.starts_with(&request.prefix) && (!is_by_owner || is_own(Resource::TransactionalId(id)));
         let Some(unused_for) = request.unused_ms.map(Duration::from_millis) else {
             let text = "`unused_ms` is missing; say for how long the ids must have been unused";
             return Err(Error::new(ErrorCode::InvalidRequest, text));
@@ -39,7 +47,7 @@ pub fn forget<'a>(
             let mut matching = 0;
             let mut unused = Vec::new();
             view.with(|table| {
-                for (id, transaction) in table.iter().filter(|(id, _)| id.starts_with(&request.prefix)) {
+                for (id, transaction) in table.iter().filter(|(id, _)| is_chosen(id)) {
                     matching += 1;
                     if transaction.has_rested(unused_for, now) {
                         unused.push(Arc::clone(id));
