@@ -12,6 +12,7 @@ mod transactions;
 
 use crate::command_line::args::{Common, key_value};
 use crate::commands::produce::{AcksArg, compression};
+use crate::commands::space::name_beside;
 use crate::connect::connect;
 use crate::failure::{Exit, Failure, Outcome, chain, exit_of};
 use crate::output::stdio::say;
@@ -175,7 +176,7 @@ pub(crate) async fn run(command: BenchCommand, common: &Common) -> Outcome {
         Some(name) => (existing_or_new(&admin, name, args).await?, false),
         None => (new(&admin, &temporary_name(), args).await.map_err(suggest_topic)?, true),
     };
-    let queue = temporary_name();
+    let queue = name_beside(&client, &topic.name, temporary_name()).await;
     let measured = tokio::select! {
         measured = measure(&command, &client, &topic, &queue, common) => measured,
         _ = tokio::signal::ctrl_c() => Err(Failure::failed("interrupted")),

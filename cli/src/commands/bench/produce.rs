@@ -6,6 +6,7 @@ use super::report::{Latencies, Measured};
 use super::{BenchArgs, Topic, temporary_name, transactions};
 use crate::command_line::args::Common;
 use crate::commands::produce::AcksArg;
+use crate::commands::space::name_beside;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
 use crate::output::stdio::say;
@@ -61,7 +62,8 @@ pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common
                     .boxed()
             }
             Some(commit_every) => {
-                let producer = producer.transactional_id(format!("{}-{index}", temporary_name()));
+                let id = name_beside(&client, &topic, format!("{}-{index}", temporary_name())).await;
+                let producer = producer.transactional_id(id);
                 let producer = producer.transaction_timeout(commit_every.saturating_add(COMMIT_MAX)).build().await?;
                 let write = async move {
                     let latencies = transactions::write(producer, &topic, &values, records, commit_every).await?;

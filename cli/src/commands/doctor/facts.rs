@@ -11,6 +11,7 @@ use crate::connect::login::Prepared;
 use crate::failure::{Exit, Outcome, chain, exit_of};
 use crate::output::status;
 use crate::values::moment;
+use flowstone_client::spaces::SpaceDescription;
 use flowstone_client::{Admin, BrokerAnswer, BrokerState};
 use futures::future::join_all;
 use futures::{StreamExt, stream};
@@ -55,6 +56,8 @@ pub(crate) struct Facts {
     pub(crate) far_readers: FarReaders,
     /// The producers whose requests always wait for parcels, each as its client id and its user.
     pub(crate) held_up_producers: Vec<String>,
+    /// The spaces of a user who owns some, and may not describe the cluster; otherwise none.
+    pub(crate) own_spaces: Vec<SpaceDescription>,
 }
 
 /// Sorted names of the topics that have a partition with exactly one replica, and with exactly two.
@@ -62,6 +65,8 @@ pub(crate) struct Facts {
 pub(crate) struct FewReplicas {
     pub(crate) one: Vec<String>,
     pub(crate) two: Vec<String>,
+    /// And of those that have a partition without a leader.
+    pub(crate) leaderless: Vec<String>,
 }
 
 /// What the controller knows about the cluster.
@@ -249,7 +254,8 @@ async fn held_up_producers(admin: &Admin) -> Vec<String> {
 pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
     let servers = common.servers()?;
     let timeout = common.timeout.min(ANSWER_MAX).max(common.timeout / 2);
-    let admin = connect::quiet_lazy(common, timeout)?.admin();
+    let client = connect::quiet_lazy(common, timeout)?;
+    let admin = client.admin();
     let asking = async {
         let servers = join_all(servers.into_iter().map(|address| ask(&admin, address, timeout))).await;
         if servers.iter().all(|server| server.told.is_err()) {
@@ -275,6 +281,8 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
     // Without a controller, the question would only use up another timeout.
     let far_readers = if health.is_ok() { readers::find(&admin, timeout).await } else { FarReaders::default() };
     let held_up_producers = if health.is_ok() { held_up_producers(&admin).await } else { Vec::new() };
+    let may_be_owner = health.is_err() && servers.iter().any(|server| server.told.is_ok());
+    let own_spaces = if may_be_owner { client.spaces().describe_own().await.unwrap_or_default() } else { Vec::new() };
     let credentials = &common.login.credentials;
     let presented = brokers.iter().filter(|broker| broker.asked.told.is_ok()).map(|broker| {
         let days = broker.metric("flowstone_tls_certificate_expiry_days");
@@ -293,6 +301,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
         keys,
         far_readers,
         held_up_producers,
+        own_spaces,
     })
 }
 
@@ -304,14 +313,16 @@ async fn with_few_replicas(admin: &Admin, timeout: Duration) -> FewReplicas {
     topics.sort_by_key(|topic| (topic.replication_factor != 2, topic.replication_factor));
     let found = stream::iter(topics).map(|topic| async move {
         let partitions = admin.describe_topic(&topic.name).await.ok()?.partitions;
-        Some((topic.name, Vec::from_iter(partitions.iter().map(|partition| partition.replicas.len()))))
+        let counts = Vec::from_iter(partitions.iter().map(|partition| partition.replicas.len()));
+        Some((topic.name, (counts, partitions.iter().any(|partition| partition.leader.is_none()))))
     });
     let found = found.buffer_unordered(DESCRIBED_AT_ONCE).take_until(time_is_up).filter_map(std::future::ready);
-    let found: BTreeMap<String, Vec<usize>> = found.collect().await;
+    let found: BTreeMap<String, (Vec<usize>, bool)> = found.collect().await;
     let having = |replicas: usize| -> Vec<String> {
-        found.iter().filter(|(_, counts)| counts.contains(&replicas)).map(|(name, _)| name.clone()).collect()
+        found.iter().filter(|(_, (counts, _))| counts.contains(&replicas)).map(|(name, _)| name.clone()).collect()
     };
-    FewReplicas { one: having(1), two: having(2) }
+    let leaderless = found.iter().filter(|(_, (_, lacks_leader))| *lacks_leader).map(|(name, _)| name.clone());
+    FewReplicas { one: having(1), two: having(2), leaderless: leaderless.collect() }
 }
 
 /// Returns why none of `servers` could be queried. Includes the broker's reason if one of them denied access.

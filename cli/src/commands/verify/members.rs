@@ -5,6 +5,7 @@
 use super::ending::{stuck, told};
 use super::reading::observe;
 use super::{Log, Stop, Workbench, stopped};
+use crate::commands::space::name_beside;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
 use crate::output::stdio::say;
@@ -85,7 +86,7 @@ impl Group {
     /// Creates a new consumer group, and commits for each partition the offset at which this `flowstone verify` run
     /// began.
     pub(super) async fn begin(bench: &Arc<Workbench>, client: &Client) -> Outcome<Arc<Group>> {
-        let name = format!("verify-{:016x}", bench.run.0);
+        let name = name_beside(client, &bench.topic, format!("verify-{:016x}", bench.run.0)).await;
         let positions: Vec<_> =
             bench.logs.iter().map(|log| Position::new(&bench.topic, log.partition, log.base)).collect();
         client.admin().reset_offsets(&name, &positions, false).await?;

@@ -5,6 +5,7 @@
 use super::ending::heal_and_read_all;
 use super::members::{Current, Group};
 use super::{Log, Stop, VerifyArgs, Workbench, reading, stopped, workbench};
+use crate::commands::space::name_beside;
 use crate::connect::connect;
 use crate::failure::Outcome;
 use crate::output::stdio::say;
@@ -62,6 +63,7 @@ pub(super) async fn start(
     topic: &TopicDescription,
 ) -> Outcome<Workers> {
     let name = format!("verify-out-{}-{}", moment::now_ms(), std::process::id());
+    let name = name_beside(client, &topic.name, name).await;
     let second = NewTopic::new(name).partitions(topic.partitions.len() as i32).replicas(topic.replication_factor);
     let second = client.admin().create_topic(second.config("retention.ms", "-1")).await?;
     let started = start_into(args, bench, client, &second).await;
@@ -155,7 +157,7 @@ impl Pipe {
 /// Runs one worker after another, all with the same transactional id, which contains `number`. A worker copies records
 /// in transactions. After any error, the next worker continues from the consumer group's committed offsets.
 async fn be_workers(pipe: Arc<Pipe>, client: Client, number: usize, mut stop: Stop) {
-    let id = format!("verify-{:016x}-{number}", pipe.out.run.0);
+    let id = format!("{}-{number}", pipe.group.name);
     let mut random = Random::for_purpose(pipe.out.run.0, number as u64 + 1);
     let mut before: Option<SenderId> = None;
     while !*stop.borrow() {

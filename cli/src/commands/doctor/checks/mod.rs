@@ -9,6 +9,7 @@ mod machines;
 mod producers;
 mod reach;
 mod readers;
+mod spaces;
 #[cfg(test)]
 mod tests;
 
@@ -28,6 +29,10 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
         return findings.0;
     }
     reach::addresses(facts, &mut findings);
+    if !facts.own_spaces.is_empty() {
+        spaces::all(facts, &mut findings);
+        return findings.0;
+    }
     cluster::controller(facts, &mut findings);
     cluster::partitions(facts, &mut findings);
     cluster::replicas(facts, &mut findings);

@@ -56,6 +56,7 @@ fn sound() -> Facts {
         few_replicas: Default::default(),
         keys: Samples::default(),
         held_up_producers: Vec::new(),
+        own_spaces: Vec::new(),
         far_readers: Default::default(),
     }
 }
