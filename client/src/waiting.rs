@@ -164,7 +164,8 @@ impl fmt::Display for WaitFor {
             }
             Self::Quota { address, kind } => write!(
                 f,
-                "the quota `{kind}` or `requests` at the broker at {address}: `flowstone quota list` shows the limits"
+                "the quota `{kind}` or `requests` at the broker at {address}, or the rate of a space: `flowstone quota list` \
+                 and `flowstone space describe` show the limits"
             ),
         }
     }
