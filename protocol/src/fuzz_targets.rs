@@ -43,6 +43,7 @@ fn limits() -> ValidationLimits {
         any_timestamp: false,
         missing_timestamps: true,
         require_keys: false,
+        requests: true,
     }
 }
 
@@ -152,7 +153,7 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         FindCoordinatorsRequest,
         // Groups
         SessionRequest, CommitOffsetsRequest, FetchOffsetsRequest, ListGroupsRequest, DescribeGroupRequest,
-        DeleteGroupRequest, ResetOffsetsRequest,
+        DeleteGroupRequest, ResetOffsetsRequest, RemoveMembersRequest, DeleteOffsetsRequest,
         // Transactions
         InitTransactionsRequest, EndTransactionRequest, ListTransactionsRequest, DescribeTransactionRequest,
         AbortTransactionRequest, ForgetTransactionalIdsRequest,

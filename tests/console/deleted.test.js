@@ -36,9 +36,9 @@ test('Undo brings a topic back with its records, or asks for another name if the
   const list = new URL(page.url()).hash;
   await until(async () => (await cluster.api('GET', `groups/${group}`)).offsets.length === 0);
   await visit(page, href(['groups', group]));
+  await page.getByRole('table', { name: 'Offsets in deleted topics' }).getByText(`${topic} / 0`).waitFor();
   await press(page, 'Delete…');
-  await page.getByText('This group may hold the position that Undo brings back.').waitFor();
-  assert.equal(await page.getByRole('button', { name: 'Delete group' }).count(), 0);
+  await page.getByText(`So is its position in ${topic}, which Undo would bring back.`).waitFor();
   await visit(page, list);
   await page.getByText(`The topic ${topic} was deleted.`).waitFor();
   await audit(page);

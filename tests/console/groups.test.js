@@ -68,6 +68,26 @@ test('a group with members is previewed, and reset only once they have left', as
   await page.close();
 });
 
+test('a dead member is removed, and then the offsets of its topic', async ({ cluster, open, t }) => {
+  const group = unique('stuck');
+  const [topic] = await lagging(cluster, group);
+  const consumer = cluster.begin('consume', topic, '--group', group);
+  t.after(() => consumer.kill());
+  await until(async () => await lagOf(cluster, group) === 0);
+  const page = await open(href(['groups', group]));
+  await page.getByRole('button', { name: /^Remove / }).click();
+  consumer.kill('SIGKILL');
+  await finish(page, cluster, 'Remove member');
+  assert.deepEqual((await json(cluster, 'group', 'describe', group)).members, []);
+
+  await press(page, 'Forget a topic…');
+  await page.getByRole('dialog').getByLabel('Topic').selectOption(topic);
+  await page.getByLabel('to confirm').fill(group);
+  await finish(page, cluster, 'Delete offsets');
+  assert.equal((await cluster.api('GET', `groups?topic=${topic}`)).total, 0);
+  await page.close();
+});
+
 test('groups with hostile names are reset and deleted, by button and by command', async ({ cluster, open }) => {
   const page = await open('#/groups');
   for (const way of WAYS) {

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use flowstone_broker_net::sockets::receiving::CallReservations;
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::groups::calls;
-use flowstone_broker_node::groups::calls::describe::{GroupActivity, describe, list, standby_tasks};
+use flowstone_broker_node::groups::calls::describe::{
+    GroupActivity, describe, list, offsets_in_deleted_topics, standby_tasks,
+};
 use flowstone_broker_node::groups::calls::earliest::positions;
 use flowstone_broker_node::groups::calls::offsets::{
     self, Fetched, IfPending, OffsetCommit, OffsetFetch, OffsetReset, Refused,
@@ -40,6 +42,8 @@ pub(crate) const CALLS: &[Call] = unary_calls! {
     DescribeGroupRequest => describe_group,
     DeleteGroupRequest => delete_group,
     ResetOffsetsRequest => reset_offsets,
+    RemoveMembersRequest => remove_members,
+    DeleteOffsetsRequest => delete_offsets,
 };
 
 pub(crate) const STREAMS: &[Call] = &[Call { path: "/flowstone.v1.Groups/Session", serve: Serve::Streams(session) }];
@@ -221,7 +225,10 @@ async fn describe_group(
         standby_tasks: standby_tasks(node, &request.group, &group, id),
         protocol: if is_mixed { protocol_of(member).to_owned() } else { String::new() },
     });
+    let in_deleted = offsets_in_deleted_topics(node, caller, &request.group)?.into_iter();
+    let in_deleted = in_deleted.map(|(topic, offset)| pb::CommittedOffset { topic, ..to_offset(node, offset) });
     Ok(pb::DescribeGroupResponse {
+        offsets_in_deleted_topics: in_deleted.collect(),
         state: to_state(activity).into(),
         group_epoch: group.shown_epoch(),
         assignor: group.shown_assignor().to_owned(),
@@ -278,4 +285,23 @@ async fn reset_offsets(
     let reset = OffsetReset { group: request.group, set, removed, dry_run: request.dry_run };
     errors.extend(to_errors(offsets::reset(node, caller, reset).await?));
     Ok(pb::ResetOffsetsResponse { errors })
+}
+
+async fn remove_members(
+    node: &Arc<Node>,
+    caller: &Caller,
+    request: pb::RemoveMembersRequest,
+) -> Result<pb::RemoveMembersResponse, Error> {
+    calls::classic::remove_members(node, caller, &request.group, &request.member_ids).await?;
+    Ok(pb::RemoveMembersResponse {})
+}
+
+async fn delete_offsets(
+    node: &Arc<Node>,
+    caller: &Caller,
+    request: pb::DeleteOffsetsRequest,
+) -> Result<pb::DeleteOffsetsResponse, Error> {
+    let partitions = parse_partitions(&request.partitions)?.into_iter().collect();
+    let refused = calls::delete_offsets::delete_offsets(node, caller, &request.group, partitions).await?;
+    Ok(pb::DeleteOffsetsResponse { errors: to_errors(refused.into_iter().collect()).collect() })
 }

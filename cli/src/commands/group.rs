@@ -1,10 +1,13 @@
 //! `flowstone group`: shows and changes consumer groups: their members, positions and lag.
 
+mod removal;
+
+use self::removal::{DeleteArgs, RemoveMemberArgs};
 use crate::command_line::args::Common;
 use crate::connect::connect;
-use crate::failure::{Failure, Outcome, exit_of};
+use crate::failure::{Exit, Failure, Outcome, exit_of};
 use crate::output::stdio::{confirm, remark, say};
-use crate::output::{self, Done, Format, List, OneOrMore, Row, Shown};
+use crate::output::{self, Format, List, OneOrMore, Row, Shown};
 use crate::values::{moment, name_pattern, position, topics};
 use clap::{Args, Subcommand};
 use flowstone_client::{
@@ -52,8 +55,10 @@ pub(crate) enum GroupCommand {
     Lag(LagArgs),
     /// Change the position of a group. It must have no members: stop them first
     Seek(SeekArgs),
-    /// Delete groups with their committed offsets. They must have no members: stop them first
+    /// Delete groups that have no members, or only their committed offsets in a topic
     Delete(DeleteArgs),
+    /// Remove members that are dead but have not left, so that nobody waits for their session timeout
+    RemoveMember(RemoveMemberArgs),
 }
 
 #[derive(Args, Debug)]
@@ -113,24 +118,10 @@ pub(crate) struct SeekArgs {
     /// Change the position only in this partition of each topic; may be given several times
     #[arg(short, long = "partition", value_name = "PARTITION", value_parser = clap::value_parser!(i32).range(0..))]
     partitions: Vec<i32>,
-    /// Change nothing, and show the new positions
+    /// Create the group although its name looks like a misspelling of another one's
     #[arg(long)]
-    dry_run: bool,
-    /// Do not ask for confirmation. Without a terminal nothing is asked
-    #[arg(short, long)]
-    yes: bool,
-}
-
-#[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  flowstone group delete billing --dry-run         Show what would be deleted
-  flowstone group delete billing reports --yes     Delete two groups without confirmation")]
-pub(crate) struct DeleteArgs {
-    /// Names of the groups
-    #[arg(required = true, value_name = "GROUP")]
-    groups: Vec<String>,
-    /// Delete nothing, and show what would be deleted
+    create: bool,
+    /// Change nothing, and show the new positions
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation. Without a terminal nothing is asked
@@ -269,11 +260,35 @@ struct Described {
     leader: String,
     members: Vec<GroupMember>,
     offsets: Vec<Progress>,
+    /// Partitions of the group's topics in which it has no offset yet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    uncommitted: Vec<LagRow>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    offsets_in_deleted_topics: Vec<InDeletedTopic>,
+}
+
+#[derive(Debug, Serialize)]
+struct InDeletedTopic(CommittedOffset);
+
+impl Row for InDeletedTopic {
+    const HEADINGS: &'static [&'static str] = &["DELETED-TOPIC", "PARTITION", "COMMITTED"];
+    const NARROW: usize = 3;
+
+    fn cells(&self) -> Vec<String> {
+        vec![self.0.topic.clone(), self.0.partition.to_string(), self.0.offset.to_string()]
+    }
+
+    fn name(&self) -> String {
+        format!("{}/{}", self.0.topic, self.0.partition)
+    }
 }
 
 impl Described {
     fn new(described: GroupDescription, lag: &[PartitionLag]) -> Self {
         let unread = unread_topics(&described);
+        let offsets_in_deleted_topics =
+            described.offsets_in_deleted_topics.iter().cloned().map(InDeletedTopic).collect();
+        let uncommitted = lag.iter().filter(|it| it.committed.is_none()).cloned().map(LagRow::new).collect();
         let GroupDescription { group, state, group_epoch, assignor, coordinator, leader, members, offsets, .. } =
             described;
         let progress = |committed: CommittedOffset| {
@@ -286,7 +301,18 @@ impl Described {
             }
         };
         let offsets = offsets.into_iter().map(progress).collect();
-        Described { group, state, group_epoch, assignor, coordinator, leader, members, offsets }
+        Described {
+            group,
+            state,
+            group_epoch,
+            assignor,
+            coordinator,
+            leader,
+            members,
+            offsets,
+            uncommitted,
+            offsets_in_deleted_topics,
+        }
     }
 }
 
@@ -306,6 +332,12 @@ impl Shown for Described {
             pairs.push(("coordinator", format!("broker {}", self.coordinator)));
         }
         let mut text = output::pairs_and_tables(pairs, (&self.members, &self.offsets), wide);
+        if !self.uncommitted.is_empty() {
+            text = format!("{text}\n{}", output::table_of(&self.uncommitted, wide));
+        }
+        if !self.offsets_in_deleted_topics.is_empty() {
+            text = format!("{text}\n{}", output::table_of(&self.offsets_in_deleted_topics, wide));
+        }
         let protocols: Vec<_> = self.members.iter().filter(|it| !it.protocol.is_empty()).map(MemberProtocol).collect();
         if !protocols.is_empty() {
             text = format!("{text}\n{}", output::table_of(&protocols, wide));
@@ -467,7 +499,8 @@ pub(crate) async fn run(command: GroupCommand, common: &Common) -> Outcome {
             let topics = topics::resolve(&client, &args.topics).await?;
             seek(&admin, &args, &topics, common.output).await
         }
-        GroupCommand::Delete(args) => delete(&admin, &args, common.output).await,
+        GroupCommand::Delete(args) => removal::delete(&admin, &args, common.output).await,
+        GroupCommand::RemoveMember(args) => removal::remove_members(&admin, &args, common.output).await,
     }
 }
 
@@ -590,12 +623,22 @@ async fn watch(admin: &Admin, group: &str, common: &Common) -> Outcome {
 async fn seek(admin: &Admin, args: &SeekArgs, topics: &[String], format: Format) -> Outcome {
     let to = args.to.clone().or(args.shift_by.map(SeekTo::Shift)).expect("the parser requires one of the two");
     let plan = admin.plan_seek(&args.group, &to, topics, &args.partitions).await?;
+    if let Some(meant) = plan.probably_meant.filter(|_| !args.create) {
+        let what = format!("there is no group {}; add --create to create it beside {meant}", args.group);
+        return Err(Failure::new(Exit::NotFound, what));
+    }
     let changes = plan.changes;
     let positions: Vec<_> = changes.iter().map(OffsetChange::position).collect();
     // Do a dry run first, so that a group with members is refused before the user is asked.
     let refusal = match admin.reset_offsets(&args.group, &positions, true).await {
         // People look at the plan before they decide to stop the members.
-        Err(error) if args.dry_run && error.code() == ErrorCode::GroupNotEmpty => Some(error),
+        Err(error) if error.code() == ErrorCode::GroupNotEmpty => {
+            let refusal = Failure::failed(format!("{error}; {}", removal::advice(&args.group)));
+            if !args.dry_run {
+                return Err(refusal);
+            }
+            Some(refusal)
+        }
         checked => checked.map(|()| None)?,
     };
     plan.skipped.iter().for_each(|record| say(format_args!("to skip: {}", preview::line(record))));
@@ -606,34 +649,10 @@ async fn seek(admin: &Admin, args: &SeekArgs, topics: &[String], format: Format)
         admin.reset_offsets(&args.group, &positions, false).await?;
     }
     output::print(format, &List(changes))?;
-    if let Some(error) = refusal {
-        return Err(error.into());
+    if let Some(refusal) = refusal {
+        return Err(refusal);
     }
     let verb = if args.dry_run { "would resume" } else { "resumes" };
     say(format_args!("group {} {verb} at the listed offsets", args.group));
     Ok(())
-}
-
-async fn delete(admin: &Admin, args: &DeleteArgs, format: Format) -> Outcome {
-    // Check all groups before the first one is deleted.
-    let mut whats = Vec::new();
-    for name in &args.groups {
-        let group = admin.describe_group(name).await?;
-        if !group.members.is_empty() {
-            return Err(Failure::failed(format!("group {name} has {} members; stop them first", group.members.len())));
-        }
-        whats.push(format!("group {name} with its committed offsets for {} partitions", group.offsets.len()));
-    }
-    if !args.dry_run {
-        confirm(&format!("Delete {} permanently?", whats.join(", ")), args.yes)?;
-    }
-    let mut done = Vec::new();
-    for (name, what) in args.groups.iter().zip(whats) {
-        if !args.dry_run {
-            admin.delete_group(name).await?;
-        }
-        say(format_args!("{what} {}", if args.dry_run { "would be deleted" } else { "deleted" }));
-        done.push(Done::new(name, "deleted", args.dry_run));
-    }
-    output::print_done(format, &List(done))
 }

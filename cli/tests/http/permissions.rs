@@ -63,6 +63,8 @@ GET    mirrors/guarded                  | | copy describe | 200/404
 GET    groups?match=guarded             | | group describe | *
 GET    groups/guarded                   | | group describe | 200
 DELETE groups/guarded?dry_run=true      | | group delete | 200
+DELETE groups/guarded/members?member=x  | | group read | 404
+DELETE groups/guarded/offsets/guarded   | | group delete & topic read | 200
 POST   groups/guarded/reset             | {"to":"0","topics":["guarded"]} | group read & topic read | 200
 POST   groups/guarded/reset?dry_run=true | {"to":"0"} | group read & topic read | 200
 GET    queues?match=queue               | | queue describe | *

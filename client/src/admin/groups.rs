@@ -3,6 +3,7 @@
 mod lag;
 mod list;
 mod progress;
+mod removal;
 mod reset;
 mod seek;
 mod shift;
@@ -53,6 +54,9 @@ pub struct GroupDescription {
     pub members: Vec<GroupMember>,
     /// The group's committed offsets, sorted by topic and partition.
     pub offsets: Vec<CommittedOffset>,
+    /// The group's offsets in deleted topics that can still come back, by the names that those had.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub offsets_in_deleted_topics: Vec<CommittedOffset>,
     /// Member id of the group leader, which assigns the partitions. Empty if the coordinator assigns them. Only groups
     /// of Kafka clients have a leader.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -148,9 +152,6 @@ impl Admin {
             let state = state(answer.state());
             let mut members: Vec<_> = answer.members.into_iter().map(member).collect();
             members.sort_by(|a, b| a.member_id.cmp(&b.member_id));
-            let mut offsets: Vec<_> =
-                answer.offsets.into_iter().filter(|offset| offset.offset >= 0).map(committed).collect();
-            offsets.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
             Ok(GroupDescription {
                 group: answer.group,
                 state,
@@ -158,7 +159,8 @@ impl Admin {
                 assignor: answer.assignor,
                 coordinator: answer.coordinator.map_or(-1, |broker| broker.broker_id),
                 members,
-                offsets,
+                offsets: sorted_offsets(answer.offsets),
+                offsets_in_deleted_topics: sorted_offsets(answer.offsets_in_deleted_topics),
                 leader: answer.leader,
             })
         })
@@ -265,6 +267,12 @@ pub(super) fn partitions(topics: Vec<pb::TopicPartitions>) -> Vec<MemberPartitio
         .collect();
     all.sort();
     all
+}
+
+fn sorted_offsets(offsets: Vec<pb::CommittedOffset>) -> Vec<CommittedOffset> {
+    let mut offsets: Vec<_> = offsets.into_iter().filter(|offset| offset.offset >= 0).map(committed).collect();
+    offsets.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+    offsets
 }
 
 fn committed(offset: pb::CommittedOffset) -> CommittedOffset {

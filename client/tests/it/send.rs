@@ -340,6 +340,8 @@ fn groups_and_transactions(admin: Admin) {
         }
         admin.reset_offsets(&name, &[Position::new("t", 0, 1)], true).await?;
         admin.delete_group(&name).await?;
+        admin.remove_members(&name, &[]).await?;
+        admin.delete_offsets(&name, &name).await?;
         admin.list_transactions(None).await?;
         admin.describe_transaction(&name).await?;
         admin.abort_transaction(&name).await

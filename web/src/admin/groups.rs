@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{Admin, Error, ErrorCode, GroupDescription, GroupMember, GroupSummary, PartitionLag};
+use http::StatusCode;
 use serde::Serialize;
 use serde_json::json;
 
@@ -118,6 +119,29 @@ pub(super) async fn delete(call: Call) -> Answer {
         return Err(naming_members(&admin, group, error).await);
     }
     done(group, "deleted", dry_run)
+}
+
+pub(super) async fn remove_member(call: Call) -> Answer {
+    call.has_no_body().await?;
+    let (admin, group) = (call.admin()?, call.name("group"));
+    let id =
+        call.query.text("member")?.ok_or_else(|| Failure::invalid("give `member`: a member id or an instance id"))?;
+    call.needs(Operation::Read, &Resource::group(group))?;
+    let described = read(admin.describe_group(group)).await?;
+    let member = described.member(id).map_err(|error| Failure::from(error).with_status(StatusCode::NOT_FOUND))?;
+    admin.remove_members(group, std::slice::from_ref(&member.member_id)).await?;
+    done(&member.member_id, "removed", false)
+}
+
+pub(super) async fn delete_offsets(call: Call) -> Answer {
+    call.has_no_body().await?;
+    let (admin, group, topic) = (call.admin()?, call.name("group"), call.name("topic"));
+    call.needs(Operation::Delete, &Resource::group(group))?;
+    call.needs(Operation::Read, &Resource::topic(topic))?;
+    if let Err(error) = admin.delete_offsets(group, topic).await {
+        return Err(naming_members(&admin, group, error).await);
+    }
+    done(topic, "deleted", false)
 }
 
 /// Converts the error of a change to `group`. If its members were in the way, the failure names them.

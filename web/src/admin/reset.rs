@@ -88,6 +88,12 @@ async fn plan_and_reset(call: &Call) -> Answer {
         (Some(to), None, None) | (None, Some(to), None) => {
             let partitions: Vec<_> = partitions.into_iter().flatten().map(|partition| partition.0).collect();
             let mut plan = admin.plan_seek(group, &to, &topics.unwrap_or_default(), &partitions).await?;
+            if let Some(meant) = &plan.probably_meant
+                && call.query.get("create")? != Some(true)
+            {
+                let what = format!("there is no group `{group}`; did you mean `{meant}`? `create=true` creates it");
+                return Err(Failure::new(ErrorCode::UnknownGroup, what));
+            }
             (plan.changes.drain(..).map(Change::from).collect(), plan)
         }
         _ => {

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flowstone_coordination::groups::state::{Group, GroupTable};
-use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, TopicId, TopicPartition, pb};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, PartitionId, TopicId, TopicPartition, pb};
 use futures::{StreamExt, stream};
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -74,6 +74,28 @@ pub(super) fn positions(node: &Node, group: &Group) -> BTreeMap<TopicPartition, 
     let targets = members.values().flat_map(|member| &member.target).map(|tp| (*tp, Offset::ZERO));
     let committed = group.offsets.iter().filter(|(tp, committed)| is_read(**tp) && committed.is_position());
     targets.chain(committed.map(|(tp, committed)| (*tp, committed.offset.max(Offset::ZERO)))).collect()
+}
+
+/// Returns the number of partitions of `topic`; `None` if this broker knows no such topic.
+fn partition_count(node: &Node, topic: TopicId) -> Option<usize> {
+    node.table.with(|table| table.topic(topic).map(|topic| topic.partitions.len()))
+}
+
+/// Adds the other partitions of each topic in `positions`, at their start. Kafka's consumers commit only in the
+/// partitions from which they have got records.
+fn with_whole_topics(node: &Node, mut positions: BTreeMap<TopicPartition, Offset>) -> BTreeMap<TopicPartition, Offset> {
+    for topic in positions.keys().map(|tp| tp.topic).collect::<BTreeSet<_>>() {
+        for partition in (0..).take(partition_count(node, topic).unwrap_or(0)) {
+            positions.entry(TopicPartition::new(topic, PartitionId::new(partition))).or_insert(Offset::ZERO);
+        }
+    }
+    positions
+}
+
+/// Returns whether a topic has got partitions that `places` lack.
+fn lacks_partitions(node: &Node, places: &[LagEntry]) -> bool {
+    let mut topics = places.chunk_by(|a, b| a.group == b.group && a.tp.topic == b.tp.topic);
+    topics.any(|places| partition_count(node, places[0].tp.topic).is_some_and(|count| count > places.len()))
 }
 
 /// Builds a sorted list with one `LagEntry` per partition for each consumer group in `names`. The closure `read`
@@ -231,7 +253,7 @@ impl Follower {
             let tp = led.partition.tp;
             let version = *led.view.changes().borrow();
             let (seen, before) = self.led.remove(&tp).unwrap_or((Offset::new(-1), Vec::new()));
-            if seen == version {
+            if seen == version && !lacks_partitions(&self.node, &before) {
                 self.led.insert(tp, (seen, before));
                 continue;
             }
@@ -241,8 +263,10 @@ impl Follower {
                 led.view.with(|table: &GroupTable| table.groups().map(|(name, _)| Arc::clone(name)).collect());
             names.sort_unstable();
             // Reads one group at a time, because the coordinator has to wait while its table is read.
-            let read =
-                |name: &str| led.view.with(|table| table.shared_group(name)).map(|group| positions(&self.node, &group));
+            let read = |name: &str| {
+                let group = led.view.with(|table| table.shared_group(name))?;
+                Some(with_whole_topics(&self.node, positions(&self.node, &group)))
+            };
             let places = places(&names, read, &before, PLACES_MAX.saturating_sub(others));
             self.led.insert(tp, (version, places));
         }
@@ -372,7 +396,7 @@ impl Follower {
 
 #[cfg(test)]
 mod tests {
-    use flowstone_protocol::{PartitionId, Timestamp};
+    use flowstone_protocol::Timestamp;
 
     use super::*;
 

@@ -22,6 +22,7 @@ pub mod classic_members;
 mod consumer_protocol;
 mod conversion;
 pub mod driver;
+mod hand_over;
 pub(crate) mod lag;
 pub mod led;
 mod polled;

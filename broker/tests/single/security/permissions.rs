@@ -146,6 +146,8 @@ fn data_cases(id: &Bytes) -> Vec<Case> {
             &[(Describe, Group), (Describe, Topic)],
         ),
         case("Groups/DescribeGroup", message!(DescribeGroupRequest, group: NAME), &[(Describe, Group)]),
+        case("Groups/RemoveMembers", message!(RemoveMembersRequest, group: NAME), &[(Read, Group)]),
+        case("Groups/DeleteOffsets", message!(DeleteOffsetsRequest, group: NAME), &[(Delete, Group)]),
         case("Groups/DeleteGroup", message!(DeleteGroupRequest, group: "missing"), &[(Delete, Group)]),
         case(
             "Groups/ResetOffsets",

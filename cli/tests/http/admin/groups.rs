@@ -63,6 +63,31 @@ async fn group_with_members_is_not_changed_and_the_refusal_names_them() {
 }
 
 #[tokio::test]
+async fn member_is_removed_and_then_the_offsets_of_its_topic() {
+    let cluster = Cluster::open();
+    let (api, name) = (cluster.api(1), unique("stuck"));
+    let (topic, group) = (filled_topic(&api, 1, 2).await, format!("groups/{name}"));
+    let to_end = json!({"to": "end", "topics": [topic, filled_topic(&api, 1, 0).await]});
+    api.post(&format!("{group}/reset"), to_end.clone()).await.ok();
+    // The lists of groups may lag behind.
+    once(&api, &format!("groups?topic={topic}"), |groups| groups["total"] == 1).await;
+    let slip = format!("{}/reset", group.replace("stuck", "stukc"));
+    api.post(&slip, to_end.clone()).await.fails(404, &format!("did you mean `{name}`"));
+    api.post(&format!("{slip}?create=true"), to_end).await.ok();
+
+    let client = cluster.client().await;
+    let member = client.group(&name).topic(&topic).instance_id("host-7").join().await.expect("it joins");
+    let offsets = format!("{group}/offsets/{topic}");
+    api.delete(&offsets).await.fails(409, "GROUP_NOT_EMPTY");
+    member.close(Duration::from_secs(30)).await.expect("it keeps its place");
+    api.delete(&format!("{group}/members?member=host-8")).await.fails(404, "host-8");
+    api.delete(&format!("{group}/members?member=host-7")).await.ok();
+    api.delete(&offsets).await.ok();
+    let left = api.get(&group).await.ok();
+    assert_eq!((&left["members"], column(&left["offsets"], "offset")), (&json!([]), json!([0])));
+}
+
+#[tokio::test]
 async fn group_with_any_name_is_listed_opened_and_deleted() {
     let cluster = Cluster::open();
     let api = cluster.api(3);

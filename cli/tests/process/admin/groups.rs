@@ -180,6 +180,69 @@ fn group_list_seek_and_delete_work() {
 }
 
 #[test]
+fn partitions_without_a_commit_count_in_every_view_of_the_lag() {
+    let (_folder, broker) = start("2");
+    for partition in ["0", "1"] {
+        broker.feed(&["produce", "t", "-p", partition], b"1\n2\n").ok();
+    }
+    broker.run(&["group", "seek", "g", "--to", "end", "--topic", "t", "-p", "0"]).ok();
+    let described = broker.run(&["group", "describe", "g", "-o", "json"]).json();
+    assert_eq!(
+        (&described["uncommitted"][0]["partition"], &described["uncommitted"][0]["lag"]),
+        (&json!(1), &json!(2))
+    );
+    wait_for(&broker, &["group", "list"], |groups| groups[0]["lag"] == 2);
+    // Nothing is committed from here on.
+    broker.run(&["topic", "alter", "t", "-p", "3"]).ok();
+    broker.feed(&["produce", "t", "-p", "2"], b"1\n").ok();
+    wait_for(&broker, &["group", "list"], |groups| groups[0]["lag"] == 3);
+}
+
+#[test]
+fn seek_creates_no_group_by_a_slip_of_the_finger() {
+    let (_folder, broker) = start("1");
+    let seek = |words: &[&str]| broker.run(&[&["group", "seek", "--to", "start", "--topic", "t"], words].concat());
+    for group in ["billing", "billing2", "billing-eu", "billing-es"] {
+        seek(&[group]).ok();
+    }
+    for slip in ["biling", "billnig", "Billing"] {
+        seek(&[slip]).fails(3, &["--create", "billing"]);
+    }
+    seek(&["filling", "--create"]).ok();
+    seek(&["filling"]).ok();
+}
+
+#[test]
+fn dead_member_and_one_topics_offsets_are_removed() {
+    let (_folder, broker) = start("1");
+    broker.run(&["topic", "create", "old"]).ok();
+    broker.run(&["group", "seek", "g", "--to", "start", "--topic", "t", "--topic", "old"]).ok();
+    let member = broker.begin(&["consume", "t", "-g", "g"]);
+    let described = wait_for(&broker, &["group", "describe", "g"], |group| group["state"] == "stable");
+    member.signal(Signal::KILL).expect("it runs");
+    broker.run(&["group", "delete", "g", "--topic", "t"]).fails(1, &["remove-member g --all"]);
+    broker.run(&["group", "delete", "g", "--topic", "old"]).ok();
+    broker.run(&["group", "delete", "g", "--topic", "old"]).fails(3, &["no committed offset"]);
+    broker.run(&["group", "seek", "g", "--to", "end"]).fails(1, &["remove-member g --all"]);
+    broker.run(&["group", "remove-member", "g", "nobody"]).fails(3, &["nobody"]);
+    broker.run(&["group", "remove-member", "g", described["members"][0]["member_id"].as_str().expect("an id")]).ok();
+    assert_eq!(broker.run(&["group", "seek", "g", "--to", "end", "-o", "name"]).text(), "t/0\n");
+}
+
+#[test]
+fn group_shows_its_offsets_in_a_deleted_topic() {
+    let (_folder, broker) = start("1");
+    broker.run(&["cluster", "config", "set", "undelete.window=1h"]).ok();
+    broker.feed(&["produce", "t"], b"1\n").ok();
+    broker.run(&["group", "seek", "g", "--to", "end", "--topic", "t"]).ok();
+    broker.run(&["topic", "delete", "t", "--yes"]).ok();
+    let described = wait_for(&broker, &["group", "describe", "g"], |group| group["offsets"] == json!([]));
+    let kept = &described["offsets_in_deleted_topics"][0];
+    assert_eq!((&kept["topic"], &kept["offset"]), (&json!("t"), &json!(1)));
+    broker.run(&["group", "delete", "g", "--dry-run"]).fails(0, &["an undelete of t would bring back"]);
+}
+
+#[test]
 fn reading_to_the_end_reports_unread_records_that_were_all_deleted() {
     let (_folder, broker) = start("1");
     broker.feed(&["produce", "t"], b"1\n2\n3\n").ok();

@@ -41,10 +41,22 @@ pub struct SeekPlan {
     pub skipped: Vec<ConsumerRecord>,
     /// Sentences that name the untouched partitions, those where the move stops early, and other surprises.
     pub notes: Vec<String>,
+    /// Set if the group does not exist, and its name looks like a slip for this group's, which reads one of the topics.
+    pub probably_meant: Option<String>,
 }
 
 /// Committed offsets by topic and partition.
 type Committed = BTreeMap<(String, i32), i64>;
+
+/// Returns whether `typed` is `name` with one slip of the finger. Siblings are no slips: they differ in a number, as
+/// `worker-2` does, or in a word of one or two letters, as `billing-eu` does.
+fn is_slip(typed: &str, name: &str) -> bool {
+    let long_words = |text: &str| -> String {
+        text.split(|letter: char| !letter.is_alphabetic()).filter(|word| word.chars().count() > 2).collect()
+    };
+    typed.eq_ignore_ascii_case(name)
+        || (strsim::osa_distance(typed, name) == 1 && long_words(typed) != long_words(name))
+}
 
 impl Admin {
     /// Like [`plan_reset`](Self::plan_reset), but can also shift a group or copy the offsets of another one. Without
@@ -72,7 +84,8 @@ impl Admin {
                 SeekTo::Position(to) => {
                     let changes = self.plan_reset(group, *to, topics, partitions).await?;
                     let notes = self.position_notes(*to, &changes).await?;
-                    return Ok(SeekPlan { changes, notes, ..SeekPlan::default() });
+                    let probably_meant = self.probably_meant(group, &changes).await?;
+                    return Ok(SeekPlan { changes, notes, probably_meant, ..SeekPlan::default() });
                 }
                 SeekTo::Shift(by) if by.unsigned_abs() > SHIFT_MAX => {
                     return invalid(format!(
@@ -101,6 +114,19 @@ impl Admin {
             plan.notes = notes(&plan, source);
             Ok(plan)
         })
+    }
+
+    async fn probably_meant(&self, group: &str, changes: &[OffsetChange]) -> Result<Option<String>> {
+        if changes.iter().any(|change| change.from.is_some()) {
+            return Ok(None);
+        }
+        let known = self.survey_groups(None).await?.items;
+        if known.iter().any(|it| it.group == group) {
+            return Ok(None);
+        }
+        let topics: BTreeSet<&str> = changes.iter().map(|change| change.topic.as_str()).collect();
+        let readers = known.into_iter().filter(|it| it.topics.iter().any(|read| topics.contains(read.topic.as_str())));
+        Ok(readers.map(|it| it.group).find(|name| is_slip(group, name)))
     }
 
     /// Says where moving to a position does something that its user may not expect.

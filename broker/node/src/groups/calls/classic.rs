@@ -13,8 +13,9 @@ use tokio::sync::oneshot;
 
 use super::members::{NAME_BYTES_MAX, REBALANCE_TIMEOUT_MAX};
 use super::{check_no_queue, coordinated, decided, led_groups, mixed};
-use crate::access::{Caller, Operation};
+use crate::access::{Caller, Operation, Resource};
 use crate::groups::classic::Machine;
+use crate::groups::hand_over;
 use crate::groups::led::LedGroups;
 use crate::groups::sessions::not_coordinator;
 use crate::node::Node;
@@ -92,7 +93,14 @@ pub async fn sync(node: &Arc<Node>, caller: &Caller, group: &str, request: SyncR
     let (group, led) = led(node, caller, group)?;
     let (sender, answer) = oneshot::channel();
     let asked = request.clone();
-    match led.classic_event(node, &group, |machine| ((), machine.sync(asked, sender, Instant::now()))).await? {
+    let sync = |machine: &mut Machine| {
+        let mut asked = asked;
+        if !asked.assignments.is_empty() && hand_over::needs_guard(&machine.generation()) {
+            hand_over::hold_back_owned(&mut asked.assignments, &machine.members());
+        }
+        ((), machine.sync(asked, sender, Instant::now()))
+    };
+    match led.classic_event(node, &group, sync).await? {
         Some(()) => answered(node, answer).await,
         None => mixed::sync(node, &led, &group, request).await,
     }
@@ -151,6 +159,22 @@ pub async fn leave(
         Err(Refusal::Failed(error)) => Err(error),
         Err(refusal) => Ok(vec![Err(refusal); leaving.len()]),
     }
+}
+
+/// Removes the members `ids` of any protocol for an administrator. Ignores an id that no member has.
+///
+/// # Errors
+/// If this broker does not coordinate the group.
+pub async fn remove_members(node: &Arc<Node>, caller: &Caller, group: &str, ids: &[String]) -> Result<(), Error> {
+    led(node, caller, group)?;
+    caller.check_change(Operation::Read, Resource::Group(group), &"RemoveMembers")?;
+    let leaving: Vec<(&str, &str)> = ids.iter().map(|id| (id.as_str(), "")).collect();
+    for result in leave(node, caller, group, &leaving).await? {
+        if let Err(Refusal::Failed(error)) = result {
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 /// Handles `LeaveGroup` for a group whose partitions the coordinator assigns. Its classic members send it, and so do

@@ -10,7 +10,7 @@ use flowstone_protocol::{Error, ErrorCode, TopicPartition};
 use super::describe::describe;
 use super::offsets::check_partition;
 use super::{coordinated, decided};
-use crate::access::{Caller, Operation};
+use crate::access::{Caller, Operation, Resource};
 use crate::groups::classic_members::read_topics;
 use crate::node::Node;
 
@@ -26,6 +26,7 @@ pub async fn delete_offsets(
     wanted: BTreeSet<TopicPartition>,
 ) -> Result<HashMap<TopicPartition, Error>, Error> {
     let (name, partition) = coordinated(node, caller, Operation::Delete, name)?;
+    caller.check_change(Operation::Delete, Resource::Group(&name), &"DeleteOffsets")?;
     let (group, _) = describe(node, caller, &name).await?;
     let in_use =
         || Error::new(ErrorCode::GroupNotEmpty, "members of the group may be using the offset: stop them first");

@@ -10,7 +10,7 @@ use flowstone_coordination::groups::state::Group;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_protocol::{Error, Timestamp};
 
-use super::offsets::may_describe;
+use super::offsets::{Fetched, may_describe};
 use super::{caught_up, coordinated_or_unnamed, led_groups, read};
 use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::{coordinator, elected_here};
@@ -167,4 +167,21 @@ pub async fn describe(node: &Node, caller: &Caller, name: &str) -> Result<(Group
     group.classic = Some(generation);
     group.members = members.into_iter().map(|(id, member)| (id, Arc::new(member))).collect();
     Ok((group, activity))
+}
+
+/// Returns the group's offsets in deleted topics that can still come back, each with the name that its topic had.
+/// [`describe`] leaves them out, because Kafka's clients would take them for offsets in a new topic of that name.
+///
+/// # Errors
+/// `NOT_COORDINATOR` if another broker coordinates the group.
+pub fn offsets_in_deleted_topics(node: &Node, caller: &Caller, name: &str) -> Result<Vec<(String, Fetched)>, Error> {
+    let (name, partition) = coordinated_or_unnamed(node, caller, Operation::Describe, name)?;
+    let Some(group) = read(&partition, |table| table.shared_group(&name))? else { return Ok(Vec::new()) };
+    let former_name = |id| {
+        let is_deleted = node.table.with(|table| table.deleted_topics().get(id).is_some());
+        let topic = node.table.with(|table| table.topic_or_deleted(id).cloned())?;
+        (is_deleted && caller.may(Operation::Describe, Resource::Topic(&topic.name))).then(|| topic.name.clone())
+    };
+    let offsets = group.offsets.iter();
+    Ok(offsets.filter_map(|(tp, it)| Some((former_name(tp.topic)?, (*tp, Ok(Some(it.clone())))))).collect())
 }

@@ -1,12 +1,12 @@
-// The dialogs that reset and delete a group.
+// The dialogs that reset and delete a group, and remove its members or its offsets in a topic.
 
 import { go, href } from '../../kit/address.js';
-import { ApiError, api } from '../../kit/api.js';
+import { api } from '../../kit/api.js';
 import { change } from '../../kit/dialog.js';
 import { h } from '../../kit/dom.js';
 import { choice, field } from '../../kit/fields.js';
 import { count, plural, zone } from '../../kit/format.js';
-import { flag, warning } from '../../kit/layout.js';
+import { flag } from '../../kit/layout.js';
 import { commandLine } from '../../kit/shell.js';
 import { table } from '../../kit/table.js';
 import { prose } from '../../kit/prose.js';
@@ -29,8 +29,6 @@ const TARGETS = [
 ];
 /** A plan lists this many partitions, those with the largest change. */
 const LISTED_MAX = 200;
-/** A deletion names this many deleted topics. */
-const NAMED_MAX = 8;
 
 /**
  * Resets a group. The offsets of the preview are sent, so records that arrive meanwhile are not skipped.
@@ -66,18 +64,15 @@ export function resetGroup({ group, offsets }, only) {
 }
 
 /** @param {Schemas['Group']} group */
-export async function deleteGroup({ group, offsets }) {
+export async function deleteGroup({ group, offsets, offsets_in_deleted_topics: kept = [] }) {
+  const topics = [...new Set(kept.map(({ topic }) => shown(topic)))].join(', ');
+  const also = topics && ` So is its position in ${topics}, which Undo would bring back.`;
   const deleted = await change({
     title: `Delete group ${group}`,
     verb: 'Delete group',
     danger: true,
-    intro: `Its offsets in ${plural(offsets.length, 'partition')} are lost for good. A consumer that joins later starts as a new group does. No record is deleted.`,
+    intro: `Its offsets in ${plural(offsets.length, 'partition')} are lost for good.${also} A consumer that joins later starts as a new group does. No record is deleted.`,
     confirm: group,
-    plan: (_, signal) => keptTopics(signal),
-    showPlan: (kept) => kept && warning(`Its offsets in deleted topics are not shown, and would be lost too. These can still come back: ${kept}.`),
-    // Such a group has nothing to delete but those offsets.
-    refuse: (kept) => kept !== '' && offsets.length === 0
-      && 'This group may hold the position that Undo brings back. Delete it once those topics are gone, or remove them on the page Deleted.',
     command: () => commandLine('group delete', [group]),
     run: () => api.delete('/groups/{group}', { path: { group } }),
     done: () => `Group ${shown(group)} was deleted`,
@@ -85,15 +80,33 @@ export async function deleteGroup({ group, offsets }) {
   if (deleted) go(href(['groups']));
 }
 
-/** Names the deleted topics that can come back. The API does not tell which of them a group has read. @param {AbortSignal} signal */
-async function keptTopics(signal) {
-  try {
-    const { items, total } = await api.get('/deleted/topics', { query: { limit: NAMED_MAX }, signal });
-    return [...items.map(({ name }) => shown(name)), ...(total > items.length ? [`and ${count(total - items.length)} more`] : [])].join(', ');
-  } catch (error) {
-    if (error instanceof ApiError && error.code === 'UNSUPPORTED') return '';
-    throw error;
-  }
+/** @param {Schemas['Group']} group @param {Schemas['GroupMember']} member */
+export function removeMember({ group }, { member_id: id, instance_id: instance }) {
+  return change({
+    title: `Remove ${shown(instance || id)} from ${group}`,
+    verb: 'Remove member',
+    danger: true,
+    intro: 'Its partitions go to the other members at once. If it still runs, it joins again, and records that it has not committed are read twice.',
+    command: () => commandLine('group remove-member', [group, instance || id]),
+    run: () => api.delete('/groups/{group}/members', { path: { group }, query: { member: id } }),
+    done: () => 'The member was removed',
+  });
+}
+
+/** @param {Schemas['Group']} group */
+export function deleteOffsets({ group, offsets }) {
+  const topics = [...new Set(offsets.filter(({ offset }) => offset !== null).map(({ topic }) => topic))];
+  return change({
+    title: `Delete offsets of ${group}`,
+    verb: 'Delete offsets',
+    danger: true,
+    intro: 'The group loses its position in one topic for good. No member may read that topic. No record is deleted.',
+    fields: () => [choice('Topic', 'topic', topics.map((topic) => [topic, shown(topic)]))],
+    confirm: group,
+    command: ({ topic }) => commandLine('group delete', [group], { topic }),
+    run: ({ topic }) => api.delete('/groups/{group}/offsets/{topic}', { path: { group, topic } }),
+    done: () => 'The offsets were deleted',
+  });
 }
 
 /** The field that a choice of `Continue at` needs. @param {string} where */

@@ -12,7 +12,7 @@ import { refusal } from '../../kit/session.js';
 import { empty, loaded } from '../../kit/states.js';
 import { localTable } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
-import { deleteGroup, resetGroup } from './changes.js';
+import { deleteGroup, deleteOffsets, removeMember, resetGroup } from './changes.js';
 import { courseOf } from './load.js';
 import { isTrouble, outlook, standing } from './outlook.js';
 import { outlookMark } from './table.js';
@@ -47,6 +47,7 @@ export function groupPage(page, name) {
         causes(diagnosis(group, ahead)),
         loaded(history, (data) => charts(page, data, group, ahead)),
         partitions(page, group),
+        inDeletedTopics(page, group),
         members(page, group),
       ], { need }),
     ];
@@ -58,6 +59,8 @@ function actions(group) {
   const hasMembers = group.members.length > 0 && 'A group with members cannot be deleted. Stop its consumers first.';
   return [
     button('Reset offsets…', () => resetGroup(group), { disabled: mayNotReset(group) }),
+    group.offsets.some(({ offset }) => offset !== null)
+      && button('Forget a topic…', () => deleteOffsets(group), { disabled: refusal(group.allowed, { operation: 'delete', group: group.group }) }),
     button('Delete…', () => deleteGroup(group), {
       danger: true,
       disabled: refusal(group.allowed, { operation: 'delete', group: group.group }) ?? hasMembers,
@@ -99,7 +102,7 @@ function partitions(page, group) {
     label: 'Partitions',
     key: place,
     sort: 'partition',
-    empty: empty('No offsets to show', 'They appear with the first commit. Those in a deleted topic return with its Undo. Topics that you may not describe are left out.'),
+    empty: empty('No offsets to show', 'They appear with the first commit. Topics that you may not describe are left out.'),
     columns: [
       { title: 'Partition', sort: 'partition', by: place, cell: ({ topic, partition }) => [h('a.link', { href: href(['topics', topic]) }, shown(topic)), ` / ${partition}`] },
       { title: 'Lag', right: true, sort: 'seconds', by: (row) => row.lag_seconds, cell: (row) => (row.subscribed ? lagTime(row) : h('span.dim', 'Not subscribed')) },
@@ -117,6 +120,20 @@ function partitions(page, group) {
         },
       },
       { title: '', right: true, cell: (row) => button('Reset…', () => resetGroup(group, row), { label: `Reset ${shown(place(row))}`, disabled: mayNotReset(group) }) },
+    ],
+  }));
+}
+
+/** @param {Page} page @param {Group} group */
+function inDeletedTopics(page, { offsets_in_deleted_topics: kept }) {
+  return kept && cardWith('Offsets in deleted topics', h('span.dim.wide', 'They count again once the topic is back'), localTable(page, kept, {
+    label: 'Offsets in deleted topics',
+    prefix: 'deleted_',
+    key: ({ topic, partition, committed_at: at }) => `${topic}/${partition}/${at}`,
+    columns: [
+      { title: 'Partition', cell: ({ topic, partition }) => `${shown(topic)} / ${partition}` },
+      { title: 'Next offset', right: true, cell: ({ offset }) => offset },
+      { title: 'Committed', wide: true, cell: (row) => h('span.dim', ago(row.committed_at)) },
     ],
   }));
 }
@@ -141,6 +158,7 @@ function members(page, group) {
       { title: 'Reads', wide: true, cell: ({ owned }) => partitionList(owned) || h('span.dim', 'Nothing') },
       { title: 'Unread', right: true, sort: 'lag', by: lagOf, cell: (member) => count(lagOf(member)) },
       { title: 'Id', wide: true, cell: (member) => h('span.m.dim', shown(member.member_id)) },
+      { title: '', right: true, cell: (member) => button('Remove…', () => removeMember(group, member), { label: `Remove ${shown(member.member_id)}`, disabled: mayNotReset(group) }) },
     ],
   }));
 }
