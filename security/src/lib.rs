@@ -25,9 +25,14 @@ pub mod small_file;
 pub mod tls;
 #[cfg(feature = "server")]
 pub mod token;
-pub mod utf16;
 
 pub use random::random;
 pub use rustls;
 pub use sasl::SaslError;
 pub use secret::Secret;
+
+/// Returns `text` as Notepad or PowerShell saves it.
+#[cfg(test)]
+fn as_utf16(text: &str, bytes_of: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    format!("\u{feff}{text}").encode_utf16().flat_map(bytes_of).collect()
+}

@@ -4,8 +4,6 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use zeroize::Zeroizing;
 
-use crate::utf16;
-
 /// Returns all certificates of a file in their order. Fails if there is none.
 pub(crate) fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let text = normalize(file, "openssl x509 -inform der -in FILE")?;
@@ -62,7 +60,8 @@ pub(crate) fn encode_certificate(der: &[u8]) -> String {
 /// Fails if the file is empty or is recognized as another format. For a DER file, the error suggests converting it with
 /// the shell command `der_command`.
 fn normalize(file: &[u8], der_command: &str) -> Result<Zeroizing<Vec<u8>>, String> {
-    let decoded = utf16::decode(file);
+    // Binary formats are named below, and comments between the blocks may be in any encoding.
+    let decoded = flowstone_text::decode(file).ok().map(|text| Zeroizing::new(text.into_owned()));
     let file = decoded.as_ref().map_or(file, |text| text.as_bytes());
     if file.trim_ascii().is_empty() {
         return Err("the file is empty".into());

@@ -9,7 +9,6 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use zeroize::Zeroizing;
 
 use crate::random::random;
-use crate::utf16;
 
 const MAX_FILE_BYTES: usize = 64 * 1024;
 
@@ -48,13 +47,10 @@ impl Secret {
                 "the file is larger than 64 KiB, the limit for a password or token; it must contain nothing else",
             );
         }
-        let decoded = utf16::decode(bytes);
-        let bytes = decoded.as_ref().map_or(bytes, |text| text.as_bytes());
-        if bytes.contains(&0) {
-            return Err("the file contains zero bytes, so it is binary or UTF-16; save it as UTF-8 text");
-        }
-        let text = str::from_utf8(bytes).map_err(|_| "the file is not UTF-8 text; save it as UTF-8")?;
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let text = flowstone_text::decode(bytes)
+            .map_err(|_| "the file is not UTF-8, nor UTF-16 with its byte order mark; save it as UTF-8")?;
+        let text = Zeroizing::new(text.into_owned());
+        let text = text.as_str();
         if text.trim().is_empty() {
             return Err("the file is empty; write the password or token into it");
         }
@@ -127,7 +123,7 @@ mod tests {
             ("\r\n\tpencil\r\n \r\n", vec!["\tpencil", "pencil", "\r\n\tpencil\r\n "]),
         ] {
             for file in
-                [content.into(), utf16::encode(content, u16::to_le_bytes), utf16::encode(content, u16::to_be_bytes)]
+                [content.into(), crate::as_utf16(content, u16::to_le_bytes), crate::as_utf16(content, u16::to_be_bytes)]
             {
                 let readings = Secret::from_file_content(&file).unwrap();
                 assert_eq!(Vec::from_iter(readings.iter().map(Secret::expose)), expected, "{file:?}");

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal, Write};
 
 use clap::ValueEnum;
 use flowstone_streams::admin::{Exit, Failure, Outcome};
+use flowstone_text::{printable, printable_json};
 use serde::Serialize;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -24,7 +25,7 @@ pub(crate) fn print<T: Serialize + ?Sized>(format: Format, result: &T, table: fn
 
 pub(crate) fn print_json<T: Serialize + ?Sized>(result: &T) -> Outcome {
     let json = serde_json::to_string_pretty(result).map_err(|error| failed(format!("cannot write JSON: {error}")))?;
-    write(&json.lines().map(|line| escaped(line) + "\n").collect::<String>())
+    write(&json.lines().map(|line| printable_json(line) + "\n").collect::<String>())
 }
 
 /// A closed pipe is no error.
@@ -40,7 +41,7 @@ fn write(text: &str) -> Outcome {
 
 /// Prints a line on stderr, if that is open.
 pub(crate) fn say(line: &str) {
-    let _ = writeln!(io::stderr(), "{}", escaped(line));
+    let _ = writeln!(io::stderr(), "{}", printable(line));
 }
 
 pub(crate) fn can_ask() -> bool {
@@ -62,21 +63,9 @@ fn failed(message: String) -> Failure {
     Failure::new(Exit::Failed, message)
 }
 
-/// Writes control characters, and those that change the direction of text, as JSON escapes them.
-pub(crate) fn escaped(text: &str) -> String {
-    let mut safe = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            true => safe.push_str(&format!("\\u{:04x}", u32::from(c))),
-            false => safe.push(c),
-        }
-    }
-    safe
-}
-
 /// Aligns columns with two spaces between them. There is no other decoration, so that `awk` can read them.
 pub(crate) fn aligned<const N: usize>(rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let rows: Vec<[String; N]> = rows.into_iter().map(|row| row.map(|cell| escaped(&cell))).collect();
+    let rows: Vec<[String; N]> = rows.into_iter().map(|row| row.map(|cell| printable(&cell))).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let (widths, mut text): ([usize; N], _) = (std::array::from_fn(width), String::new());
     let padded = |cell: &str, width: usize| cell.to_owned() + &" ".repeat(width - cell.chars().count());

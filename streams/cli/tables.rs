@@ -8,8 +8,9 @@ use flowstone_streams::admin::list::Summary;
 use flowstone_streams::admin::reset::Reset;
 use flowstone_streams::admin::resume::Resumed;
 use flowstone_streams::admin::verify::{LocalCopy, Verdict};
+use flowstone_text::printable;
 
-use crate::output::{aligned, bytes, escaped, time};
+use crate::output::{aligned, bytes, time};
 
 /// Makes a row of values that can be displayed.
 macro_rules! row {
@@ -139,7 +140,7 @@ fn sections(parts: impl IntoIterator<Item = String>) -> String {
 }
 
 fn sentence(text: &str) -> String {
-    escaped(text) + "\n"
+    printable(text) + "\n"
 }
 
 fn or_dash(value: Option<impl Display>) -> String {

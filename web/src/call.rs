@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use flowstone_client::{Client, ErrorCode};
+use flowstone_text::without_mark;
 use http::{HeaderMap, header};
 use http_body_util::LengthLimitError;
 use serde::de::DeserializeOwned;
@@ -148,7 +149,7 @@ fn too_large(what: &str, limit: usize) -> Failure {
 
 /// Returns the text of the object in a body. serde would also read an array into a struct, field by field.
 pub(crate) fn object_text(body: &[u8]) -> Result<&[u8], Failure> {
-    let text = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    let text = without_mark(body);
     match text.trim_ascii_start() {
         [] => Ok(b"{}"),
         [b'{', ..] => Ok(text),

@@ -106,8 +106,7 @@ pub(crate) fn read(path: &str) -> Result<String, String> {
     if read.map_err(|error| format!("cannot read the file: {error}"))? as u64 > FILE_BYTES_MAX {
         return Err(format!("the file is larger than {} KiB, so it is no file of keys", FILE_BYTES_MAX >> 10));
     }
-    let text = String::from_utf8(bytes).map_err(|_| "the file is not UTF-8; save it in that encoding")?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    Ok(flowstone_text::decode(&bytes).map_err(|error| error.to_string())?.into_owned())
 }
 
 fn is_name(text: &str) -> bool {

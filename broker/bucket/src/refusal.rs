@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::{fmt, iter};
 
+use flowstone_text::printable;
 use http::{HeaderMap, StatusCode};
 
 use crate::cause::Cause;
@@ -79,5 +80,5 @@ fn element<'a>(xml: &'a str, name: &str) -> &'a str {
 
 /// Returns the beginning of the first line of `text`, without control characters.
 fn shown(text: &str) -> String {
-    text.lines().next().unwrap_or_default().chars().filter(|char| !char.is_control()).take(TEXT_CHARS_MAX).collect()
+    printable(text.lines().next().unwrap_or_default()).chars().take(TEXT_CHARS_MAX).collect()
 }

@@ -171,7 +171,9 @@ fn tidy_history(mut history: pb::MirrorHistory) -> pb::MirrorHistory {
     history
 }
 
-/// Cuts a copier's text, and replaces the characters that would control an operator's terminal.
+/// Cuts a copier's text, and escapes the characters that would control an operator's terminal.
 fn tidy(text: &str) -> String {
-    text[..text.floor_char_boundary(TEXT_BYTES_MAX)].replace(char::is_control, " ")
+    let mut tidy = flowstone_text::printable(text);
+    tidy.truncate(tidy.floor_char_boundary(TEXT_BYTES_MAX));
+    tidy
 }

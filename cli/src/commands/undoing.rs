@@ -76,7 +76,7 @@ impl Thing {
 
     /// Returns the command `verb` for the thing `name` on the same cluster, in backticks. `flags` begins with a space.
     pub(crate) fn command(self, verb: &str, name: &str, flags: &str, common: &Common) -> String {
-        let quoted = shell::quoted(&name.replace(char::is_control, "?"));
+        let quoted = shell::quoted(name);
         let (word, typed) = (self.word(), common.typed_flags());
         if name.starts_with('-') {
             format!("`flowstone {word} {verb}{flags}{typed} -- {quoted}`")

@@ -16,6 +16,7 @@ mod yaml;
 use crate::failure::{Failure, Outcome};
 use clap::ValueEnum;
 pub(crate) use flowstone_advice::shell;
+use flowstone_text::printable;
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -178,11 +179,12 @@ pub(crate) fn pairs_and_tables<'a, A: Row, B: Row>(
 /// Aligns columns with two spaces between them. There is no other decoration, because users also process tables with
 /// `awk`.
 pub(crate) fn aligned(rows: &[Vec<String>]) -> String {
+    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(|cell| printable(cell)).collect()).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
     let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
     let mut text = String::new();
-    for row in rows {
+    for row in &rows {
         let mut line = String::new();
         for (cell, width) in row.iter().zip(&widths) {
             line.push_str(cell);

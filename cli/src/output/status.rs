@@ -7,6 +7,7 @@
 //! | [`LongWait`] | the same as [`Progress`] | a few lines |
 
 use flowstone_client::Wait;
+use flowstone_text::printable;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::termios::tcgetwinsize;
 use std::fmt::{self, Display};
@@ -53,6 +54,8 @@ pub(crate) fn clear() {
 pub(super) fn print_above(what: fmt::Arguments<'_>) {
     let mut drawn = drawn();
     drawn.erase_waiting();
+    // Messages repeat names and texts that other people have chosen.
+    let what = Vec::from_iter(what.to_string().split('\n').map(printable)).join("\n");
     let write = || {
         let _ = writeln!(io::stderr().lock(), "{what}");
     };

@@ -6,6 +6,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use flowstone_text::printable;
 use serde::{Deserialize, Serialize};
 
 use crate::json;
@@ -64,14 +65,7 @@ impl Key {
 /// Writes the text without characters that a terminal would act on, or the bytes in base64.
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(text) = self.as_text() else { return f.write_str(&BASE64.encode(&self.bytes)) };
-        for letter in text.chars() {
-            match letter {
-                '"' | '\'' | '\\' => write!(f, "{letter}")?,
-                _ => write!(f, "{}", letter.escape_debug())?,
-            }
-        }
-        Ok(())
+        f.write_str(&self.as_text().map_or_else(|| BASE64.encode(&self.bytes), printable))
     }
 }
 

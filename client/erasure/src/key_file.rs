@@ -11,8 +11,6 @@ mod tests;
 
 use std::collections::HashSet;
 
-use encoding_rs::{Encoding, UTF_8};
-
 pub use self::account::{Account, SkipReason, Skipped};
 
 /// Maximum number of keys in a file, which is that of one erasure.
@@ -75,17 +73,17 @@ impl KeyFile {
 
 /// Returns the text of a file, with `\n` at the ends of its lines.
 fn decoded(file: &[u8]) -> Result<String, String> {
-    let (encoding, mark_bytes) = Encoding::for_bom(file).unwrap_or((UTF_8, 0));
-    let (text, _) = encoding.decode_without_bom_handling(&file[mark_bytes..]);
+    let text = flowstone_text::decode(file).map_err(|error| {
+        at_line(error.line as u64, "it is not text in UTF-8; save the file as text or CSV in UTF-8")
+    })?;
+    // An earlier conversion has left this character, so the key is not the one that was stored.
+    if let Some(at) = text.lines().position(|line| line.contains(char::REPLACEMENT_CHARACTER)) {
+        return Err(at_line(at as u64 + 1, "it is not text in UTF-8; save the file as text or CSV in UTF-8"));
+    }
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
 
     if text.lines().nth(LINES_MAX).is_some() {
         return Err(format!("it has more than {LINES_MAX} lines, and may have {KEYS_MAX} keys; split it"));
-    }
-    for (number, line) in (1..).zip(text.lines()) {
-        if line.contains(['\0', char::REPLACEMENT_CHARACTER]) {
-            return Err(at_line(number, "it is not text in UTF-8; save the file as text or CSV in UTF-8"));
-        }
     }
     Ok(text)
 }

@@ -12,6 +12,7 @@ use flowstone_outgoing::proxy::Proxy;
 use flowstone_outgoing::requests;
 use flowstone_security::small_file;
 use flowstone_security::tls::Roots;
+use flowstone_text::printable;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -222,5 +223,5 @@ impl fmt::Debug for Remote {
 
 /// Returns the beginning of another server's text, without control characters.
 fn quoted(text: &str) -> String {
-    text.chars().take(QUOTED_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+    printable(&text.chars().take(QUOTED_MAX).collect::<String>())
 }

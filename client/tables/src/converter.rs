@@ -3,8 +3,9 @@
 use flowstone_client::RecordRef;
 use flowstone_registry::{self as registry, Format, Part, Registry, Schema, SchemaId};
 use flowstone_schemas::wire::Payload;
-use flowstone_table_columns::{self as columns, Digest, Reading, Record, Rows, printable};
+use flowstone_table_columns::{self as columns, Digest, Reading, Record, Rows};
 use flowstone_tables::{ErrorKind, Result};
+use flowstone_text::printable;
 
 use crate::data::of_columns;
 use crate::patience::Patience;

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use flowstone_text::unmarked;
+
 use crate::dialect::{Dialect, Form, MapSpelling, Newer, Referenced, Strictness};
 use crate::error::{RecordError, SchemaError};
 use crate::limits::{REACHED_BYTES_MAX, REACHED_MAX, REASONS_MAX, SCHEMA_BYTES_MAX};
@@ -50,7 +52,7 @@ impl Schema {
         referenced: &[Referenced],
         strictness: Strictness,
     ) -> Result<Self, SchemaError> {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let text = unmarked(text);
         check_sizes(text, referenced)?;
         let dialect: Arc<dyn Dialect> = match format {
             #[cfg(feature = "avro")]

@@ -6,7 +6,6 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 
 use super::algorithm::{Algorithm, NAMES, Scheme};
-use crate::utf16;
 
 /// Maximum number of keys in a key set. A token without a key id is tried against all keys, so this limits the work
 /// that one token can cause.
@@ -21,11 +20,9 @@ pub struct KeySet {
 impl KeySet {
     /// Parses a JWKS document. Skips encryption keys, and keys for other algorithms. Fails if no key is left.
     pub fn parse(document: &[u8]) -> Result<KeySet, String> {
-        let decoded = utf16::decode(document);
-        let document = decoded.as_ref().map_or(document, |text| text.as_bytes());
-        let document = document.strip_prefix(b"\xef\xbb\xbf").unwrap_or(document);
+        let document = flowstone_text::decode(document).map_err(|_| "the document is not JSON in UTF-8")?;
         let document: Value =
-            serde_json::from_slice(document).map_err(|error| format!("the document is not JSON ({error})"))?;
+            serde_json::from_str(&document).map_err(|error| format!("the document is not JSON ({error})"))?;
         let Some(listed) = document["keys"].as_array() else {
             return Err(if document["jwks_uri"].is_string() {
                 "the document describes the identity provider; use the URL in its field `jwks_uri`".into()

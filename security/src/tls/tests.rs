@@ -204,7 +204,7 @@ fn pem_files_are_read_as_editors_and_tools_save_them() {
     ] {
         assert!(Identity::from_pem(file.as_bytes(), file.as_bytes()).is_ok(), "{file}");
         for bytes_of in [u16::to_le_bytes, u16::to_be_bytes] {
-            let wide = crate::utf16::encode(&file, bytes_of);
+            let wide = crate::as_utf16(&file, bytes_of);
             assert!(Identity::from_pem(&wide, &wide).is_ok(), "{file}");
         }
     }

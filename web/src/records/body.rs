@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_client::ErrorCode;
 use flowstone_notation::record_json::{self, Parsed};
+use flowstone_text::without_mark;
 
 use super::proxy::{self, Embedded};
 use super::request::RECORDS_MAX;
@@ -39,7 +40,7 @@ fn parse(body: &[u8], media_type: &str) -> Result<Vec<Parsed>, Failure> {
     let records: Result<Option<Vec<_>>, _> = if let Some(embedded) = embedded {
         embedded.parse(object_text(body)?, RECORDS_MAX)
     } else if LINES_TYPES.contains(&media_type) {
-        let lines = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+        let lines = without_mark(body);
         record_json::parse_lines(lines).take(RECORDS_MAX + 1).collect::<Result<_, _>>().map(Some)
     } else {
         let list = record_json::parse_list(object_text(body)?);

@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::Bytes;
 use flowstone_notation::record_json::Parsed;
+use flowstone_text::without_mark;
 use http::StatusCode;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -146,7 +147,7 @@ pub(super) fn refuse_v3(body: &[u8]) -> Result<(), Failure> {
         let is_known = |name: &&RawValue| V3_TYPES.contains(&name.get().trim_matches('"'));
         fields.contains_key(&V3Field::Data) && fields.len() > 1 && fields.get(&V3Field::Type).is_none_or(is_known)
     };
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii_start();
+    let body = without_mark(body).trim_ascii_start();
     let first = body.starts_with(b"{").then(|| V3::deserialize(&mut serde_json::Deserializer::from_slice(body)));
     match first {
         Some(Ok(V3 { key, value, .. })) if key.into_iter().chain(value).any(is_wrapped) => Err(Failure::invalid(

@@ -12,6 +12,7 @@ use flowstone_protocol::record::{RecordLayout, headers_at};
 use flowstone_protocol::{BatchError, RecordIter};
 use flowstone_schemas::wire::{self, KEY_HEADER, Payload, SchemaId, VALUE_HEADER};
 use flowstone_schemas::{Format, RecordError, Schema};
+use flowstone_text::printable;
 
 use super::cache::{Answer, Fact, Found, Question};
 use super::name_taken;
@@ -74,7 +75,7 @@ impl Side {
 
     /// Returns the sentence that a producer gets.
     fn explained(&self, cause: &str) -> String {
-        let cause = cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)].replace(char::is_control, " ");
+        let cause = printable(&cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)]);
         format!("the {} {cause} (the topic has `{}`)", if self.is_key { "key" } else { "value" }, self.demand.setting)
     }
 }

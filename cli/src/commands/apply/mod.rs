@@ -28,6 +28,7 @@ use crate::output::stdio::{confirm, say};
 use clap::Args;
 use diff::Prune;
 use document::Mistake;
+use flowstone_text::printable;
 use plan::Plan;
 use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
@@ -169,7 +170,7 @@ fn refusal(path: &Path, mut mistakes: Vec<Mistake>) -> Failure {
     let mut message = format!("nothing was changed, because of {} mistake(s):", mistakes.len());
     for Mistake { line, what } in mistakes.iter().take(MISTAKES_SHOWN_MAX) {
         let line = line.map(|line| format!(":{line}")).unwrap_or_default();
-        message.push_str(&format!("\n{path}{line}: {}", what.replace(char::is_control, " ")));
+        message.push_str(&format!("\n{path}{line}: {}", printable(what)));
     }
     Failure::usage(message)
 }

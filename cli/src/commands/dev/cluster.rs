@@ -290,16 +290,7 @@ fn write_config(planned: &Planned, seeds: &str, log: &str, secure: Option<&Secur
 
 /// Returns `text` as a TOML string literal, with quotes and escapes.
 fn toml_string(text: &str) -> String {
-    let mut quoted = String::from("\"");
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => quoted.extend(['\\', c]),
-            c if c.is_control() => quoted.push_str(&format!("\\u{:04X}", u32::from(c))),
-            c => quoted.push(c),
-        }
-    }
-    quoted.push('"');
-    quoted
+    toml_edit::Value::from(text).to_string()
 }
 
 fn binary() -> PathBuf {
@@ -404,16 +395,5 @@ async fn stop(mut processes: Processes, mut signals: StopSignals) -> Outcome {
                 return Err(Failure::failed("stopped at once, without draining, by a second signal"));
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn special_characters_are_escaped_for_toml() {
-        assert_eq!(toml_string(r#"/a "b"\c"#), r#""/a \"b\"\\c""#);
-        assert_eq!(toml_string("a\nb"), "\"a\\u000Ab\"");
     }
 }

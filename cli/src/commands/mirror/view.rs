@@ -6,6 +6,7 @@ use crate::values::moment;
 use flowstone_client::mirror::{Mirror, MirrorPartition, MirrorTopic, Verdict};
 use flowstone_inventory::Way;
 use flowstone_mirror::{Action, MirrorVerdict, PlannedTopic, explain_verdict, is_held};
+pub(super) use flowstone_text::printable;
 use serde::Serialize;
 
 /// A running copier reports several times within this time.
@@ -31,11 +32,6 @@ fn state(is_promoted: bool, partitions_stopped: i32) -> String {
 
 fn lag(offsets: Option<u64>) -> String {
     offsets.map_or_else(|| "-".to_owned(), |offsets| offsets.to_string())
-}
-
-/// Replaces the characters that a terminal would carry out. A copier chooses the text of its reports.
-pub(super) fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }
 
 impl Row for Mirror {

@@ -108,14 +108,7 @@ impl Profiles {
                 path.display()
             ))
         };
-        if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
-            return Err(broken("the text is UTF-16; save it as UTF-8"));
-        }
-        let text = String::from_utf8(bytes).map_err(|error| {
-            let line = error.as_bytes()[..error.utf8_error().valid_up_to()].split(|byte| *byte == b'\n').count();
-            broken(&format!("line {line} is not UTF-8; save the file as UTF-8"))
-        })?;
-        let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+        let text = flowstone_text::decode(&bytes).map_err(|error| broken(&error.to_string()))?;
         let document: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| {
             let line = error.span().map_or(1, |span| text[..span.start.min(text.len())].split('\n').count());
             broken(&format!("line {line} is not TOML: {}", error.message().replace('\n', ", ")))
@@ -441,7 +434,7 @@ mod tests {
 
     #[test]
     fn broken_file_is_refused_with_line_and_cause() {
-        let utf16: Vec<u8> = "\u{feff}a = 1".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let utf16: Vec<u8> = "a = 1".encode_utf16().flat_map(u16::to_le_bytes).collect();
         for (bytes, says) in [
             (utf16, "UTF-16"),
             (b"a = 1\nb = \"\xe4\"".to_vec(), "line 2 is not UTF-8"),

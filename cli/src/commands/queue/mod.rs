@@ -20,6 +20,7 @@ mod work;
 use crate::command_line::args::Common;
 use crate::failure::Outcome;
 use clap::Subcommand;
+use flowstone_text::printable;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -52,11 +53,6 @@ pub(crate) enum QueueCommand {
     Purge(deleted::PurgeArgs),
     Take(take::TakeArgs),
     Work(work::WorkArgs),
-}
-
-/// Escapes the control characters in a text that another client has chosen.
-fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
 }
 
 pub(crate) async fn run(command: QueueCommand, common: &Common) -> Outcome {

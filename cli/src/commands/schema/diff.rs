@@ -10,6 +10,7 @@ use crate::output::{self, Shown};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use flowstone_client::schemas::{GetVersion, LATEST, Source};
+use flowstone_text::printable;
 use serde::Serialize;
 
 #[derive(Args, Debug)]
@@ -67,7 +68,7 @@ fn identity(source: &Source) -> String {
 impl Shown for Difference {
     fn table(&self, _wide: bool) -> String {
         let Difference { subject, old, new, lines } = self;
-        let lines = Vec::from_iter(lines.iter().map(|line| line.replace(char::is_control, " "))).join("\n");
+        let lines = Vec::from_iter(lines.iter().map(|line| printable(line))).join("\n");
         if lines.is_empty() {
             lines
         } else {

@@ -10,6 +10,7 @@ use crate::output::{self, Row, Shown};
 use clap::Args;
 use flowstone_client::schemas::{CheckSchema, GetVersion, LATEST, Mode, Reference, RegisterSchema, Schemas, Source};
 use flowstone_client::{Error, ErrorCode};
+use flowstone_text::printable;
 use serde::Serialize;
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -105,7 +106,7 @@ pub(super) async fn run(args: PushArgs, common: &Common) -> Outcome {
                 Entry { file, subject, result, version, id, error: None, warnings }
             }
             Err(Stop::File(why)) => {
-                say(format_args!("error: {file}: {}", why.replace(char::is_control, " ")));
+                say(format_args!("error: {file}: {}", printable(&why)));
                 Entry {
                     file,
                     subject,

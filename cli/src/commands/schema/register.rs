@@ -11,6 +11,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use flowstone_client::ErrorCode;
 use flowstone_client::schemas::{CheckSchema, LATEST, RegisterSchema};
+use flowstone_text::printable;
 use serde::Serialize;
 
 #[derive(Args, Debug)]
@@ -111,7 +112,7 @@ pub(super) async fn check(args: CheckArgs, common: &Common) -> Outcome {
 
 pub(super) fn warn(file: &str, warnings: &[String]) {
     for warning in warnings {
-        say(format_args!("warning: {file}: {}", warning.replace(char::is_control, " ")));
+        say(format_args!("warning: {file}: {}", printable(warning)));
     }
 }
 
@@ -136,7 +137,7 @@ impl Shown for Created {
 
 impl Shown for Checked {
     fn table(&self, _wide: bool) -> String {
-        self.reasons.iter().map(|reason| reason.replace(char::is_control, " ") + "\n").collect()
+        self.reasons.iter().map(|reason| printable(reason) + "\n").collect()
     }
 
     fn name(&self) -> String {

@@ -11,6 +11,7 @@ use crate::values::moment;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use flowstone_client::schemas::{GetSchema, GetVersion, Guid, LATEST, ListSubjects, SchemaVersion, Source, Subject};
+use flowstone_text::printable;
 use serde::Serialize;
 
 #[derive(Args, Debug)]
@@ -144,7 +145,7 @@ impl Found {
             parts.push(format!("version {version} of {subject}{}", if *deleted { " (deleted)" } else { "" }));
         }
         parts.extend(self.references.iter().map(|it| format!("reference {}={}:{}", it.name, it.subject, it.version)));
-        parts.join("; ").replace(char::is_control, " ")
+        printable(&parts.join("; "))
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use flowstone_coordination::config::units::did_you_mean;
+use flowstone_text::printable;
 use toml_edit::{Item, Key, TableLike, Value};
 
 /// Maximum number of mistakes that are reported.
@@ -42,7 +43,7 @@ impl<'a> Mistakes<'a> {
     fn note(&self, span: Option<Range<usize>>, message: String) {
         let mut found = self.found.borrow_mut();
         if found.len() < MISTAKES_MAX {
-            let message = message.replace(char::is_control, "\u{fffd}");
+            let message = printable(&message);
             found.push(Mistake { line: span.map(|span| line_at(self.text.as_bytes(), span.start)), message });
         }
     }

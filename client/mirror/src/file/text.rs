@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use flowstone_security::utf16;
 use toml_edit::Document;
 
 use super::table::{Mistake, line_at};
@@ -21,21 +20,14 @@ pub(super) fn read(path: &Path) -> Result<String, Mistake> {
     if bytes.len() > BYTES_MAX {
         return Err(whole("the file is larger than 1 MiB, the limit; is it the copier's file?".to_owned()));
     }
-    if let Some(text) = utf16::decode(&bytes) {
-        return Ok(text.as_str().to_owned());
-    }
-    let valid = str::from_utf8(&bytes).map_or_else(|error| error.valid_up_to(), str::len);
-    match bytes.iter().position(|byte| *byte == 0).or((valid < bytes.len()).then_some(valid)) {
-        Some(at) => {
-            Err(Mistake { line: Some(line_at(&bytes, at)), message: "this is not UTF-8; save it as UTF-8".into() })
-        }
-        None => Ok(String::from_utf8_lossy(&bytes).into_owned()),
-    }
+    let text = flowstone_text::decode(&bytes)
+        .map_err(|error| Mistake { line: Some(error.line), message: "this is not UTF-8; save it as UTF-8".into() })?;
+    Ok(text.into_owned())
 }
 
 /// Parses TOML with any line ends. A mistake never quotes the line, because that may contain a password.
 pub(super) fn parse(text: &str) -> Result<Document<String>, Mistake> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+    let text = flowstone_text::unmarked(text).replace("\r\n", "\n").replace('\r', "\n");
     Document::parse(text.clone()).map_err(|error| {
         let line = error.span().map(|span| line_at(text.as_bytes(), span.start));
         let written = line.and_then(|line| text.lines().nth(line - 1)).unwrap_or_default();

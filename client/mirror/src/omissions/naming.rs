@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flowstone_inventory::census::UNNAMED;
 use flowstone_inventory::{Answer, Kind, SettingGroup, Way, some_of};
 use flowstone_protocol::pb::MirrorOmission;
+use flowstone_text::printable;
 
 use crate::file::MirrorFile;
 use crate::follow::topic_settings::is_followed;
@@ -125,7 +126,7 @@ impl Holdings {
 }
 
 pub(super) fn omission(kind: Kind, answer: Answer, what: &str, is_certain: bool) -> MirrorOmission {
-    let text = answer.warning(kind, what).replace(char::is_control, " ");
+    let text = printable(&answer.warning(kind, what));
     MirrorOmission { kind: kind.name().to_owned(), text, is_certain }
 }
 

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use flowstone_kafka::ErrorCode;
+use flowstone_text::printable;
 
 use super::answers::{ErrorKind, Partition, SourceError};
 
@@ -51,6 +52,5 @@ pub(super) fn named(partition: &Partition) -> String {
 
 /// Shortens a text from the source, and escapes its control characters, so that it cannot forge lines of a log.
 pub(super) fn quoted(text: &str) -> String {
-    let shown = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
-    text.chars().take(QUOTED_MAX).map(shown).collect()
+    printable(&text.chars().take(QUOTED_MAX).collect::<String>())
 }

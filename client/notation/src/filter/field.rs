@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
 
 use flowstone_registry::Part;
+use flowstone_text::without_mark;
 use serde::de::IgnoredAny;
 
 use crate::Decoding;
@@ -133,7 +134,7 @@ impl Field {
 
 /// Returns valid JSON without the white space and the byte order mark around it.
 fn as_json(bytes: &[u8]) -> Option<&[u8]> {
-    let json = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes).trim_ascii();
+    let json = without_mark(bytes).trim_ascii();
     serde_json::from_slice::<IgnoredAny>(json).ok().map(|_| json)
 }
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use flowstone_text::printable;
 use serde::Serialize;
 
 /// The result of an import. Its texts are for people.
@@ -71,6 +72,6 @@ impl fmt::Display for Item {
         let subject = self.subject.as_deref().unwrap_or("global settings");
         let version = self.version.map(|version| format!(" version {version}")).unwrap_or_default();
         let id = self.id.map(|id| format!(" (id {id})")).unwrap_or_default();
-        f.write_str(&format!("{subject}{version}{id}: {}", self.text).replace(char::is_control, " "))
+        f.write_str(&printable(&format!("{subject}{version}{id}: {}", self.text)))
     }
 }

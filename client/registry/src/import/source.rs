@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_client::schemas::{Format, Guid, LATEST, Reference, Source};
+use flowstone_text::printable;
 use futures::future::join_all;
 use serde_json::Value;
 
@@ -226,7 +227,7 @@ fn note_of_contexts(contexts: &Value, subjects: &[&str]) -> Option<String> {
     let listed = contexts.as_array().into_iter().flatten().filter_map(Value::as_str);
     let named = subjects.iter().filter(|name| is_in_context(name)).filter_map(|name| name.split(':').nth(1));
     let all: BTreeSet<&str> = listed.chain(named).filter(|name| *name != ".").collect();
-    let names = Vec::from_iter(all).join(", ").replace(char::is_control, " ");
+    let names = printable(&Vec::from_iter(all).join(", "));
     (!names.is_empty()).then(|| format!("these contexts are left out, because the registry has only one: {names}"))
 }
 

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use flowstone_tables::{Error, ErrorKind, Result};
+use flowstone_text::printable;
 use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 
@@ -97,8 +98,7 @@ fn quoted(mut text: String, secrets: &[String]) -> String {
     for secret in secrets.iter().filter(|secret| !secret.is_empty()) {
         text = text.replace(secret, "***");
     }
-    let printable = text.chars().map(|char| if char.is_control() { ' ' } else { char });
-    let shown: String = printable.take(QUOTED_MAX).collect();
+    let shown: String = printable(text.trim()).chars().take(QUOTED_MAX).collect();
     match shown.trim().trim_end_matches('.') {
         "" => String::new(),
         shown => format!(": {shown}"),

@@ -2,6 +2,8 @@
 
 use std::fmt::{self, Write};
 
+use flowstone_text::printable;
+
 use crate::error::RecordError;
 use crate::json::quoted;
 
@@ -54,7 +56,7 @@ impl From<Fault> for RecordError {
 /// Returns a user's text for a message: on one line, and cut if it is long.
 pub(super) fn brief(text: &str) -> String {
     let end = text.floor_char_boundary(120);
-    let mut line = text[..end].replace(char::is_control, "\u{fffd}");
+    let mut line = printable(&text[..end]);
     if end < text.len() {
         line.push('…');
     }

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
+use flowstone_text::unmarked;
+
 use super::Avro;
 use super::decimal::Decimal;
 use super::defaults::{self, Defaults};
@@ -72,7 +74,7 @@ struct Parser {
 
 impl Parser {
     fn document(&mut self, text: &str) -> Parsed {
-        self.text = without_comments(text.strip_prefix('\u{feff}').unwrap_or(text));
+        self.text = without_comments(unmarked(text));
         self.first = TypeId(self.types.0.len());
         let mut json = Json::parse(&self.text, JSON_LEVELS_MAX)?;
         print::simplify(&mut json);

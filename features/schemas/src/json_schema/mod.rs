@@ -28,6 +28,8 @@ mod wording;
 use std::any::Any;
 use std::sync::OnceLock;
 
+use flowstone_text::unmarked;
+
 use self::graph::{Graph, Id, ROOT};
 use self::record::Record;
 use crate::dialect::{Dialect, Form, Newer, Referenced, Strictness};
@@ -110,7 +112,7 @@ impl Dialect for JsonSchema {
 
     fn encode(&self, json: &str, _: Option<&str>, out: &mut Vec<u8>) -> Result<(), RecordError> {
         // The step limit depends on the record's size. Checking the compact text gives the same verdict as a broker.
-        let compact = Record::parse(json.strip_prefix('\u{feff}').unwrap_or(json))?.compact();
+        let compact = Record::parse(unmarked(json))?.compact();
         let record = Record::parse(&compact)?;
         // The topic may check formats, and a `oneOf` of two formats passes only then.
         check::record(&self.graph, &record, false)

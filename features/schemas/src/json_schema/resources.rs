@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use flowstone_text::unmarked;
+
 use super::url;
 use super::wording::short;
 use crate::dialect::Referenced;
@@ -77,7 +79,7 @@ pub(super) fn documents<'a>(
 ) -> Result<Vec<Document<'a>>, SchemaError> {
     let mut documents = vec![Document { name: None, text, json }];
     for Referenced { name, text } in referenced {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let text = unmarked(text);
         let json = Json::parse(text, LEVELS_MAX).map_err(|error| error.in_reference(name))?;
         documents.push(Document { name: Some(name), text, json });
     }

@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use flowstone_text::unmarked;
 use prost::Message as _;
 use prost_reflect::prost_types::source_code_info::Location;
 use prost_reflect::prost_types::{DescriptorProto, FileDescriptorProto};
@@ -29,7 +30,7 @@ pub(super) struct Source<'a> {
 impl<'a> Source<'a> {
     /// Parses text or a descriptor in base64. The type names in the result are not resolved yet.
     pub(super) fn read(text: &'a str) -> Result<(File, Self), SchemaError> {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let text = unmarked(text);
         let mut source = Self { text, ..Self::none() };
         // Text is never taken for base64, because each of its statements has a `;` or a `{`.
         let is_base64 = !text.starts_with("//")

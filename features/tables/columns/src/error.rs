@@ -26,15 +26,3 @@ impl From<flowstone_schemas::RecordError> for Error {
         Self::BadRecord(error.to_string())
     }
 }
-
-/// Escapes the characters that a terminal would obey or hide. Whoever registers a schema chooses its names.
-pub fn printable(text: &str) -> String {
-    let mut printed = String::with_capacity(text.len());
-    for character in text.chars() {
-        match character {
-            '\'' | '"' | '\\' => printed.push(character),
-            _ => printed.extend(character.escape_debug()),
-        }
-    }
-    printed
-}

@@ -36,7 +36,7 @@ mod writing;
 
 pub use columns::Columns;
 pub use digest::{Digest, Likeness, digests};
-pub use error::{Error, printable};
+pub use error::Error;
 pub use keys::{KeyColumns, KeyField};
 pub use reading::{Rewriter, RowHead, scan};
 pub use record::{Reading, Record};

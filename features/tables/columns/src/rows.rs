@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use flowstone_schemas::Format;
 use flowstone_schemas::typed::{Omission, Shape, Token, Tokens};
 use flowstone_schemas::wire::SchemaId;
+use flowstone_text::printable;
 
 use crate::columns::Columns;
-use crate::error::{Error, printable};
+use crate::error::Error;
 use crate::layout::{self, HEADER_KEY, HEADER_VALUE, Shares};
 use crate::leaf::Cell;
 use crate::plan::{TopPlan, fill};

@@ -3,9 +3,10 @@
 use std::fmt;
 
 use flowstone_schemas::typed::{DIGITS_MAX, Scalar, Shape};
+use flowstone_text::printable;
 use serde_json::{Value, json};
 
-use crate::error::{Error, printable};
+use crate::error::Error;
 
 /// The shape of the keys of all maps.
 pub(crate) static MAP_KEY: Shape = Shape::Scalar(Scalar::String);

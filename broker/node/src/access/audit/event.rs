@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use flowstone_coordination::access::{NAME_BYTES_MAX, Operation, Resource};
 use flowstone_protocol::{BrokerId, Timestamp, pb};
+use flowstone_text::printable_json;
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -91,22 +92,8 @@ impl Event {
             ("count", count.into()),
         ];
         let fields: Vec<_> = fields.into_iter().chain(more).map(|(key, value)| format!("\"{key}\":{value}")).collect();
-        escape_invisible(&format!("{{{}}}", fields.join(",")))
+        printable_json(&format!("{{{}}}", fields.join(",")))
     }
-}
-
-/// Escapes characters that JSON allows in strings, but that a terminal would obey: control characters, line separators
-/// and marks that change the direction of text.
-fn escape_invisible(json: &str) -> String {
-    let mut escaped = String::with_capacity(json.len());
-    for c in json.chars() {
-        if c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            escaped.push_str(&format!("\\u{:04x}", u32::from(c)));
-        } else {
-            escaped.push(c);
-        }
-    }
-    escaped
 }
 
 #[cfg(test)]

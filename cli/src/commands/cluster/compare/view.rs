@@ -3,6 +3,7 @@
 use super::sides::Cluster;
 use crate::output::{self, Row, Shown, counted};
 use flowstone_compare::{KindReport, Report, Verdict};
+use flowstone_text::printable;
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -75,9 +76,4 @@ fn findings(report: &Report) -> String {
         }
     }
     text
-}
-
-/// Escapes the control characters of a name or message from a cluster.
-fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
 }
