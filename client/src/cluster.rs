@@ -2,6 +2,7 @@
 //! small requests. Calls made through this module fail over from broker to broker.
 
 pub(crate) mod coordinator;
+pub(crate) mod failed_transactions;
 pub(crate) mod metadata;
 mod recent_commits;
 
@@ -18,6 +19,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use self::failed_transactions::FailedTransactions;
 use self::metadata::{Snapshot, TopicInfo};
 use self::recent_commits::RecentCommits;
 use crate::address::{Addressing, ServerAddress};
@@ -64,6 +66,7 @@ pub(crate) struct Cluster {
     /// Random starting index into the broker list, so that different clients send their requests to different brokers.
     spread: usize,
     pub(crate) recent_commits: Mutex<RecentCommits>,
+    pub(crate) failed_transactions: Arc<FailedTransactions>,
     pub(crate) key_links: KeyLinks,
 }
 
@@ -112,6 +115,7 @@ impl Cluster {
             waits,
             spread: rand::random_range(0..1 << 16),
             recent_commits: Mutex::default(),
+            failed_transactions: Arc::default(),
             key_links: KeyLinks::default(),
         });
         let watched = cluster.watched.subscribe();

@@ -12,10 +12,11 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::cluster::coordinator::Coordinator;
+use crate::cluster::failed_transactions::Run;
 use crate::consumer::{Cursor, RecordBatch};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::group::member::Member;
-use crate::group::{Lease, Part, current_batches};
+use crate::group::{Lease, Part};
 use crate::locked;
 use crate::producer::{Ack, Identity, Producer, ProducerBuilder};
 use crate::queue::Job;
@@ -87,8 +88,19 @@ impl TransactionalBuilder {
         let producer = self.producer.start(Some(identity), Some(name));
         let begun = AtomicBool::new(false);
         let (inherited, committing, retry_for) = (BTreeSet::new(), Members::new(), self.retry_for);
-        Ok(TransactionalProducer { producer, id, identity, open: false, begun, inherited, committing, retry_for })
+        let (open, role) = (false, Role::Unknown);
+        Ok(TransactionalProducer { producer, id, identity, open, begun, inherited, committing, role, retry_for })
     }
+}
+
+/// What a program uses a producer for, as far as its transactions have shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Unknown,
+    /// Its transactions consume the batches of a group.
+    Consumes,
+    /// It has committed without consuming, although the client reads for a group. So its failures concern no batch.
+    OnlyWrites,
 }
 
 /// How a transaction ends.
@@ -233,6 +245,7 @@ pub struct TransactionalProducer {
     inherited: BTreeSet<(Arc<str>, i32)>,
     /// Consumed offsets of the transaction whose commit was requested, until its result is known.
     committing: Members,
+    role: Role,
     retry_for: Duration,
 }
 
@@ -253,10 +266,12 @@ impl TransactionalProducer {
     ///   transaction.
     /// - `MESSAGE_TOO_LARGE` and similar fatal errors for a record that no attempt can store.
     ///
-    /// A group member never commits past the batches of a failed transaction: those passed to `consumed`, and the batch
-    /// that the calling task is processing. So run the transaction again, [seek](crate::GroupConsumer::seek) back to the
-    /// batches or past them, or stop. If the program just goes on, `next_batch`, `commit` or the partition's next
-    /// transaction fails with `INVALID_REQUEST`. After `NOT_ASSIGNED`, another member reads the lost partitions' batches.
+    /// A group member never commits past the batches of a failed transaction: those passed to `consumed`, and, if it
+    /// failed or was dropped before that, each batch that the program held from a member of the same client. So run the
+    /// transaction again, [seek](crate::GroupConsumer::seek) back to the batches or past them, or stop. If the program
+    /// just goes on, `next_batch`, `commit` or the partition's next transaction fails with `INVALID_REQUEST`. After
+    /// `NOT_ASSIGNED`, another member reads the lost partitions' batches. A producer that commits beside a group without
+    /// ever calling `consumed` only writes: its errors hold no member back, as those of a [`Producer`] do not.
     ///
     /// Two kinds of error leave it unknown whether the transaction was committed:
     /// - `TIMED_OUT`: the coordinator did not answer the commit within the [time limit for
@@ -268,14 +283,20 @@ impl TransactionalProducer {
         &mut self,
         body: impl AsyncFnMut(&Transaction<'_>) -> std::result::Result<T, BodyError>,
     ) -> Result<T> {
-        let ended = self.run_with_retries(body).await;
-        current_batches::transaction_ended(ended.is_ok());
-        ended
+        let failures = Arc::clone(&self.id.coordinator.cluster().failed_transactions);
+        let mut run = failures.begin(&self.id.name, self.role != Role::OnlyWrites);
+        let value = self.run_with_retries(body, &mut run).await?;
+        run.committed();
+        if self.role == Role::Unknown && failures.has_returned_batch() {
+            self.role = Role::OnlyWrites;
+        }
+        Ok(value)
     }
 
     async fn run_with_retries<T>(
         &mut self,
         mut body: impl AsyncFnMut(&Transaction<'_>) -> std::result::Result<T, BodyError>,
+        run: &mut Run,
     ) -> Result<T> {
         let deadline = Instant::now() + self.retry_for;
         let mut backoff = Backoff::default();
@@ -295,6 +316,8 @@ impl TransactionalProducer {
                 }
             };
             let done = body(&transaction).await;
+            // A closure that has run to its end has named all its batches.
+            run.may_hide_batch &= done.is_err() || locked(&transaction.consumed).members.is_empty();
             let (error, owned) = match done {
                 Ok(value) => match transaction.finish(End::Commit, deadline).await {
                     Ok(_) => return Ok(value),
@@ -498,6 +521,17 @@ impl<'a> Transaction<'a> {
         self.producer.producer.send(record).await
     }
 
+    /// As [`Producer::send_deletion`]. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub fn send_deletion<'b>(
+        &'b self,
+        record: Record<'b>,
+        stored_before: std::time::Instant,
+    ) -> BoxFuture<'b, Result<Ack>> {
+        self.producer.begun.store(true, Ordering::SeqCst);
+        self.producer.producer.send_deletion(record, stored_before)
+    }
+
     /// Adds a record to its batch without waiting, as [`Producer::try_send`] does.
     ///
     /// # Errors
@@ -650,6 +684,9 @@ impl<'a> Transaction<'a> {
             let producer = self.producer;
             let end = producer.pass_on_partitions(end, &locked(&self.consumed).jobs);
             producer.committing = std::mem::take(&mut locked(&self.consumed).members);
+            if !producer.committing.is_empty() {
+                producer.role = Role::Consumes;
+            }
             let error = match prepared {
                 Err(error) => error,
                 Ok(()) if !producer.begun.load(Ordering::SeqCst) => {

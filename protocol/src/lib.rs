@@ -32,6 +32,7 @@ mod placed_keys;
 pub mod protection;
 pub mod quota_entity;
 pub mod record;
+pub mod requests;
 pub mod rewrite;
 #[cfg(feature = "grpc")]
 pub mod unary;

@@ -8,7 +8,6 @@ use flowstone_protocol::pb::CoordinatorKind;
 use futures::future::BoxFuture;
 
 use super::consumer::GroupConsumer;
-use super::current_batches;
 use super::leases::{self, LeaseHolder};
 use super::leaving;
 use super::membership::Membership;
@@ -265,8 +264,9 @@ impl GroupBuilder {
             };
             let isolation = self.consumer.isolation;
             let consumer = Consumer::of_group(self.consumer)?;
-            let shared = SharedMember::new(Membership::new(join, Instant::now()), self.commit_every.is_some());
-            current_batches::register(&shared);
+            let (membership, failures) =
+                (Membership::new(join, Instant::now()), self.cluster.failed_transactions.clone());
+            let shared = SharedMember::new(membership, self.commit_every.is_some(), failures);
             let coordinator = Arc::new(Coordinator::new(self.cluster.clone(), CoordinatorKind::Group, self.group));
             let session = Session {
                 shared: shared.clone(),

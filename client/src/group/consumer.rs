@@ -193,6 +193,7 @@ impl GroupConsumer {
         if let Some(current) = self.current.take() {
             let part = current.part();
             let Current { mut batch, next, serial, epoch } = current;
+            self.finish_processing();
             batch.skip_to(next);
             let place = LogPosition { offset: batch.next_offset(), epoch };
             if !batch.is_empty() && self.shared.state().begin_processing(&part, place, Some(serial)).is_some() {

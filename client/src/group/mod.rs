@@ -1,10 +1,8 @@
 //! Consumer groups: members share the partitions of topics, and the cluster stores the positions of the group.
 
 mod builder;
-mod caller;
 mod commits;
 mod consumer;
-pub(crate) mod current_batches;
 mod events;
 mod leases;
 mod leaving;
@@ -13,6 +11,7 @@ pub(crate) mod member;
 mod membership;
 mod session;
 mod shared;
+mod unfinished;
 
 pub use builder::{Assignor, GroupBuilder};
 pub use consumer::{GroupConsumer, GroupRecords};

@@ -20,11 +20,12 @@ use std::time::Instant;
 use flowstone_protocol::pb;
 use tokio::sync::{Notify, mpsc};
 
+use crate::cluster::failed_transactions::FailedTransactions;
 use crate::error::{Error, ErrorCode};
-use crate::group::caller::Caller;
 use crate::group::commits::{Answer, Commits, Offsets, ReplySender};
 use crate::group::life::{Closing, Life};
 use crate::group::membership::{Membership, Part, SessionStatus, Step};
+use crate::group::unfinished::{Unfinished, skips_batch};
 use crate::locked;
 use crate::offsets::LogPosition;
 
@@ -80,12 +81,7 @@ pub(crate) struct OwnedPartition {
     /// Number of `Revocation` guards that the application still holds for this partition. The member does not give a
     /// revoked partition back to the group coordinator until this number is 0.
     guards: usize,
-    /// Whether this partition's offsets are committed through transactions. If so, the member's own offset commits must
-    /// skip the partition.
-    in_transactions: bool,
-    /// End offsets of the batches whose transaction is open or has failed. Only a transaction that has consumed such a
-    /// batch may commit past it. A seek empties the set.
-    unfinished: BTreeSet<i64>,
+    unfinished: Unfinished,
     /// Whether the application has received records whose offsets have not been submitted for commit yet.
     is_owed: bool,
 }
@@ -106,8 +102,7 @@ impl OwnedPartition {
             unseen: None,
             revoking: false,
             guards: 0,
-            in_transactions: false,
-            unfinished: BTreeSet::new(),
+            unfinished: Unfinished::default(),
             is_owed: false,
         }
     }
@@ -121,14 +116,9 @@ impl OwnedPartition {
         self.unseen == Some(place.offset)
     }
 
-    /// Returns whether the member's own commits would pass the batch of a failed transaction.
-    fn is_blocked(&self) -> bool {
-        !self.in_transactions && !self.unfinished.is_empty()
-    }
-
-    /// Counts all returned records as processed, unless a batch among them is unfinished.
-    fn process_returned(&mut self) {
-        if self.unfinished.is_empty() {
+    /// Counts all returned records as processed, unless an automatic commit would then pass an unfinished batch.
+    fn process_returned(&mut self, auto_commit: bool) {
+        if self.unfinished.is_empty() || self.unfinished.in_transactions || !auto_commit {
             self.processed = self.returned;
         }
         self.unseen = None;
@@ -196,8 +186,7 @@ pub(crate) struct MemberState {
     pub(crate) held: HashMap<Part, OwnedPartition>,
     /// Partition of the records that the program is processing, if there are any.
     processing: Option<Part>,
-    /// Task of the program that has received the last records.
-    receiver: Option<Caller>,
+    failures: Arc<FailedTransactions>,
     /// Revoked partitions whose final offset commits are in progress. The member releases each partition to the
     /// coordinator once its commits are answered.
     leaving: BTreeSet<Part>,
@@ -249,12 +238,12 @@ impl std::fmt::Debug for SharedMember {
 }
 
 impl SharedMember {
-    pub(crate) fn new(membership: Membership, auto_commit: bool) -> Arc<Self> {
+    pub(crate) fn new(membership: Membership, auto_commit: bool, failures: Arc<FailedTransactions>) -> Arc<Self> {
         let state = MemberState {
             membership,
             held: HashMap::new(),
             processing: None,
-            receiver: None,
+            failures,
             leaving: BTreeSet::new(),
             beginning: HashMap::new(),
             last_serial: 0,
@@ -561,7 +550,7 @@ impl MemberState {
     /// committing their offsets. In that case, stores an error that the next explicit commit returns.
     fn remove_partition(&mut self, part: &Part) -> Option<OwnedPartition> {
         let held = self.held.remove(part)?;
-        if held.is_owed && !held.in_transactions {
+        if held.is_owed && !held.unfinished.in_transactions {
             self.forfeited.get_or_insert_with(|| not_assigned(&held.topic, part.1));
         }
         Some(held)
@@ -598,7 +587,7 @@ impl MemberState {
         let mut offsets = BTreeMap::new();
         let mut news = |part: &Part, held: &OwnedPartition| {
             let is_news = held.processed.offset != held.committed && !held.is_unseen(held.processed);
-            if !held.in_transactions && is_news {
+            if !held.unfinished.in_transactions && is_news {
                 offsets.insert(part.clone(), held.processed);
             }
         };
@@ -618,11 +607,15 @@ impl MemberState {
     /// Commits the offsets of all records returned to the application. Skips [seek targets](Self::unseen) that may lie
     /// beyond the end of the log, and [blocked](Self::blocked) partitions.
     pub(crate) fn commit_returned(&mut self, reply: ReplySender) {
-        let mut offsets = BTreeMap::new();
+        let (mut offsets, failures) = (BTreeMap::new(), self.failures.now());
         for (part, held) in &self.held {
             // A commit in flight may still fail or contain another position, so the position is sent again.
             let is_there = held.returned.offset == held.acknowledged && held.returned.offset == held.committed;
-            if !held.in_transactions && !held.is_blocked() && !is_there && !held.is_unseen(held.returned) {
+            if !held.unfinished.in_transactions
+                && !held.unfinished.blocks_member(failures)
+                && !is_there
+                && !held.is_unseen(held.returned)
+            {
                 offsets.insert(part.clone(), held.returned);
             }
         }
@@ -640,7 +633,7 @@ impl MemberState {
         for (part, place) in &offsets {
             if let Some(held) = self.held.get_mut(part) {
                 held.processed = *place;
-                held.unfinished.retain(|end| *end > place.offset);
+                held.unfinished.committed(place.offset);
             }
         }
         self.commit(offsets, Some(reply));
@@ -652,7 +645,8 @@ impl MemberState {
     /// The result maps each partition to (topic name, assignment serial number, position). A partition gets a new
     /// serial number each time it is assigned to this member.
     pub(crate) fn unseen(&self) -> BTreeMap<Part, (String, u64, LogPosition)> {
-        let unseen = self.held.iter().filter(|(_, held)| !held.in_transactions && held.is_unseen(held.returned));
+        let unseen =
+            self.held.iter().filter(|(_, held)| !held.unfinished.in_transactions && held.is_unseen(held.returned));
         unseen.map(|(part, held)| (part.clone(), (held.topic.to_string(), held.serial, held.returned))).collect()
     }
 
@@ -745,10 +739,10 @@ impl MemberState {
     pub(crate) fn finish_processing(&mut self, now: Instant) -> bool {
         let Some(part) = self.processing.take() else { return false };
         let Some(held) = self.held.get_mut(&part) else { return false };
-        held.process_returned();
-        if held.is_blocked() && held.unfinished.contains(&held.returned.offset) {
+        if !held.unfinished.went_on(held.returned.offset, self.failures.now(), self.auto_commit) {
             self.life.fail(skips_batch(&held.topic, part.1));
         }
+        held.process_returned(self.auto_commit);
         let revoking = held.revoking;
         if revoking {
             self.release(&[part], now);
@@ -771,6 +765,7 @@ impl MemberState {
         }
         held.returned = next;
         held.is_owed = true;
+        held.unfinished.returned(next.offset, self.failures.batch_returned());
         let serial = held.serial;
         if self.auto_commit {
             // With automatic commits the program does not need this error: the next owner reads the uncommitted records
@@ -778,7 +773,6 @@ impl MemberState {
             self.forfeited = None;
         }
         self.processing = Some(part.clone());
-        self.receiver = Some(Caller::current());
         Some(serial)
     }
 
@@ -787,6 +781,7 @@ impl MemberState {
     pub(crate) fn hold_at(&mut self, part: &Part, offset: i64) {
         self.processing.take_if(|known| known == part);
         if let Some(held) = self.held.get_mut(part) {
+            held.unfinished.taken_back(held.returned.offset);
             held.returned = LogPosition { offset, ..held.processed };
             held.is_owed &= held.committed != offset;
         }
@@ -801,7 +796,7 @@ impl MemberState {
         }
         if let Some(held) = self.held.get_mut(part) {
             held.returned = place;
-            held.process_returned();
+            held.process_returned(self.auto_commit);
         }
     }
 
@@ -814,28 +809,28 @@ impl MemberState {
             (held.processed, held.returned, held.unseen) = (place, place, (!is_seen).then_some(offset));
             held.committed = -1;
             held.is_owed = false;
-            held.unfinished.clear();
+            held.unfinished.sought();
         }
     }
 
     /// Returns whether the partition has had no offset commit since the last seek, either from this member or from a
     /// transaction.
     pub(crate) fn is_uncommitted(&self, part: &Part) -> bool {
-        self.held.get(part).is_some_and(|held| held.committed < 0 && !held.in_transactions)
+        self.held.get(part).is_some_and(|held| held.committed < 0 && !held.unfinished.in_transactions)
     }
 
     /// Records that transactions commit this partition's offsets from now on. The member's own offset commits then skip
     /// the partition.
     pub(crate) fn in_transactions(&mut self, part: &Part) {
         if let Some(held) = self.held.get_mut(part) {
-            held.in_transactions = true;
+            held.unfinished.in_transactions = true;
         }
     }
 
     /// Notes that a transaction has consumed the batch that ends at `end`, of the assignment numbered `serial`.
     pub(crate) fn consumed(&mut self, part: &Part, serial: u64, end: i64) {
         if let Some(held) = self.held.get_mut(part).filter(|held| held.serial == serial) {
-            held.unfinished.insert(end);
+            held.unfinished.consumed(end);
         }
     }
 
@@ -843,7 +838,7 @@ impl MemberState {
     /// the batches that this transaction has consumed.
     pub(crate) fn check_none_skipped(&self, part: &Part, offset: i64, batch_ends: &BTreeSet<i64>) -> Result<(), Error> {
         match self.held.get(part) {
-            Some(held) if held.unfinished.range(..=offset).any(|end| !batch_ends.contains(end)) => {
+            Some(held) if held.unfinished.blocks_transaction(offset, batch_ends, self.failures.now()) => {
                 Err(skips_batch(&held.topic, part.1))
             }
             _ => Ok(()),
@@ -853,32 +848,14 @@ impl MemberState {
     /// Notes that a transaction has committed `offset`, for the assignment numbered `serial`.
     pub(crate) fn committed_in_transaction(&mut self, part: &Part, serial: u64, offset: i64) {
         if let Some(held) = self.held.get_mut(part).filter(|held| held.serial == serial) {
-            held.unfinished.retain(|end| *end > offset);
-            if held.returned.offset == offset {
-                held.processed = held.returned;
-            }
-        }
-    }
-
-    /// Handles the result of a transaction that `caller` has run. If `caller` is processing this member's current
-    /// batch, a failure makes that batch unfinished, whether or not the transaction has consumed it.
-    pub(super) fn transaction_ended(&mut self, caller: Caller, is_committed: bool) {
-        let Some(held) = self.processing.as_ref().and_then(|part| self.held.get_mut(part)) else { return };
-        // A batch that is committed already cannot be skipped.
-        if self.receiver != Some(caller) || held.processed.offset == held.returned.offset {
-            return;
-        }
-        if !is_committed {
-            held.unfinished.insert(held.returned.offset);
-        } else if !held.in_transactions {
-            // The program leaves the offsets to the member, and its next attempt has succeeded.
-            held.unfinished.remove(&held.returned.offset);
+            held.unfinished.committed(offset);
         }
     }
 
     /// Returns an error if the member cannot commit a partition, because a transaction for one of its batches has failed.
     pub(crate) fn blocked(&self) -> Option<Error> {
-        let (part, held) = self.held.iter().find(|(_, held)| held.is_blocked())?;
+        let failures = self.failures.now();
+        let (part, held) = self.held.iter().find(|(_, held)| held.unfinished.blocks_member(failures))?;
         Some(skips_batch(&held.topic, part.1))
     }
 
@@ -915,379 +892,5 @@ pub(crate) fn not_assigned(topic: &str, partition: i32) -> Error {
     Error::new(ErrorCode::NotAssigned, message).at(topic, partition)
 }
 
-/// Builds the error for a program that goes on after a failed transaction. It is fatal, so that a loop which ignores
-/// abortable errors stops.
-fn skips_batch(topic: &str, partition: i32) -> Error {
-    let message = "the transaction of an earlier batch is not committed, and going on would skip that batch; run it again, \
-                   seek back to the batch, or seek past it to skip it";
-    Error::new(ErrorCode::InvalidRequest, message).at(topic, partition)
-}
-
 #[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use futures::FutureExt;
-    use pb::session_request::Request as Say;
-    use pb::session_response::Response as Heard;
-    use tokio::sync::oneshot;
-
-    use super::*;
-    use crate::error::Result;
-    use crate::group::commits::COMMITS_IN_FLIGHT_MAX;
-
-    const T: &[u8] = &[7; 16];
-
-    fn part(partition: i32) -> Part {
-        (Bytes::from_static(T), partition)
-    }
-
-    fn place(offset: i64) -> LogPosition {
-        LogPosition { offset, epoch: 3 }
-    }
-
-    /// Test fixture: the state of one group member, and the test's current time.
-    struct Member {
-        shared: Arc<SharedMember>,
-        now: Instant,
-    }
-
-    impl Member {
-        /// Creates a test group member that has joined with member epoch 1, owns `partitions`, and has committed no
-        /// offsets. `auto_commit` turns on automatic offset commits.
-        fn with(partitions: &[i32], auto_commit: bool) -> Self {
-            let now = Instant::now();
-            let join = pb::JoinGroup { group: "g".into(), member_id: "m".into(), ..Default::default() };
-            let member = Self { shared: SharedMember::new(Membership::new(join, now), auto_commit), now };
-            member.join();
-            member.assign(1, partitions);
-            member.said();
-            member
-        }
-
-        fn join(&self) {
-            self.shared.state().membership.connected(self.now);
-            self.hear(Heard::Joined(pb::Joined {
-                member_epoch: 1,
-                session_timeout_ms: 10_000,
-                heartbeat_interval_ms: 1_000,
-                ..Default::default()
-            }));
-        }
-
-        fn hear(&self, response: Heard) {
-            self.shared.heard(pb::SessionResponse { response: Some(response) }, self.now);
-        }
-
-        /// Assigns these partitions to the member. Newly assigned partitions start at offset 0.
-        fn assign(&self, epoch: i32, partitions: &[i32]) {
-            let topic_id = Bytes::from_static(T);
-            let topic = pb::TopicPartitions { topic_id, partitions: partitions.to_vec(), topic: "t".to_owned() };
-            let partitions = vec![topic];
-            self.hear(Heard::Assignment(pb::Assignment { member_epoch: epoch, partitions, ..Default::default() }));
-            let mut state = self.shared.state();
-            let wanted = std::mem::take(&mut state.to_begin);
-            let named =
-                pb::TopicMetadata { name: "t".to_owned(), topic_id: Bytes::from_static(T), ..Default::default() };
-            let topic = Arc::new(crate::cluster::metadata::TopicInfo::from_pb(&named));
-            state.begin(wanted.into_iter().map(|wanted| (wanted, topic.clone(), place(0), StartOrigin::Committed)));
-            state.take_changes();
-        }
-
-        fn begin_processing(&self, partition: i32, next: i64) {
-            let mut state = self.shared.state();
-            state.finish_processing(self.now);
-            assert!(state.begin_processing(&part(partition), place(next), None).is_some());
-        }
-
-        fn finish_processing(&self) {
-            self.shared.state().finish_processing(self.now);
-        }
-
-        /// Simulates an explicit offset commit by the application. `offsets` holds (partition, offset) pairs.
-        fn commit_at(&self, offsets: &[(i32, i64)]) -> oneshot::Receiver<Result<()>> {
-            let (reply, answered) = oneshot::channel();
-            let offsets = offsets.iter().map(|&(partition, offset)| (part(partition), place(offset))).collect();
-            self.shared.state().commit(offsets, Some(reply));
-            answered
-        }
-
-        fn commit(&self) -> oneshot::Receiver<Result<()>> {
-            let (reply, answered) = oneshot::channel();
-            self.shared.state().commit_returned(reply);
-            answered
-        }
-
-        /// Drains the requests that the member has queued for the coordinator, and returns them in order. Each is an
-        /// offset commit, or a heartbeat that lists the member's partitions.
-        fn said(&self) -> Vec<Said> {
-            let requests = std::mem::take(&mut self.shared.state().outgoing);
-            let said = |request: pb::SessionRequest| match request.request {
-                Some(Say::Commit(commit)) => {
-                    let offsets = commit.offsets.iter().map(|offset| (offset.partition, offset.offset)).collect();
-                    Said::Commit(commit.request_id, commit.member_epoch, offsets)
-                }
-                Some(Say::Heartbeat(heartbeat)) => {
-                    Said::Owned(heartbeat.owned.iter().flat_map(|topic| topic.partitions.clone()).collect())
-                }
-                other => panic!("{other:?}"),
-            };
-            requests.into_iter().map(said).collect()
-        }
-
-        fn answer(&self, request_id: u64, refused: &[(i32, ErrorCode)]) {
-            let error = |(partition, code): &(i32, ErrorCode)| pb::OffsetError {
-                topic_id: Bytes::from_static(T),
-                partition: *partition,
-                error: Some(Error::new(*code, "a test says so").to_detail()),
-            };
-            let errors = refused.iter().map(error).collect();
-            self.hear(Heard::Committed(pb::Committed { request_id, errors }));
-        }
-    }
-
-    #[derive(Debug, PartialEq)]
-    enum Said {
-        Commit(u64, i32, Vec<(i32, i64)>),
-        Owned(Vec<i32>),
-    }
-
-    fn code(answered: oneshot::Receiver<Result<()>>) -> Option<ErrorCode> {
-        let answer = answered.now_or_never().expect("an answer").expect("no hang-up");
-        answer.err().map(|error| error.code())
-    }
-
-    #[test]
-    fn revoked_partition_is_released_after_its_commit() {
-        let member = Member::with(&[0, 1], true);
-        member.begin_processing(0, 10);
-        member.assign(1, &[1]);
-        assert_eq!(member.said(), [Said::Owned(vec![0, 1])], "it is being processed");
-        member.finish_processing();
-        assert_eq!(member.said(), [Said::Commit(1, 1, vec![(0, 10)])], "and committed first");
-        // The commit is refused, because the coordinator sent a new assignment before it arrived. It is sent again.
-        member.assign(2, &[1, 2]);
-        assert_eq!(member.said(), [Said::Owned(vec![0, 1, 2])], "it is still held");
-        member.answer(1, &[(0, ErrorCode::StaleMemberEpoch)]);
-        assert_eq!(member.said(), [Said::Commit(2, 2, vec![(0, 10)])]);
-        member.answer(2, &[]);
-        assert_eq!(member.said(), [Said::Owned(vec![1, 2])]);
-    }
-
-    #[test]
-    fn offsets_of_lost_partitions_are_not_committed() {
-        let member = Member::with(&[0, 1], false);
-        member.begin_processing(0, 10);
-        member.begin_processing(1, 5);
-        let answered = member.commit();
-        assert_eq!(member.said(), [Said::Commit(1, 1, vec![(0, 10), (1, 5)])]);
-        member.hear(Heard::Ended(Error::new(ErrorCode::UnknownMember, "late").to_detail()));
-        assert_eq!(code(answered), Some(ErrorCode::NotAssigned));
-        // The member rejoins with the same partitions. Other members may have committed offsets for them.
-        member.join();
-        member.assign(1, &[0, 1]);
-        assert_eq!(member.said(), [Said::Owned(vec![0, 1])]);
-        // The answer to the old commit is ignored.
-        member.answer(1, &[]);
-        assert_eq!(code(member.commit()), None, "nothing was returned since");
-    }
-
-    #[test]
-    fn uncommitted_records_of_lost_partition_are_reported_once() {
-        let forfeited = |member: &Member| member.shared.state().take_forfeited().map(|error| error.code());
-        let member = Member::with(&[0, 1, 2], false);
-        member.begin_processing(0, 10);
-        member.begin_processing(1, 5);
-        member.assign(2, &[1]);
-        assert_eq!(forfeited(&member), Some(ErrorCode::NotAssigned), "0 was; nothing of 2 was returned");
-        assert_eq!(forfeited(&member), None);
-        // If the session is lost, records that are being processed are lost too.
-        member.hear(Heard::Ended(Error::new(ErrorCode::UnknownMember, "late").to_detail()));
-        assert_eq!(forfeited(&member), Some(ErrorCode::NotAssigned));
-        member.join();
-        member.assign(1, &[0, 1]);
-        member.begin_processing(0, 10);
-        drop(member.commit());
-        member.assign(2, &[1]);
-        assert_eq!(forfeited(&member), None, "its commit is under way, and tells by itself");
-    }
-
-    #[test]
-    fn pending_commits_are_resent_in_order_on_new_stream() {
-        let member = Member::with(&[0, 1], false);
-        member.begin_processing(0, 10);
-        let first = member.commit();
-        member.assign(2, &[0, 1, 2]);
-        member.begin_processing(0, 20);
-        member.begin_processing(1, 7);
-        let second = member.commit();
-        let both =
-            [Said::Commit(1, 1, vec![(0, 10)]), Said::Owned(vec![0, 1, 2]), Said::Commit(2, 2, vec![(0, 20), (1, 7)])];
-        assert_eq!(member.said(), both);
-        // The first commit is stale and replaced by the second one.
-        member.answer(1, &[(0, ErrorCode::StaleMemberEpoch)]);
-        assert_eq!(member.said(), []);
-        member.shared.state().membership.broken();
-        member.begin_processing(0, 30);
-        let third = member.commit();
-        assert_eq!(member.said(), [], "there is no stream");
-        member.join();
-        assert_eq!(
-            member.said(),
-            [Said::Commit(3, 1, vec![(0, 20), (1, 7)]), Said::Commit(4, 1, vec![(0, 30), (1, 7)])]
-        );
-        member.answer(3, &[]);
-        assert_eq!((code(first), code(second)), (None, None));
-        member.answer(4, &[(0, ErrorCode::NotAssigned)]);
-        assert_eq!(code(third), Some(ErrorCode::NotAssigned));
-    }
-
-    #[test]
-    fn commits_beyond_in_flight_limit_are_merged() {
-        let member = Member::with(&[0], false);
-        let mut answered = Vec::new();
-        for offset in 1..=1000 {
-            member.begin_processing(0, offset);
-            answered.push(member.commit());
-        }
-        assert_eq!(member.said().len(), COMMITS_IN_FLIGHT_MAX);
-        for request in 1..=COMMITS_IN_FLIGHT_MAX as u64 {
-            member.answer(request, &[]);
-        }
-        let last = COMMITS_IN_FLIGHT_MAX as u64 + 1;
-        assert_eq!(member.said(), [Said::Commit(last, 1, vec![(0, 1000)])], "all that waited, as one");
-        member.answer(last, &[]);
-        assert!(answered.into_iter().all(|answered| code(answered).is_none()));
-    }
-
-    #[test]
-    fn failed_automatic_commit_is_repeated() {
-        let member = Member::with(&[0], true);
-        member.begin_processing(0, 10);
-        member.finish_processing();
-        member.shared.state().commit_processed(None);
-        assert_eq!(member.said(), [Said::Commit(1, 1, vec![(0, 10)])]);
-        // An explicit commit follows while the first commit is in flight. If the first one fails, the second must not
-        // report success without storing the offset.
-        let asked = member.commit();
-        assert_eq!(member.said(), [Said::Commit(2, 1, vec![(0, 10)])]);
-        member.answer(1, &[(0, ErrorCode::NotAssigned)]);
-        member.answer(2, &[]);
-        assert_eq!(code(asked), None);
-        member.shared.state().commit_processed(None);
-        assert_eq!(member.said(), [Said::Commit(3, 1, vec![(0, 10)])]);
-    }
-
-    #[test]
-    fn automatic_commit_does_not_undo_explicit_commit() {
-        let member = Member::with(&[0], true);
-        member.begin_processing(0, 10);
-        let asked = member.commit();
-        member.shared.state().commit_processed(None);
-        assert_eq!(member.said(), [Said::Commit(1, 1, vec![(0, 10)])], "although it is being processed");
-        member.answer(1, &[]);
-        assert_eq!(code(asked), None);
-    }
-
-    #[test]
-    fn retriable_commit_error_resends_after_heartbeat() {
-        let member = Member::with(&[0], false);
-        member.begin_processing(0, 10);
-        let mut asked = member.commit();
-        assert_eq!(member.said(), [Said::Commit(1, 1, vec![(0, 10)])]);
-        member.answer(1, &[(0, ErrorCode::NotLeader)]);
-        assert_eq!(member.said(), []);
-        assert!(asked.try_recv().is_err(), "it is not answered");
-        member.hear(Heard::Heartbeat(pb::HeartbeatTaken { member_epoch: 1 }));
-        assert_eq!(member.said(), [Said::Commit(2, 1, vec![(0, 10)])]);
-        member.answer(2, &[]);
-        assert_eq!(code(asked), None);
-    }
-
-    #[test]
-    fn overlapping_commits_end_together() {
-        let member = Member::with(&[0, 1], false);
-        let (mut first, second) = (member.commit_at(&[(0, 10), (1, 5)]), member.commit_at(&[(0, 20)]));
-        assert_eq!(member.said(), [Said::Commit(1, 1, vec![(0, 10), (1, 5)]), Said::Commit(2, 1, vec![(0, 20)])]);
-        member.answer(1, &[(0, ErrorCode::NotLeader), (1, ErrorCode::NotLeader)]);
-        assert_eq!(member.shared.state().trouble().map(Error::code), Some(ErrorCode::NotLeader));
-        member.hear(Heard::Heartbeat(pb::HeartbeatTaken { member_epoch: 1 }));
-        assert_eq!(member.said(), [Said::Commit(3, 1, vec![(1, 5)])]);
-        member.answer(3, &[]);
-        assert!(first.try_recv().is_err(), "its other partition is in the later one");
-        member.answer(2, &[(0, ErrorCode::NotAssigned)]);
-        assert_eq!((code(first), code(second)), (Some(ErrorCode::NotAssigned), Some(ErrorCode::NotAssigned)));
-    }
-
-    #[test]
-    fn commit_ignores_failure_of_partition_it_does_not_have() {
-        let member = Member::with(&[0, 1], false);
-        let (first, second) = (member.commit_at(&[(0, 10)]), member.commit_at(&[(0, 20), (1, 5)]));
-        assert_eq!(member.said(), [Said::Commit(1, 1, vec![(0, 10)]), Said::Commit(2, 1, vec![(0, 20), (1, 5)])]);
-        // Partition 0 of the first commit is also part of the second commit.
-        member.answer(1, &[(0, ErrorCode::NotLeader)]);
-        member.answer(2, &[(1, ErrorCode::NotAssigned)]);
-        assert_eq!((code(first), code(second)), (None, Some(ErrorCode::NotAssigned)));
-    }
-
-    #[test]
-    fn unconfirmed_seek_position_is_not_committed_automatically() {
-        let member = Member::with(&[0], true);
-        let commits = || {
-            member.shared.state().commit_processed(None);
-            member.said()
-        };
-        member.shared.state().moved_to(&part(0), 50, false);
-        assert_eq!((code(member.commit()), commits()), (None, vec![]));
-        let unseen = member.shared.state().unseen();
-        assert_eq!(unseen.values().map(|(topic, _, place)| (&**topic, place.offset)).collect::<Vec<_>>(), [("t", 50)]);
-        member.begin_processing(0, 60);
-        assert_eq!(commits(), [], "it is being processed");
-        member.finish_processing();
-        assert_eq!(commits(), [Said::Commit(1, 1, vec![(0, 60)])]);
-        // The program commits the position after the leader has confirmed it.
-        member.shared.state().moved_to(&part(0), 90, false);
-        drop(member.commit_at(&[(0, 90)]));
-        assert!(member.shared.state().unseen().is_empty());
-        member.shared.state().moved_to(&part(0), 40, true);
-        assert_eq!(commits(), [Said::Commit(2, 1, vec![(0, 90)]), Said::Commit(3, 1, vec![(0, 40)])]);
-        member.shared.state().moved_to(&part(0), 40, true);
-        assert_eq!(commits(), [Said::Commit(4, 1, vec![(0, 40)])], "news, wherever it goes");
-    }
-
-    #[test]
-    fn partition_of_transactions_is_skipped_by_other_commits() {
-        let member = Member::with(&[0], true);
-        member.begin_processing(0, 10);
-        let serial = member.shared.state().held[&part(0)].serial;
-        member.shared.state().commit_processed(None);
-        member.shared.state().in_transactions(&part(0));
-        member.finish_processing();
-        member.shared.state().commit_processed(None);
-        assert_eq!((member.said(), code(member.commit())), (vec![], None));
-        assert!(member.shared.state().owns(&part(0), serial));
-        // A partition that was lost and assigned again has a new serial number.
-        member.hear(Heard::Ended(Error::new(ErrorCode::UnknownMember, "late").to_detail()));
-        member.join();
-        member.assign(1, &[0]);
-        assert!(!member.shared.state().owns(&part(0), serial));
-    }
-
-    #[test]
-    fn unread_revocation_keeps_partition_and_stale_one_is_ignored() {
-        let member = Member::with(&[0, 1], false);
-        let mut events = member.shared.subscribe();
-        member.assign(1, &[1]);
-        assert_eq!(member.said(), [Said::Owned(vec![0, 1])]);
-        let Ok(Notice::Revoking(old, _)) = events.try_recv() else { panic!("a revocation") };
-        member.hear(Heard::Ended(Error::new(ErrorCode::UnknownMember, "late").to_detail()));
-        member.join();
-        member.assign(1, &[0, 1]);
-        member.assign(1, &[1]);
-        member.said();
-        drop(old);
-        assert_eq!(member.said(), [], "the newer one holds on");
-        // Dropping the receiver drops the revocation in its queue, and the partition is released without a deadlock.
-        drop(events);
-        assert_eq!(member.said(), [Said::Owned(vec![1])]);
-    }
-}
+mod tests;

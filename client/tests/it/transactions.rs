@@ -548,7 +548,7 @@ async fn member_does_not_commit_a_first_batch_whose_closure_failed() {
 }
 
 #[tokio::test]
-async fn member_goes_on_after_a_successful_retry_and_after_the_failure_of_another_task() {
+async fn member_goes_on_after_a_successful_retry_and_after_the_failure_of_a_producer_that_only_writes() {
     let (broker, client, mut group, mut tx) = start_copying().await;
     let bad = fed(&client, &mut group, "bad").await;
     copy(&mut tx, &bad).await.unwrap_err();
@@ -558,6 +558,28 @@ async fn member_goes_on_after_a_successful_retry_and_after_the_failure_of_anothe
     other.await.unwrap().unwrap_err();
     group.commit().await.unwrap();
     assert_eq!(position(&client).await, two.next_offset());
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn batch_whose_closure_failed_in_another_task_is_not_committed() {
+    let (broker, client, mut group, mut tx) = start_copying().await;
+    let bad = fed(&client, &mut group, "bad").await;
+    let failing = tokio::spawn(async move { tx.transaction(async |_| Err::<(), _>("a bad record".into())).await });
+    failing.await.unwrap().unwrap_err();
+    assert_skip_is_refused(&group.commit().await.unwrap_err());
+    assert!(position(&client).await < bad.next_offset());
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn transaction_cannot_pass_a_batch_that_failed_after_the_next_one_was_fetched() {
+    let (broker, client, mut group, mut tx) = start_copying().await;
+    copy(&mut tx, &fed(&client, &mut group, "one").await).await.unwrap();
+    let (bad, two) = (fed(&client, &mut group, "bad").await, fed(&client, &mut group, "two").await);
+    copy(&mut tx, &bad).await.unwrap_err();
+    assert_skip_is_refused(&copy(&mut tx, &two).await.unwrap_err());
+    assert!(position(&client).await < bad.next_offset());
     broker.stop().await;
 }
 
