@@ -16,7 +16,7 @@
 //! stored once. Keys, values and headers keep their bytes. The timestamp is the time of sending.
 
 mod bare_letters;
-mod origin;
+pub(crate) mod origin;
 mod place;
 mod range;
 mod selection;

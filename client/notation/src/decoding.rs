@@ -28,7 +28,7 @@ impl<'a> Decoding<'a> {
         for part in parts {
             let bytes = if *part == Part::Key { record.key_bytes() } else { record.value_bytes() };
             if let Some(named) = part.named(bytes, record.headers()) {
-                decoder.note(named);
+                decoder.note(named.in_topic(record.topic()));
             }
         }
     }
@@ -36,14 +36,15 @@ impl<'a> Decoding<'a> {
     /// Like [`Self::note`], for any record.
     pub fn note_view(decoder: &mut Decoder, record: &RecordView<'_>, parts: &[Part]) {
         let named = parts.iter().filter_map(|part| part.named(record.part(*part), record.headers.iter().copied()));
-        named.for_each(|named| decoder.note(named));
+        named.for_each(|named| decoder.note(named.in_topic(record.topic)));
     }
 
     /// Returns `None` if the part names no schema.
     pub fn get(&self, part: Part) -> Option<&Decoded> {
         let decode = || {
             let decoder = self.decoder?;
-            Some(decoder.decode(part.named(self.record.part(part), self.record.headers.iter().copied())?))
+            let named = part.named(self.record.part(part), self.record.headers.iter().copied())?;
+            Some(decoder.decode(named.in_topic(self.record.topic)))
         };
         self.parts[part as usize].get_or_init(decode).as_ref()
     }

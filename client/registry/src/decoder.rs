@@ -3,12 +3,14 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use flowstone_client::internal::original_topic;
 use flowstone_schemas::wire::{self, Payload, SchemaId};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::error::{Error, ErrorKind};
-use crate::registry::{Loaded, Registry};
+use crate::part::Part;
+use crate::registry::{Loaded, Place, Registry};
 
 /// Numbers of lookups that may be refused in a row: of likely ids, and of others. Each second allows one more.
 const REFUSALS_MAX: [u64; 2] = [32, 4];
@@ -18,15 +20,8 @@ const UNLIKELY_ID: i32 = 1 << 24;
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
 /// Maximum number of ids that are noted at once. Further ones count as unknown.
 const NOTED_MAX: usize = 65_536;
-
-/// The key or the value of a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
-    /// The key.
-    Key,
-    /// The value.
-    Value,
-}
+/// Maximum number of places for which one id is noted at once.
+const PLACES_MAX: usize = 1024;
 
 /// A key or value that names a schema.
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +30,8 @@ pub struct Named<'a> {
     payload: Payload<'a>,
     /// Whether it is likely that a serializer wrote this, and that it is not other binary data.
     is_likely: bool,
+    /// Its topic is empty until [`Named::in_topic`] sets it.
+    place: Place<'a>,
 }
 
 /// The result for a key or value that names a schema.
@@ -60,8 +57,8 @@ pub struct Decoded {
 #[derive(Debug)]
 pub struct Decoder {
     registry: Registry,
-    /// Each noted id with its result, once that is loaded.
-    noted: HashMap<SchemaId, Option<Result<Loaded, Error>>>,
+    noted: HashMap<SchemaId, Noted>,
+    /// The ids of which something is still to be loaded, each with [`Named::is_likely`].
     unloaded: Vec<(SchemaId, bool)>,
     /// What is left of `REFUSALS_MAX`, as of `counted_at`.
     refusals_left: [u64; 2],
@@ -70,25 +67,39 @@ pub struct Decoder {
     outage: Option<(Error, Instant)>,
 }
 
+/// What is known of a noted id.
+#[derive(Debug, Default)]
+struct Noted {
+    loaded: Option<Result<Loaded, Error>>,
+    places: Vec<NotedPlace>,
+}
+
+/// A [`Place`] in which a record names an id.
+#[derive(Debug)]
+struct NotedPlace {
+    topic: String,
+    origin: Option<String>,
+    part: Part,
+    /// The result of [`Registry::check_place`], once it is known.
+    checked: Option<Result<(), Error>>,
+}
+
+impl NotedPlace {
+    fn is(&self, place: Place<'_>) -> bool {
+        (&*self.topic, self.origin.as_deref(), self.part) == (place.topic, place.origin, place.part)
+    }
+}
+
+impl<'a> Named<'a> {
+    /// Sets the record's topic, so that it is not decoded with the schema of another topic.
+    #[inline]
+    #[must_use]
+    pub fn in_topic(self, topic: &'a str) -> Self {
+        Self { place: Place { topic, ..self.place }, ..self }
+    }
+}
+
 impl Part {
-    /// Both parts, in the order of their numbers.
-    pub const ALL: [Self; 2] = [Self::Key, Self::Value];
-
-    /// Returns `key` or `value`.
-    pub fn as_str(self) -> &'static str {
-        if self == Self::Key { "key" } else { "value" }
-    }
-
-    /// Returns the name of the header that names this part's schema.
-    pub fn header(self) -> &'static str {
-        if self == Self::Key { wire::KEY_HEADER } else { wire::VALUE_HEADER }
-    }
-
-    /// Returns the subject that serializers use for this part by default.
-    pub fn subject(self, topic: &str) -> String {
-        format!("{topic}-{}", self.as_str())
-    }
-
     /// Returns the schema that `bytes`, this part of a record, names by a prefix or by one of the record's headers.
     /// A prefix with an id below 1 names none: small numbers of eight bytes begin like that.
     #[inline]
@@ -98,7 +109,11 @@ impl Part {
         headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
     ) -> Option<Named<'a>> {
         let (bytes, name) = (bytes?, self.header().as_bytes());
-        let header = headers.filter(|(given, _)| *given == name).last().and_then(|(_, value)| value);
+        let (mut header, mut origin) = (None, None);
+        for given in headers {
+            header = if given.0 == name { given.1 } else { header };
+            origin = origin.or_else(|| original_topic(given));
+        }
         let (id, payload) = wire::split(bytes, header)?;
         let is_likely = match id {
             _ if header.is_some() => true,
@@ -106,7 +121,7 @@ impl Part {
             SchemaId::Id(id) => id < UNLIKELY_ID,
             SchemaId::Guid(_) => false,
         };
-        Some(Named { id, payload, is_likely })
+        Some(Named { id, payload, is_likely, place: Place { topic: "", origin, part: self } })
     }
 }
 
@@ -125,10 +140,17 @@ impl Decoder {
 
     /// Notes that the schema of `named` is needed.
     pub fn note(&mut self, named: Named<'_>) {
-        let is_repeated = self.unloaded.last().is_some_and(|(last, _)| *last == named.id);
-        if !is_repeated && self.noted.len() < NOTED_MAX && !self.noted.contains_key(&named.id) {
-            self.noted.insert(named.id, None);
-            self.unloaded.push((named.id, named.is_likely));
+        let Named { id, is_likely, place, .. } = named;
+        if self.noted.len() == NOTED_MAX && !self.noted.contains_key(&id) {
+            return;
+        }
+        let places = &mut self.noted.entry(id).or_default().places;
+        if places.len() < PLACES_MAX && !places.iter().any(|known| known.is(place)) {
+            if places.iter().all(|known| known.checked.is_some()) {
+                self.unloaded.push((id, is_likely));
+            }
+            let (topic, origin) = (place.topic.to_owned(), place.origin.map(str::to_owned));
+            places.push(NotedPlace { topic, origin, part: place.part, checked: None });
         }
     }
 
@@ -146,14 +168,35 @@ impl Decoder {
         Box::pin(async move {
             let mut outcome = Ok(());
             for (id, is_likely) in std::mem::take(&mut self.unloaded) {
+                let mut noted = self.noted.remove(&id).unwrap_or_default();
                 let loaded = self.load_one(id, is_likely).await;
-                if let Some(error) = loaded.as_ref().err().filter(|error| error.is_outage()) {
-                    outcome = Err(error.clone());
+                for place in &mut noted.places {
+                    let checked = match &loaded {
+                        Ok(loaded) => self.check_one(id, loaded, place).await,
+                        Err(error) => Err(error.clone()),
+                    };
+                    if checked.as_ref().is_err_and(Error::is_outage) {
+                        outcome.clone_from(&checked);
+                    }
+                    place.checked = Some(checked);
                 }
-                self.noted.insert(id, Some(loaded));
+                self.noted.insert(id, Noted { loaded: Some(loaded), ..noted });
             }
             outcome
         })
+    }
+
+    async fn check_one(&mut self, id: SchemaId, loaded: &Loaded, noted: &NotedPlace) -> Result<(), Error> {
+        if noted.topic.is_empty() {
+            return Ok(());
+        }
+        let place = Place { topic: &noted.topic, origin: noted.origin.as_deref(), part: noted.part };
+        let paused = self.outage.as_ref().filter(|(_, until)| Instant::now() < *until).map(|(error, _)| error.clone());
+        let checked = self.registry.check_place_unless(paused.as_ref(), id, &loaded.schema, place).await;
+        if let Some(error) = checked.as_ref().err().filter(|error| error.is_outage() && paused.is_none()) {
+            self.outage = Some((error.clone(), Instant::now() + OUTAGE_PAUSE));
+        }
+        checked
     }
 
     async fn load_one(&mut self, id: SchemaId, is_likely: bool) -> Result<Loaded, Error> {
@@ -184,10 +227,12 @@ impl Decoder {
     }
 
     /// Decodes a key or value whose schema was noted and loaded.
-    pub fn decode(&self, Named { id, payload, .. }: Named<'_>) -> Decoded {
-        let loaded = match self.noted.get(&id) {
-            Some(Some(Ok(loaded))) => loaded,
-            Some(Some(Err(error))) => return Decoded::failed(id, None, error.clone()),
+    pub fn decode(&self, Named { id, payload, place, .. }: Named<'_>) -> Decoded {
+        let noted = self.noted.get(&id);
+        let checked = noted.and_then(|noted| noted.places.iter().find(|it| it.is(place))?.checked.as_ref());
+        let loaded = match (noted.and_then(|noted| noted.loaded.as_ref()), checked) {
+            (Some(Err(error)), _) | (_, Some(Err(error))) => return Decoded::failed(id, None, error.clone()),
+            (Some(Ok(loaded)), Some(Ok(()))) => loaded,
             _ => return Decoded::failed(id, None, not_looked_up(id)),
         };
         let id = loaded.id.map_or(id, SchemaId::Id);

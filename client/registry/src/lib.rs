@@ -12,17 +12,20 @@ mod decoder;
 mod encoder;
 mod error;
 pub mod import;
+mod kinship;
+mod part;
 mod registry;
 mod remote;
 mod source;
 #[cfg(test)]
 mod tests;
 
-pub use decoder::{Decoded, Decoder, Named, Part};
+pub use decoder::{Decoded, Decoder, Named};
 pub use encoder::Encoder;
 pub use error::{Error, ErrorKind};
 pub use flowstone_schemas::names::Names;
 pub use flowstone_schemas::wire::SchemaId;
 pub use flowstone_schemas::{Format, Schema};
-pub use registry::{Loaded, Registry, SchemaCache, Version};
+pub use part::Part;
+pub use registry::{Loaded, Place, Registry, SchemaCache, Version};
 pub use remote::Remote;

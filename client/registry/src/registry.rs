@@ -18,6 +18,8 @@ use tokio::time::Instant;
 
 use crate::cache::Cache;
 use crate::error::{Error, ErrorKind};
+use crate::kinship::{self, Kinship};
+use crate::part::Part;
 use crate::remote::Remote;
 use crate::source::{Fetched, Source, Text};
 
@@ -38,6 +40,7 @@ static PARSERS: Semaphore = Semaphore::const_new(2);
 pub struct Registry {
     source: Arc<Source>,
     answers: Arc<Mutex<Cache<Answer>>>,
+    kinships: Arc<Mutex<Kinships>>,
     parsed: SchemaCache,
     runtime: Option<Handle>,
     timeout: Option<Duration>,
@@ -47,6 +50,20 @@ pub struct Registry {
 /// registry has shown it to its own user. Nothing awaits under the lock.
 #[derive(Clone)]
 pub struct SchemaCache(Arc<Mutex<Cache<Parsed>>>);
+
+/// For a schema's id and a topic's subject: how they relate, and until when that counts.
+type Kinships = Cache<(Kinship, Instant), (i32, String)>;
+
+/// Where a key or a value was read.
+#[derive(Clone, Copy, Debug)]
+pub struct Place<'a> {
+    /// The record's topic.
+    pub topic: &'a str,
+    /// For a dead letter, the topic that its record came from.
+    pub origin: Option<&'a str>,
+    /// Which of the two it is.
+    pub part: Part,
+}
 
 /// A schema, and the text that it was parsed from.
 type Parsed = (Arc<Text>, Schema);
@@ -93,7 +110,8 @@ impl Registry {
 
     fn new(source: Source) -> Self {
         let (source, answers) = (Arc::new(source), Arc::new(Mutex::new(Cache::new(ANSWERS_MAX))));
-        Self { source, answers, parsed: SchemaCache::default(), runtime: None, timeout: None }
+        let kinships = Arc::new(Mutex::new(Cache::new(ANSWERS_MAX)));
+        Self { source, answers, kinships, parsed: SchemaCache::default(), runtime: None, timeout: None }
     }
 
     /// Keeps parsed schemas in `cache`, instead of a cache of its own.
@@ -131,6 +149,86 @@ impl Registry {
                 loaded => loaded,
             }
         })
+    }
+
+    /// Checks that `schema`, which a record names as `id`, can be that of a record in this `place`.
+    ///
+    /// # Errors
+    /// `InvalidRecord` if the topic has a subject, and the schema is of another type and belongs only to other topics.
+    /// An [outage](Error::is_outage) if that is not known.
+    #[inline(never)]
+    pub fn check_place<'a>(
+        &'a self,
+        id: SchemaId,
+        schema: &'a Schema,
+        place: Place<'a>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        self.check_place_unless(None, id, schema, place)
+    }
+
+    /// Like [`Self::check_place`]. During an `outage`, the registry is not asked.
+    pub(crate) fn check_place_unless<'a>(
+        &'a self,
+        outage: Option<&'a Error>,
+        id: SchemaId,
+        schema: &'a Schema,
+        place: Place<'a>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            // A GUID is a hash of its schema, so it means the same in every registry.
+            let SchemaId::Id(id) = id else { return Ok(()) };
+            let (mut topic, part) = (place.topic, place.part);
+            let mut kinship = self.kinship(outage, id, schema, (topic, part)).await?;
+            if let Some(origin) = place.origin.filter(|_| kinship != Kinship::Own) {
+                (topic, kinship) = (origin, self.kinship(outage, id, schema, (origin, part)).await?);
+            }
+            let Kinship::Foreign(other) = kinship else { return Ok(()) };
+            let (other, own) = (other.escape_debug(), part.subject(topic));
+            let message = format!(
+                "it names schema {id}, which belongs to {other} and does not fit {own}; its producer may use another \
+                 registry. If the record does have that schema, register it under its type's name too"
+            );
+            Err(Error::new(ErrorKind::InvalidRecord, message))
+        })
+    }
+
+    /// Returns how a schema relates to a topic. An earlier answer stays usable while the registry cannot be reached.
+    async fn kinship(
+        &self,
+        outage: Option<&Error>,
+        id: i32,
+        schema: &Schema,
+        (topic, part): (&str, Part),
+    ) -> Result<Kinship, Error> {
+        let key = (id, part.subject(topic));
+        let known = self.kinships.lock().get(key.clone());
+        if let Some((kinship, _)) = known.as_ref().filter(|(_, expires_at)| Instant::now() < *expires_at) {
+            return Ok(kinship.clone());
+        }
+        let answer = match outage {
+            Some(error) => Err(error.clone()),
+            None => self.ask_for_kinship(id, schema, topic, &key.1).await,
+        };
+        let kinship = match answer {
+            Err(error) if error.is_outage() => known.ok_or(error)?.0,
+            answer => answer.unwrap_or(Kinship::Unknown),
+        };
+        let lifetime = if matches!(kinship, Kinship::Foreign(_)) { REFUSAL_LIFETIME } else { ANSWER_LIFETIME };
+        self.kinships.lock().insert(key, (kinship.clone(), Instant::now() + lifetime), 1);
+        Ok(kinship)
+    }
+
+    async fn ask_for_kinship(&self, id: i32, schema: &Schema, topic: &str, own: &str) -> Result<Kinship, Error> {
+        let newest = self.load_version(own, Version::Latest).await?;
+        if newest.id == Some(id) {
+            return Ok(Kinship::Own);
+        }
+        let (source, schema, topic, own) = (Arc::clone(&self.source), schema.clone(), topic.to_owned(), own.to_owned());
+        self.run(Box::pin(async move {
+            let subjects = source.subjects_of(id).await?;
+            on_large_stack(move || kinship::judge(&schema, &subjects, &topic, (&own, &newest.schema))).await
+        }))
+        .await
     }
 
     /// Asks the registry for `id`, and remembers its answer.
@@ -193,7 +291,7 @@ impl Registry {
         self.answers.lock().insert(id, Answer { result, expires_at }, 1);
     }
 
-    fn run(&self, work: BoxFuture<'static, Result<Loaded, Error>>) -> BoxFuture<'_, Result<Loaded, Error>> {
+    fn run<T: Send + 'static>(&self, work: BoxFuture<'static, Result<T, Error>>) -> BoxFuture<'_, Result<T, Error>> {
         let unreachable = |why| Err(Error::new(ErrorKind::Unreachable, why));
         Box::pin(async move {
             let work = async {
@@ -221,16 +319,26 @@ impl Registry {
 }
 
 async fn parse_on_thread(text: Arc<Text>, referenced: Vec<Referenced>) -> Result<Schema, Error> {
-    let (permit, (sender, parsed)) = (PARSERS.acquire().await, oneshot::channel());
-    let parse = move || {
-        let _ = sender.send(Schema::parse(text.format, &text.text, &referenced, Strictness::Lenient));
+    let parsed =
+        on_large_stack(move || Schema::parse(text.format, &text.text, &referenced, Strictness::Lenient)).await?;
+    parsed.map_err(|error| invalid(&error.to_string()))
+}
+
+/// Runs `work` on a thread whose stack suffices for the deepest schema.
+async fn on_large_stack<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+    let (permit, (sender, done)) = (PARSERS.acquire().await, oneshot::channel());
+    let work = move || {
+        let _ = sender.send(work());
         drop(permit);
     };
-    let started = std::thread::Builder::new().name("schema".to_owned()).stack_size(STACK_BYTES).spawn(parse);
+    let started = std::thread::Builder::new().name("schema".to_owned()).stack_size(STACK_BYTES).spawn(work);
     started
         .map_err(|error| Error::new(ErrorKind::Unreachable, format!("cannot start a thread to parse it: {error}")))?;
-    let invalid = |why: String| Error::new(ErrorKind::InvalidSchema, format!("it is not valid: {why}"));
-    parsed.await.map_err(|_| invalid("its parser has failed".to_owned()))?.map_err(|error| invalid(error.to_string()))
+    done.await.map_err(|_| invalid("its parser has failed"))
+}
+
+fn invalid(why: &str) -> Error {
+    Error::new(ErrorKind::InvalidSchema, format!("it is not valid: {why}"))
 }
 
 impl Loaded {

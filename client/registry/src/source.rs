@@ -66,6 +66,17 @@ impl Source {
         }
     }
 
+    /// Returns the subjects that have or had the schema with this id, as far as the user may see them.
+    pub(crate) async fn subjects_of(&self, id: i32) -> Result<Vec<String>, Error> {
+        match self {
+            Self::Remote(remote) => remote.get(&format!("/schemas/ids/{id}/subjects?deleted=true")).await,
+            Self::Cluster(schemas) => {
+                let found = schemas.get(GetSchema::by_id(id).with_versions(true)).await?;
+                Ok(found.versions.into_iter().map(|version| version.subject).collect())
+            }
+        }
+    }
+
     /// A version that is `referenced` is also found if it is deleted.
     pub(crate) async fn by_version(&self, subject: &str, version: i32, referenced: bool) -> Result<Fetched, Error> {
         let deleted = referenced && version != api::LATEST;

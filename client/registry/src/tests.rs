@@ -208,3 +208,39 @@ async fn cache_follows_the_registry_and_survives_its_outage() {
     registry.expire(SchemaId::Id(7));
     assert_eq!(decode(&mut first, &record, None).await, Some(Err(ErrorKind::Denied)));
 }
+
+#[tokio::test]
+async fn schema_of_another_topic_decodes_only_copies_dead_letters_and_shared_types() {
+    let (mock, remote) = Mock::start().await;
+    let fields = json!([{"name": "cents", "type": "long"}]);
+    let of_type = |name: &str| json!({"type": "record", "name": name, "fields": fields}).to_string();
+    for (topic, id, name) in [("payments", 1, "Payment"), ("refunds", 2, "Refund")] {
+        mock.lock()
+            .put(&format!("/subjects/{topic}-value/versions/latest"), &json!({"id": id, "schema": of_type(name)}));
+    }
+    let mut decoder = Decoder::new(Registry::remote(remote));
+    // The type and the subjects of the named schema, the record's topic and origin, and whether it is decoded.
+    let rows = [
+        ("Refund", &["refunds-value"][..], "payments", None, false),
+        ("Refund", &["payments-key", "refunds-Refund"], "payments", None, false),
+        ("Refund", &["refunds-value", "payments-value"], "payments", None, true),
+        ("Refund", &["refunds-value", "Refund"], "payments", None, true),
+        ("Refund", &["payments-Refund"], "payments", None, true),
+        ("Payment", &["old-payments-value"], "payments", None, true),
+        ("Refund", &["refunds-value"], "without-subject", None, true),
+        ("Refund", &["refunds-value"], "payments", Some("refunds"), true),
+        ("Refund", &["refunds-value"], "without-subject", Some("payments"), false),
+        ("Refund", &["payments-value"], "payments", Some("refunds-of-old"), true),
+    ];
+    for (row @ (name, subjects, topic, origin, is_decoded), id) in rows.into_iter().zip(10..) {
+        mock.lock().put(&format!("/schemas/ids/{id}"), &json!({"schema": of_type(name)}));
+        mock.lock().put(&format!("/schemas/ids/{id}/subjects?deleted=true"), &json!(subjects));
+        let value = [&prefix(id)[..], &[2]].concat();
+        let header = origin.map(|origin| (&b"__dlq.errors.topic"[..], Some(origin.as_bytes())));
+        let named = Part::Value.named(Some(&value), header.into_iter()).unwrap().in_topic(topic);
+        decoder.note(named);
+        decoder.load().await.unwrap();
+        let wanted = if is_decoded { Ok(r#"{"cents":1}"#.to_owned()) } else { Err(ErrorKind::InvalidRecord) };
+        assert_eq!(decoder.decode(named).json.map_err(|error| error.kind()), wanted, "{row:?}");
+    }
+}

@@ -27,6 +27,13 @@ enum Number {
     Decimal,
 }
 
+/// Returns the topic that a header of a dead letter names as its record's own; `None` for any other header.
+pub fn original_topic<'a>((name, value): (&[u8], Option<&'a [u8]>)) -> Option<&'a str> {
+    // The dead letters of stream apps may hold a step's result, so they are not sent back.
+    let names_topic = name == b"flowstone.topic" || HEADERS.iter().any(|(topic, ..)| name == topic.as_bytes());
+    if names_topic { std::str::from_utf8(value?).ok().filter(|name| is_topic(name)) } else { None }
+}
+
 /// Returns the original topic of a record, and its partition there if that is given too. A record that has failed in
 /// several topics has the headers several times, and the first are the original ones.
 pub(super) fn of(record: &ConsumerRecord) -> Option<(&str, Option<i32>)> {

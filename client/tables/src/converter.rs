@@ -1,7 +1,10 @@
 //! Finds the schemas of a record's key and value, and adds the record's row.
 
+use std::collections::BTreeMap;
+
 use flowstone_client::RecordRef;
-use flowstone_registry::{self as registry, Format, Part, Registry, Schema, SchemaId};
+use flowstone_client::internal::original_topic;
+use flowstone_registry::{self as registry, Format, Part, Place, Registry, Schema, SchemaId};
 use flowstone_schemas::wire::Payload;
 use flowstone_table_columns::{self as columns, Digest, Reading, Record, Rows};
 use flowstone_tables::{ErrorKind, Result};
@@ -33,6 +36,8 @@ pub(crate) struct Converter {
     /// Whether something besides their first bytes says that keys have schemas; `None` until that matters.
     are_keys_typed: Option<bool>,
     unknown_keys: usize,
+    /// The results of [`Self::misplacement`] in the present batch: by id, whether it is a key's, and a dead letter's origin.
+    misplacements: BTreeMap<(SchemaId, bool, Option<String>), Option<String>>,
     warnings: Vec<String>,
 }
 
@@ -47,6 +52,7 @@ impl Converter {
             denied: None,
             are_keys_typed: None,
             unknown_keys: 0,
+            misplacements: BTreeMap::new(),
             warnings: Vec::new(),
         }
     }
@@ -54,6 +60,7 @@ impl Converter {
     /// Call it for each fetched batch: a version of a schema counts for all records that were written after it.
     pub(crate) fn begin_batch(&mut self) {
         self.latest = None;
+        self.misplacements.clear();
     }
 
     /// Adds a record's row. If the record is bad, returns why, and adds the row only if `keeps_bad` is set.
@@ -74,9 +81,16 @@ impl Converter {
         }
 
         let value = named(Part::Value, plain.value, &headers);
-        if let Some((id, payload)) = value.filter(|(id, _)| !self.values.answers.contains_key(id)) {
-            self.load_value(id, patience).await?;
-            self.look_for_other_types(rows, (id, payload), patience).await?;
+        let mut misplaced = None;
+        if let Some((id, payload)) = value {
+            let is_new = !self.values.answers.contains_key(&id);
+            if is_new {
+                self.load_value(id, patience).await?;
+            }
+            misplaced = self.misplacement(Part::Value, id, &headers, patience).await?.map(|cause| (id, cause));
+            if is_new && misplaced.is_none() {
+                self.look_for_other_types(rows, (id, payload), patience).await?;
+            }
         }
         let key = self.typed_key(rows, &plain, patience).await?;
         let wants_latest = self.choice == SchemaChoice::Latest && self.latest.is_none();
@@ -84,8 +98,11 @@ impl Converter {
             self.latest = patience.repeat(|| latest(&self.values.registry, &self.topic)).await?;
         }
 
-        let row = Record { reading: self.reading(value, &plain), ..plain };
-        add(rows, &row, self.key_reading(key), keeps_bad)
+        let reading = match &misplaced {
+            Some((SchemaId::Id(id), cause)) => Reading::Bad { id: Some(*id), cause },
+            _ => self.reading(value, &plain),
+        };
+        add(rows, &Record { reading, ..plain }, self.key_reading(key), keeps_bad)
     }
 
     /// Adds a record's row as the writer of `stored` has read the record, whatever that writer's settings were.
@@ -174,6 +191,33 @@ impl Converter {
         Ok(())
     }
 
+    /// Returns why a loaded schema cannot be that of a record with these headers; `None` if it can.
+    async fn misplacement(
+        &mut self,
+        part: Part,
+        id: SchemaId,
+        headers: &[Header<'_>],
+        patience: &Patience,
+    ) -> Result<Option<String>> {
+        let schemas = if part == Part::Key { &self.keys } else { &self.values };
+        let Some(Ok((_, schema))) = schemas.answers.get(&id) else { return Ok(None) };
+        let origin = headers.iter().copied().find_map(original_topic);
+        let key = (id, part == Part::Key, origin.map(str::to_owned));
+        if let Some(known) = self.misplacements.get(&key) {
+            return Ok(known.clone());
+        }
+        let place = Place { topic: &self.topic, origin, part };
+        let check = || async {
+            match schemas.registry.check_place(id, schema, place).await {
+                Err(error) if error.is_outage() => Err(of_registry(error)),
+                checked => Ok(checked.err().map(|error| error.to_string())),
+            }
+        };
+        let cause = patience.repeat(check).await?;
+        self.misplacements.insert(key, cause.clone());
+        Ok(cause)
+    }
+
     /// Serializers register the schemas of a topic with several types under the types' names. So if the first type is
     /// not that of the subject `TOPIC-value`, more may follow.
     async fn look_for_other_types(&self, rows: &mut Rows, (id, payload): Named<'_>, patience: &Patience) -> Result<()> {
@@ -202,10 +246,14 @@ impl Converter {
                 return Ok(None);
             }
         }
-        if self.keys.answers.contains_key(&id) {
-            return Ok(Some((id, payload)));
+        if !self.keys.answers.contains_key(&id) {
+            self.load_key(id, patience).await?;
         }
+        let is_misplaced = self.misplacement(Part::Key, id, row.headers, patience).await?.is_some();
+        Ok((!is_misplaced).then_some((id, payload)))
+    }
 
+    async fn load_key(&mut self, id: SchemaId, patience: &Patience) -> Result<()> {
         // COMPAT(0.4.0): Its writers needed no permission for the keys' schemas, so a refusal stops none.
         let answer = patience.repeat(|| async { unless_denied(self.keys.ask(id).await) }).await?;
         let answer = answer.unwrap_or_else(|refusal| {
@@ -214,7 +262,7 @@ impl Converter {
         });
         self.unknown_keys += usize::from(answer.is_err());
         remember(&mut self.keys, id, answer);
-        Ok(Some((id, payload)))
+        Ok(())
     }
 
     async fn are_keys_typed(&mut self, rows: &Rows, patience: &Patience) -> Result<bool> {

@@ -28,7 +28,7 @@ impl Producers {
 
     /// Returns the payload of the control batch that marks these producers; `None` if the log has it.
     pub fn outdated_producers(&self) -> Option<Bytes> {
-        let expired = ProducersExpired { producer_ids: Vec::new(), returns: self.returns };
+        let expired = ProducersExpired { returns: self.returns, ..Default::default() };
         self.has_outdated_producers().then(|| expired.encode_to_vec().into())
     }
 }
