@@ -144,6 +144,8 @@ pub struct Produced {
     pub base_offset: Offset,
     /// Time that the broker has stored as the batch's timestamp. `None` unless the topic uses `LogAppendTime`.
     pub log_append_time: Option<Timestamp>,
+    /// The newest timestamp of the batch in the log.
+    pub timestamp: Timestamp,
     /// Whether nothing was appended, because the log had a batch with the same sequence numbers.
     pub is_duplicate: bool,
 }

@@ -88,12 +88,14 @@ impl Options {
                 .to(self.topic("out", json())),
             Workload::Sliding => self
                 .input::<String>(&app)
-                .window(Window::sliding(60 * SECOND, 5 * SECOND))
+                .window(Window::sliding(60 * SECOND, 5 * SECOND).grace(Duration::ZERO))
                 .count("counts")
                 .to(self.topic("out", json())),
             Workload::Join => self
                 .input(&app)
-                .join("paid", &other(), Within::after(3600 * SECOND), |order, payment| format!("{order} {payment}"))
+                .join("paid", &other(), Within::after(3600 * SECOND).grace(60 * SECOND), |order, payment| {
+                    format!("{order} {payment}")
+                })
                 .to(self.topic("out", text())),
             Workload::Restore => self
                 .input::<String>(&app)

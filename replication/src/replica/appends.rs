@@ -66,6 +66,7 @@ impl<M: Machine> Replica<M> {
         let produced = |base_offset, timestamp, is_duplicate| Produced {
             base_offset,
             log_append_time: has_append_time.then_some(timestamp),
+            timestamp,
             is_duplicate,
         };
         // A duplicate is recognized first, even if the topic's settings would refuse the batch by now.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Stream;
 use super::lineage::{NewStore, TimeUse};
+use super::patience::{PATIENCE, eased};
 use crate::key::Key;
 use crate::operators::join::{Join, Joiner, Span};
 use crate::plan::Side;
@@ -13,33 +14,39 @@ use crate::topic::{Data, Value, short_name};
 
 /// How far apart two records of a join may be. Both ends are included.
 #[derive(Clone, Copy, Debug)]
-pub struct Within(Span);
+pub struct Within {
+    span: Span,
+    patience: i64,
+}
 
 impl Within {
     const GRACE: i64 = 60_000;
 
     /// The other stream's record comes at the same time, or later by at most `time`. One window is kept.
     pub fn after(time: Duration) -> Self {
-        Self(Span { before: 0, after: millis(time), grace: Self::GRACE })
+        Self { span: Span { before: 0, after: millis(time), grace: Self::GRACE }, patience: PATIENCE }
     }
 
     /// Either record may come first, by at most `time`. Two windows are kept.
     pub fn around(time: Duration) -> Self {
-        Self(Span { before: millis(time), after: millis(time), grace: Self::GRACE })
+        Self { span: Span { before: millis(time), after: millis(time), grace: Self::GRACE }, patience: PATIENCE }
     }
 
-    /// Sets how long a record's window stays open after its end; a minute by default. A record is late if its own partition
-    /// has passed that: it is counted, logged and dropped.
+    /// Sets how long a record's window stays open after its end. A record is late if its own partition has passed that: it is
+    /// counted, logged and dropped.
+    ///
+    /// Without this call, the grace is a minute, and records count for another hour.
     #[must_use]
     pub fn grace(self, time: Duration) -> Self {
-        Self(Span { grace: millis(time), ..self.0 })
+        Self { span: Span { grace: millis(time), ..self.span }, patience: 0 }
     }
 
     /// Returns the records of one side that come too late for a join within this span.
     #[track_caller]
     pub fn late<K: Key, V: Value>(self, side: &Stream<K, V>) -> Stream<K, V> {
         side.then(side.step("late"), move |scope, key, value, out| {
-            let is_late = scope.moment.time + self.0.behind_max(scope.layout.corrects) < scope.moment.seen;
+            let moment = eased(scope, self.patience);
+            let is_late = moment.time + self.span.behind_max(scope.layout.corrects) < moment.seen;
             if is_late { out.push(scope, key, value) } else { Ok(()) }
         })
     }
@@ -84,7 +91,7 @@ impl<K: Key, V: Value> Stream<K, V> {
         &self,
         name: &str,
         other: &Stream<K, W>,
-        Within(span): Within,
+        Within { span, patience }: Within,
         is_left: bool,
         joiner: Joiner<V, W, U>,
     ) -> Stream<K, U>
@@ -92,8 +99,8 @@ impl<K: Key, V: Value> Stream<K, V> {
         V: Data,
     {
         let step = self.step(name);
-        let (left, right) =
-            (self.in_place(&format!("{name}.left"), step), other.in_place(&format!("{name}.right"), step));
+        let left = self.with_patience(step, patience, || false).in_place(&format!("{name}.left"), step);
+        let right = other.with_patience(step, patience, || false).in_place(&format!("{name}.right"), step);
         let lineage = left.lineage.with(&right.lineage);
         let sides = [(&self.lineage, short_name::<V>()), (&other.lineage, short_name::<W>())];
         let sides = sides.map(|(of, value)| Side { name: of.name.clone(), feeds: of.feeds.clone(), value });
@@ -102,7 +109,6 @@ impl<K: Key, V: Value> Stream<K, V> {
             if is_left { (span.waits(), span.keeps_left(true)) } else { (span.grace, span.waits()) };
         let mut results = Stream::new(lineage.after(name).delayed(delay, firm_delay));
         results.lineage.is_correctable = is_left || lineage.is_correctable;
-        results.lineage.is_looked_up = lineage.is_looked_up;
         let (what, out) = (if is_left { "left join" } else { "join" }, results.outlet.clone());
         let kind = format!("{what} from {} ms before to {} ms after", span.before, span.after);
         let store = NewStore { name, kind, step, time: TimeUse::Waits, query: None };

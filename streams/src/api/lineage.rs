@@ -23,8 +23,6 @@ pub(super) struct Lineage {
     pub(super) is_moved: bool,
     /// Whether values may be withdrawn.
     pub(super) is_correctable: bool,
-    /// Whether a lookup may correct a record, as opposed to a result of several.
-    pub(super) is_looked_up: bool,
     /// Whether a step has held records back, so that their order is no longer that of their partition.
     pub(super) is_held_back: bool,
     /// The source, while the records have passed only steps without state.
@@ -53,9 +51,9 @@ impl Lineage {
     /// Returns the lineage of the records of an input.
     pub(super) fn of(plan: Arc<Mutex<Plan>>, name: &str, input: InputId) -> Self {
         let clocks = vec![Clock { input, delay: 0, firm_delay: 0, lookups: Vec::new(), is_assigned: false }];
-        let (is_moved, is_correctable, is_looked_up, is_held_back, source) = Default::default();
+        let (is_moved, is_correctable, is_held_back, source) = Default::default();
         let (name, feeds) = (name.to_owned(), vec![input]);
-        Self { plan, name, feeds, clocks, is_moved, is_correctable, is_looked_up, is_held_back, source }
+        Self { plan, name, feeds, clocks, is_moved, is_correctable, is_held_back, source }
     }
 
     pub(super) fn plan(&self) -> MutexGuard<'_, Plan> {
@@ -64,8 +62,8 @@ impl Lineage {
 
     /// Returns the lineage of the same records behind a shuffle.
     pub(super) fn behind(&self, input: InputId) -> Self {
-        let Self { is_correctable, is_looked_up, is_held_back, .. } = *self;
-        Self { is_correctable, is_looked_up, is_held_back, ..Self::of(self.plan.clone(), &self.name, input) }
+        let Self { is_correctable, is_held_back, .. } = *self;
+        Self { is_correctable, is_held_back, ..Self::of(self.plan.clone(), &self.name, input) }
     }
 
     /// Returns the lineage of the records of both.
@@ -77,7 +75,6 @@ impl Lineage {
         assert!(Arc::ptr_eq(&self.plan, &other.plan), "`{}` and `{}` belong to different apps", self.name, other.name);
         let mut both = Self { is_moved: self.is_moved || other.is_moved, source: None, ..self.clone() };
         both.is_correctable |= other.is_correctable;
-        both.is_looked_up |= other.is_looked_up;
         both.is_held_back |= other.is_held_back;
         both.feeds.extend(other.feeds.iter().filter(|feed| !self.feeds.contains(feed)));
         both.clocks.extend(other.clocks.iter().filter(|clock| !self.clocks.contains(clock)).cloned());
@@ -86,7 +83,7 @@ impl Lineage {
 
     /// Returns the lineage of the firm results of a named step.
     pub(super) fn after(&self, name: &str) -> Self {
-        Self { name: name.to_owned(), is_correctable: false, is_looked_up: false, source: None, ..self.clone() }
+        Self { name: name.to_owned(), is_correctable: false, source: None, ..self.clone() }
     }
 
     /// Returns the lineage of results that may be corrected. They usually lie `delay` behind the step's time, and at

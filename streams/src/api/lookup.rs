@@ -6,8 +6,8 @@ use super::lineage::{NewStore, TimeUse};
 use super::{Stream, Table};
 use crate::engine::AsOf;
 use crate::key::Key;
-use crate::operators::lookup::{Finder, Lookup, Steps};
-use crate::plan::StepId;
+use crate::operators::lookup::{Finder, Lookup, Steps, Wanted};
+use crate::plan::{OperatorId, StepId};
 use crate::topic::{Data, Value};
 
 /// The records in the tasks of their table, the stream of the results, and the steps that make those.
@@ -37,19 +37,14 @@ impl<K: Key, V: Value> Stream<K, V> {
             placed.pass_newest(step, steps, Some(AsOf::NEWEST));
             return next;
         }
-        let name = self.lookup_name(table);
-        let store = NewStore { name: &name, kind: "lookup".to_owned(), step, time: TimeUse::Forgets, query: None };
-        let id =
-            next.lineage.store::<K, _>(store, move |state, layout, id| Lookup::open(state, layout, id, steps.clone()));
-        placed.outlet.add(move |scope, key, value| {
-            scope.with(id, |lookup: &mut Lookup<K, V, T, U>, scope| lookup.add(scope, key, value))
-        });
+        let id = placed.pass_to_operator(
+            &self.lookup_name(table, "lookup"),
+            step,
+            table,
+            (&mut next, steps),
+            Wanted::AtTime,
+        );
         let mut plan = self.lineage.plan();
-        let topic = plan.operators[id].store.as_ref().map(|store| plan.changelog_topic(store));
-        if let Some(carried) = plan.carried.get_mut(&topic.unwrap_or_default()) {
-            carried.value = Some(crate::topic::short_name::<V>());
-        }
-        plan.operators[id].awaits.clone_from(&table.lineage.clocks);
         for &(store, ref touched) in &table.stores {
             plan.operators[store].lookups.push(id);
             // Before all other steps, which may change another store of the table.
@@ -62,16 +57,14 @@ impl<K: Key, V: Value> Stream<K, V> {
             });
         }
         table.want_each_change();
-        next.lineage.clocks.iter_mut().for_each(|clock| clock.lookups.push(id));
         next.lineage = next.lineage.delayed(0, 0);
-        next.lineage.is_looked_up = true;
         next
     }
 
-    /// Gives each record the value that its key has in a table when the record is processed. Nothing waits, is kept or is
-    /// corrected, so a replay may find other values.
+    /// Gives each record the newest value that its key has in a table. A record waits until the app has read what had been
+    /// written to the table, whatever their timestamps are. Nothing is corrected, so a replay may find other values.
     ///
-    /// A task takes the older record first, by the timestamps in both topics.
+    /// If the stream and the table come from one topic without a shuffle, the order of its records decides.
     #[track_caller]
     pub fn lookup_newest<T: Value, U: Value>(
         &self,
@@ -82,9 +75,43 @@ impl<K: Key, V: Value> Stream<K, V> {
         V: Data,
     {
         let step = self.step("lookup_newest");
-        let (placed, next, steps) = self.beside(table, step, Arc::new(f));
-        placed.pass_newest(step, steps, None);
+        let (placed, mut next, steps) = self.beside(table, step, Arc::new(f));
+        if next.lineage.feeds.len() == 1 {
+            placed.pass_newest(step, steps, None);
+            return next;
+        }
+        placed.pass_to_operator(&self.lookup_name(table, "newest"), step, table, (&mut next, steps), Wanted::Newest);
+        next.lineage.is_held_back = true;
         next
+    }
+
+    /// Passes the records to a new operator with the store `name`, in which they can wait for the table. It gives its
+    /// results to `next`.
+    fn pass_to_operator<T: Value, U: Value>(
+        &self,
+        name: &str,
+        step: StepId,
+        table: &Table<K, T>,
+        (next, steps): (&mut Stream<K, U>, Arc<Steps<K, V, T, U>>),
+        wanted: Wanted,
+    ) -> OperatorId
+    where
+        V: Data,
+    {
+        let store = NewStore { name, kind: "lookup".to_owned(), step, time: TimeUse::Forgets, query: None };
+        let open = move |state, layout: &_, id| Lookup::open(state, layout, id, steps.clone(), wanted);
+        let id = next.lineage.store::<K, _>(store, open);
+        self.outlet.add(move |scope, key, value| {
+            scope.with(id, |lookup: &mut Lookup<K, V, T, U>, scope| lookup.add(scope, key, value))
+        });
+        next.lineage.clocks.iter_mut().for_each(|clock| clock.lookups.push(id));
+        let mut plan = self.lineage.plan();
+        let topic = plan.operators[id].store.as_ref().map(|store| plan.changelog_topic(store));
+        if let Some(carried) = plan.carried.get_mut(&topic.unwrap_or_default()) {
+            carried.value = Some(crate::topic::short_name::<V>());
+        }
+        plan.operators[id].awaits.clone_from(&table.lineage.clocks);
+        id
     }
 
     /// Brings the records into the tasks of the table.
@@ -114,8 +141,8 @@ impl<K: Key, V: Value> Stream<K, V> {
     }
 
     /// Returns a name for the store of a lookup that no other store has.
-    fn lookup_name<T>(&self, table: &Table<K, T>) -> String {
-        let (plan, name) = (self.lineage.plan(), format!("{}.{}.lookup", self.lineage.name, table.lineage.name));
+    fn lookup_name<T>(&self, table: &Table<K, T>, suffix: &str) -> String {
+        let (plan, name) = (self.lineage.plan(), format!("{}.{}.{suffix}", self.lineage.name, table.lineage.name));
         let mut names = std::iter::once(name.clone()).chain((2..).map(|number| format!("{name}-{number}")));
         names.find(|name| plan.stores().all(|(_, store)| store.name != *name)).unwrap_or_default()
     }

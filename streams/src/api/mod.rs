@@ -8,6 +8,7 @@ mod info;
 mod join;
 mod lineage;
 mod lookup;
+mod patience;
 pub(crate) mod pattern;
 pub(crate) mod processor;
 #[cfg(feature = "registry")]

@@ -1,10 +1,12 @@
 //! Patterns: sequences of events of one key.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use super::Stream;
 use super::lineage::{NewStore, TimeUse};
+use super::patience::PATIENCE;
 use crate::key::Key;
 use crate::operators::pattern::Detector;
 use crate::timestamp::millis;
@@ -35,12 +37,14 @@ pub struct Pattern<V> {
     pub(crate) steps: Vec<Step<V>>,
     pub(crate) within: i64,
     pub(crate) grace: i64,
+    /// [`Self::late`] ends it, and has only a reference.
+    patience: AtomicI64,
 }
 
 impl<V> Pattern<V> {
     /// Begins a pattern with an event for which `accepts` is true.
     pub fn first(accepts: impl Fn(&V) -> bool + Send + Sync + 'static) -> Self {
-        Self { steps: Vec::new(), within: millis(Duration::MAX), grace: 1000 }.then(accepts)
+        Self { steps: Vec::new(), within: millis(Duration::MAX), grace: 1000, patience: PATIENCE.into() }.then(accepts)
     }
 
     /// Makes the last step occur `count` times in all. After [`next`](Self::next), its events follow each other directly.
@@ -68,10 +72,13 @@ impl<V> Pattern<V> {
         Self { within: millis(time), ..self }
     }
 
-    /// Sets how far an event may lie behind the newest one of its partition; a second by default. An event that is further
-    /// behind is late: it is counted, logged and dropped. A match is found this much later.
+    /// Sets how far an event may lie behind the newest one of its partition. An event that is further behind is late: it
+    /// is counted, logged and dropped. A match is found this much later.
+    ///
+    /// Without this call, the grace is a second. For another hour, an event counts and
+    /// [corrects](crate::RecordInfo::is_correction) the matches, if the program does not read the [late](Self::late) ones.
     pub fn grace(self, time: Duration) -> Self {
-        Self { grace: millis(time), ..self }
+        Self { grace: millis(time), patience: 0.into(), ..self }
     }
 
     /// Returns the events that come too late for this pattern. Call it before [`detect`](Stream::detect).
@@ -80,6 +87,7 @@ impl<V> Pattern<V> {
     where
         V: Value,
     {
+        self.patience.store(0, Ordering::Relaxed);
         let (grace, matters) = (self.grace, self.matters());
         events.then(events.step("late"), move |scope, key, event, out| {
             let is_late = scope.moment.time + grace < scope.moment.seen && matters(&event);
@@ -122,7 +130,8 @@ impl<K: Key, V: Value> Stream<K, V> {
             }
             if matters(&event) { out.push(scope, key, event) } else { Ok(()) }
         });
-        let events = events.in_place(name, step);
+        let events =
+            events.with_patience(step, pattern.patience.load(Ordering::Relaxed), || false).in_place(name, step);
         let matches: Stream<K, Vec<V>> = Stream::new(events.lineage.after(name).delayed(pattern.grace, pattern.grace));
         let (kind, out) = (format!("pattern of {} events", pattern.steps.len()), matches.outlet.clone());
         let store = NewStore { name, kind, step, time: TimeUse::Waits, query: None };

@@ -35,15 +35,19 @@ pub trait Processor: Send + Sync + 'static {
     /// Handles the [correction](crate::RecordInfo::is_correction) of a value that [`record`](Self::record) has got. `value`
     /// is `None` if nothing takes its place.
     ///
-    /// By default, the new result of a window, a join, a pattern or a timer goes to `record`. After a
-    /// [lookup](Stream::lookup) it does not, so that no record is handled twice. What is left out gets a line in the log.
+    /// By default it fails, because `record` may count the value twice, and cannot take one back. A processor for the
+    /// results of windows, left joins, patterns, lookups or timers needs this method. One that keeps only a key's latest
+    /// value passes `value` to `record`.
     ///
     /// # Errors
     /// Any reason to refuse the record.
-    fn correct(&self, at: &mut Context<'_, Self>, _earlier: Self::In, value: Option<Self::In>) -> Result<(), BoxError> {
-        let value = value.filter(|_| at.repeats);
-        at.has_ignored = value.is_none();
-        value.map_or(Ok(()), |value| self.record(at, value))
+    fn correct(
+        &self,
+        _at: &mut Context<'_, Self>,
+        _earlier: Self::In,
+        _value: Option<Self::In>,
+    ) -> Result<(), BoxError> {
+        Err("a value that it has got before is corrected; implement `Processor::correct`".into())
     }
 
     /// Handles a timer of the key. It does nothing by default.
@@ -71,9 +75,6 @@ pub struct Context<'a, P: Processor + ?Sized> {
     pub(crate) due: [Option<i64>; 2],
     pub(crate) now: i64,
     pub(crate) earliest_wake: i64,
-    /// Whether [`Processor::correct`] passes a value on by default, and whether it has left one out.
-    pub(crate) repeats: bool,
-    pub(crate) has_ignored: bool,
 }
 
 impl<P: Processor + ?Sized> Context<'_, P> {
@@ -112,10 +113,9 @@ impl<K: Key, V: Value> Stream<K, V> {
         let results = Stream::new(placed.lineage.after(name).delayed(0, 0));
         let (query, out) = (Some(keyed_query::<P::State>()), results.outlet.clone());
         let store = NewStore { name, kind: "processor".to_owned(), step, time: TimeUse::Waits, query };
-        let repeats = !placed.lineage.is_looked_up;
         let id = placed
             .lineage
-            .store::<K, _>(store, move |state, _, _| Processing::open(state, processor.clone(), repeats, out.clone()));
+            .store::<K, _>(store, move |state, _, _| Processing::open(state, processor.clone(), out.clone()));
         placed.outlet.add(move |scope, key, value| {
             scope.with(id, |processing: &mut Processing<P>, scope| processing.record(scope, &key, value))
         });

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::aggregate::Combine;
 use super::lineage::{NewStore, TimeUse};
+use super::patience::PATIENCE;
 use super::{Aggregate, Number, Stream};
 use crate::engine::{Moment, Notice, Scope};
 use crate::error::Result;
@@ -30,6 +31,7 @@ const SLICES_MAX: i64 = 1440;
 pub struct Window {
     kind: Kind,
     grace: i64,
+    patience: i64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +50,11 @@ impl Window {
 
     /// Returns windows that overlap: one begins `every` so often. `length` must be a multiple of that, up to 1440 times.
     pub fn sliding(length: Duration, every: Duration) -> Self {
-        Self { kind: Kind::Sliding { length: millis(length), every: millis(every), calendar: None }, grace: 0 }
+        Self {
+            kind: Kind::Sliding { length: millis(length), every: millis(every), calendar: None },
+            grace: 0,
+            patience: PATIENCE,
+        }
     }
 
     /// Returns the days of a time zone, such as `Europe/Berlin`. With daylight saving, one has 23 hours and one has 25.
@@ -71,23 +77,26 @@ impl Window {
             None => Kind::UnknownZone(zone.to_owned().leak()),
             calendar => Kind::Sliding { length: 1, every: 1, calendar },
         };
-        Self { kind, grace: 0 }
+        Self { kind, grace: 0, patience: PATIENCE }
     }
 
     /// Returns windows that end when a key has had no record for `gap`.
     pub fn session(gap: Duration) -> Self {
-        Self { kind: Kind::Session { gap: millis(gap) }, grace: 0 }
+        Self { kind: Kind::Session { gap: millis(gap) }, grace: 0, patience: PATIENCE }
     }
 
     /// Returns windows of `count` records of a key, in the order of their arrival. No record is late for them.
     pub fn records(count: u64) -> Self {
-        Self { kind: Kind::Records(count), grace: 0 }
+        Self { kind: Kind::Records(count), grace: 0, patience: 0 }
     }
 
-    /// Sets how long a window waits for records that are out of order; not at all by default.
+    /// Sets how long a window waits for records that are out of order. After that, they are [late](InWindow::late).
+    ///
+    /// Without this call, a window gives its result at its end, and is kept for another hour. A record that comes in that
+    /// time gives a [correction](crate::RecordInfo::is_correction), if the program does not read the late ones.
     #[must_use]
     pub fn grace(self, time: Duration) -> Self {
-        Self { grace: millis(time), ..self }
+        Self { grace: millis(time), patience: 0, ..self }
     }
 
     /// Returns whether each window to which a record would belong by itself has closed in the record's partition.
@@ -139,7 +148,10 @@ impl<K: Key, V: Value> Stream<K, V> {
     /// Sorts the records of each key into windows.
     #[track_caller]
     pub fn window(&self, window: Window) -> InWindow<K, V> {
-        let (step, late) = (self.step("window"), Stream::new(self.lineage.clone()));
+        let step = self.step("window");
+        let late = Stream::new(self.lineage.clone());
+        let read = late.outlet.clone();
+        let records = self.with_patience(step, window.patience, move || read.is_used());
         if let Some(mistake) = window.mistake() {
             let mut plan = self.lineage.plan();
             let mistake = format!("{} {mistake}", plan.steps[step]);
@@ -147,7 +159,7 @@ impl<K: Key, V: Value> Stream<K, V> {
         }
         let (aside, within_session) = (late.outlet.clone(), Arc::<OnceLock<Probe<K>>>::default());
         let probe = within_session.clone();
-        let on_time = self.then(step, move |scope, key, value, out| {
+        let on_time = records.then(step, move |scope, key, value, out| {
             let corrects = scope.layout.corrects;
             if !window.is_late(scope.moment, corrects)
                 || probe.get().filter(|_| corrects).map_or(Ok(false), |probe| probe(scope, &key))?
@@ -229,14 +241,14 @@ impl<K: Key, V: Value> InWindow<K, V> {
     /// Returns the records that came too late for their window. Without this, they are counted, logged and dropped.
     ///
     /// A record is late if its own partition has already passed the end and the grace of all its windows. A session of one
-    /// record ends a gap after it.
+    /// record ends a gap after it. If nothing reads this stream and no grace is set, a record counts for another hour.
     pub fn late(&self) -> Stream<K, V> {
         self.late.clone()
     }
 
     #[track_caller]
     fn add_up<A: Data>(&self, name: &str, what: &str, adder: Adder<V, A>) -> Stream<K, Windowed<A>> {
-        let (step, Window { kind, grace }) = (self.on_time.step(name), self.window);
+        let (step, Window { kind, grace, .. }) = (self.on_time.step(name), self.window);
         let store = |described: String, time| NewStore {
             name,
             kind: format!("{what} in windows of {described}"),

@@ -222,10 +222,10 @@ impl Scope {
                 let Moment { time, seen, .. } = scope.moment;
                 let cause = match seen - time {
                     0 => "which the step had passed before".to_owned(),
-                    behind => format!("{behind} ms behind its partition"),
+                    behind => format!("at least {behind} ms behind its partition"),
                 };
                 format!(
-                    "{} is late, and is dropped: its time is {time}, {cause}. Read `late()`, or raise the `grace` for \
+                    "{} is late, and is dropped: its time is {time}, {cause}. Read `late()`, or set a longer `grace` for \
                      windows that have not closed yet",
                     scope.place()
                 )

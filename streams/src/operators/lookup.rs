@@ -4,6 +4,8 @@
 //! It is kept for the app's history after
 //! that, so that a change of the table from before its time can correct its result. Records are kept in pages, in the
 //! order of their arrival: that costs no entry for each record, and a correction reads only the pages from its time on.
+//!
+//! A lookup of the newest value only waits. It keeps no record that has been told.
 
 mod page;
 
@@ -34,8 +36,16 @@ pub(crate) struct Steps<K, V, T, U> {
     pub(crate) is_table_held_back: bool,
 }
 
+/// Which value of its key a record gets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    AtTime,
+    Newest,
+}
+
 pub(crate) struct Lookup<K, V, T, U> {
     id: OperatorId,
+    wanted: Wanted,
     steps: Arc<Steps<K, V, T, U>>,
     history: i64,
     /// Whether the table can be behind the stream, although the task has read all that it knows of.
@@ -70,14 +80,22 @@ impl<K: Key, V, T, U: Value> Steps<K, V, T, U> {
 }
 
 impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
-    pub(crate) fn open(state: State, layout: &Layout, id: OperatorId, steps: Arc<Steps<K, V, T, U>>) -> Result<Self> {
+    pub(crate) fn open(
+        state: State,
+        layout: &Layout,
+        id: OperatorId,
+        steps: Arc<Steps<K, V, T, U>>,
+        wanted: Wanted,
+    ) -> Result<Self> {
         let (plan, pages) = (&layout.plan, Page::all(&state)?);
         let can_lag = |clock: &Clock| !plan.inputs[clock.input].is_ahead() || !clock.lookups.is_empty();
         let (told, waiting): (VecDeque<_>, _) = pages.into_iter().partition(|page| page.is_told);
         Ok(Self {
             id,
+            wanted,
             history: millis(plan.settings.lookup_history),
-            waits: steps.is_table_held_back || plan.operators[id].awaits.iter().any(can_lag),
+            waits: (steps.is_table_held_back && wanted == Wanted::AtTime)
+                || plan.operators[id].awaits.iter().any(can_lag),
             steps,
             state,
             told_to: told.iter().map(|page| page.latest).max().unwrap_or(i64::MIN),
@@ -95,8 +113,13 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
         moment.time.max(moment.seen - self.history)
     }
 
+    fn as_of(&self, time: i64, known: Option<(u64, i64)>) -> Option<AsOf> {
+        (self.wanted == Wanted::AtTime).then_some(AsOf { time, known })
+    }
+
     pub(crate) fn add(&mut self, scope: &mut Scope, key: K, value: V) -> Result<()> {
-        if !scope.layout.corrects {
+        let waits = self.waits || self.first_waiting().is_some();
+        if !scope.layout.corrects || (self.wanted == Wanted::Newest && !waits) {
             return self.steps.tell(scope, key, value, None);
         }
         let (mut buffer, time) = (std::mem::take(&mut self.buffer), self.asks_for(scope.moment));
@@ -110,12 +133,12 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
             scope.note(Notice::Uncorrected, |scope| {
                 format!("{} cannot be kept for a correction: {error}", scope.place())
             });
-            return self.steps.tell(scope, key, value, Some(AsOf { time, known: None }));
+            return self.steps.tell(scope, key, value, self.as_of(time, None));
         }
         let (bytes, Moment { standing, .. }) = (buffer.split_at(key_bytes), scope.moment);
         let id = standing.id().unwrap_or_else(|| result_id(self.state.name(), &buffer, &[scope.moment.time]));
-        let moment = Moment { standing: standing.with_id(id), ..scope.moment };
-        let waits = self.waits || !self.waiting.is_empty();
+        let standing = if self.wanted == Wanted::AtTime { standing.with_id(id) } else { standing };
+        let moment = Moment { standing, ..scope.moment };
         self.open.add(scope, self.id, (moment, time), bytes, waits);
         self.buffer = buffer;
         if self.open.is_full() {
@@ -196,13 +219,13 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
     }
 
     fn tell_kept(&self, scope: &mut Scope, kept: &Kept, standing: Standing, known: Option<(u64, i64)>) -> Result<()> {
-        let (moment, as_of) = (Moment { standing, ..kept.moment }, AsOf { time: self.asks_for(kept.moment), known });
+        let (moment, as_of) = (Moment { standing, ..kept.moment }, self.as_of(self.asks_for(kept.moment), known));
         let decoded = K::decode(&kept.key).and_then(|key| Ok((key, (message_pack().decode)(&kept.value)?)));
         scope.for_record(kept.origin.clone(), |scope| {
             scope.own_headers.clone_from(&kept.headers);
             scope.at(moment, |scope| match decoded {
                 Ok((key, value)) => {
-                    scope.attempt(&kept.key, |scope| self.steps.tell(scope, key, value, Some(as_of))).map(drop)
+                    scope.attempt(&kept.key, |scope| self.steps.tell(scope, key, value, as_of)).map(drop)
                 }
                 // The withdrawal before it has logged the error.
                 Err(_) if matches!(standing, Standing::Correction(_)) => Ok(()),
@@ -216,6 +239,9 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
     /// Changes that are held back come only with the table's time. A recent record need not wait for that, since they
     /// will come while it can be corrected. In a replay, the stream would be far ahead by then.
     fn is_ready(&self, page: &Page, Tick { table, now, .. }: Tick) -> bool {
+        if self.wanted == Wanted::Newest {
+            return table.caught_up >= page.arrived;
+        }
         let is_recent = now - self.history / 2 <= page.latest && page.latest <= table.provisional + self.history / 2;
         let has_results = !self.steps.is_table_held_back || table.provisional > page.latest || is_recent;
         table.caught_up >= page.arrived.min(page.latest + 1) && has_results || table.firm - self.history > page.latest
@@ -232,6 +258,9 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
         let Some(mut page) = self.waiting.pop_front() else { return Ok(()) };
         for kept in page.read(&self.state, scope, |_, _| true)? {
             self.tell_kept(scope, &kept, kept.moment.standing, None)?;
+        }
+        if self.wanted == Wanted::Newest {
+            return page.remove(&mut self.state);
         }
         page.mark_told(&mut self.state);
         self.told_to = self.told_to.max(page.latest);

@@ -11,8 +11,7 @@ use super::pairs::Paired;
 use crate::api::processor::{Context, Processor};
 use crate::engine::injected_bugs::{Bug, is_injected};
 use crate::engine::{
-    Entry, Keyed, Moment, Notice, Operator, Outlet, Queue, Scope, Standing, State, Tick, Timer, catching, limit,
-    result_id, tag,
+    Entry, Keyed, Moment, Operator, Outlet, Queue, Scope, Standing, State, Tick, Timer, catching, limit, result_id, tag,
 };
 use crate::error::{BoxError, Result};
 use crate::key;
@@ -27,8 +26,6 @@ const EVENT: usize = Timer::Event as usize;
 
 pub(crate) struct Processing<P: Processor> {
     processor: Arc<P>,
-    /// Whether [`Processor::correct`] passes a correction to [`Processor::record`] by default.
-    repeats: bool,
     keyed: Keyed<P::Key, P::State>,
     /// The keys that have a [`Saved`] state, each no later than that can go.
     saved: Queue,
@@ -77,8 +74,7 @@ fn call<P: Processor>(
 ) -> Option<Outcome<P>> {
     let before = scope.layout.plan.settings.dead_letters.is_some().then(|| entry.value.clone());
     let (time, now, due, state) = (Timestamp(moment.time), scope.now, entry.due, &mut entry.value);
-    let mut context =
-        Context { key, time, state, out: Vec::new(), due, now, earliest_wake, repeats: false, has_ignored: false };
+    let mut context = Context { key, time, state, out: Vec::new(), due, now, earliest_wake };
     let result =
         catching(scope.is_guarded, || work(&mut context).and_then(|()| scope.check_size(key, context.state.as_ref())));
     let Context { out, due, .. } = context;
@@ -128,13 +124,8 @@ fn go_back<P: Processor>(
 }
 
 impl<P: Processor> Processing<P> {
-    pub(crate) fn open(
-        state: State,
-        processor: Arc<P>,
-        repeats: bool,
-        out: Arc<Outlet<P::Key, P::Out>>,
-    ) -> Result<Self> {
-        Ok(Self { processor, repeats, saved: Queue::open(&state, tag::HELD)?, keyed: Keyed::open(state)?, out })
+    pub(crate) fn open(state: State, processor: Arc<P>, out: Arc<Outlet<P::Key, P::Out>>) -> Result<Self> {
+        Ok(Self { processor, saved: Queue::open(&state, tag::HELD)?, keyed: Keyed::open(state)?, out })
     }
 
     /// Handles a record. If the key's timer is due by the time of the record's own partition, it fires first. So their
@@ -144,7 +135,7 @@ impl<P: Processor> Processing<P> {
     /// be. From a tick they would count as on time, although a later step may have closed their window.
     pub(crate) fn record(&mut self, scope: &mut Scope, key: &P::Key, value: Paired<P::In>) -> Result<()> {
         let (processor, moment, mut outcomes) = (&*self.processor, scope.moment.firm(), Vec::new());
-        let (bytes, mut has_ignored) = (if self.saved.is_empty() { Vec::new() } else { key::bytes_of(key) }, false);
+        let bytes = if self.saved.is_empty() { Vec::new() } else { key::bytes_of(key) };
         self.keyed.update(key, |entry, state| {
             if let Some(saved) = saved_state::<P>(&self.saved, state, &bytes)? {
                 state.remove(saved_key(&bytes));
@@ -159,10 +150,7 @@ impl<P: Processor> Processing<P> {
             }
             outcomes.extend(call(scope, key, entry, (moment, 0), |at| match value {
                 Paired::New(value) => processor.record(at, value),
-                Paired::Replaced(earlier, value) => {
-                    at.repeats = self.repeats;
-                    processor.correct(at, earlier, value).inspect(|()| has_ignored = at.has_ignored)
-                }
+                Paired::Replaced(earlier, value) => processor.correct(at, earlier, value),
             }));
             for _ in 0..TIMERS_WITH_RECORD_MAX {
                 let Some(due) = entry.due[EVENT].take_if(|due| *due < moment.seen) else { break };
@@ -170,10 +158,6 @@ impl<P: Processor> Processing<P> {
             }
             Ok(())
         })?;
-        if has_ignored {
-            let text = "a value that it has got before was corrected, which it ignores; implement `Processor::correct`";
-            scope.note(Notice::Uncorrected, |_| text.to_owned());
-        }
         self.tell(scope, outcomes)
     }
 

@@ -124,7 +124,7 @@ impl<K: Key, V: Value> TableStore<K, V> {
             scope.note(Notice::BeforeTable, |scope| {
                 format!(
                     "a lookup for {} finds no value of key {} at its time, {time}; the table has one of {newest}. If \
-                     the table was filled after the records were made, use `lookup_by`",
+                     the table was filled after the records were made, use `lookup_newest`",
                     scope.place(),
                     key::shown(&bytes)
                 )

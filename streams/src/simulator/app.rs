@@ -105,8 +105,8 @@ impl Builder<'_> {
             Feed::Direct => records(),
             Feed::Shuffled => records().named(name).shuffle(),
             Feed::Rekeyed => self.rekeyed(&records()),
-            Feed::Windowed => sums(&records().window(Window::tumbling(ms(FEED_WINDOW))), name, false),
-            Feed::Sessions => sums(&records().window(Window::session(ms(FEED_WINDOW))), name, false),
+            Feed::Windowed => sums(&records().window(Window::tumbling(ms(FEED_WINDOW)).grace(ms(0))), name, false),
+            Feed::Sessions => sums(&records().window(Window::session(ms(FEED_WINDOW)).grace(ms(0))), name, false),
             Feed::Right => self.right().clone(),
         }
     }

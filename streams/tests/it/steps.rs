@@ -17,6 +17,7 @@ mod joins;
 mod log;
 mod lookups;
 mod mistakes;
+mod patience;
 mod patterns;
 mod processors;
 mod queries;

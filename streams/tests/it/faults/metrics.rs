@@ -50,7 +50,7 @@ async fn metrics_show_lag_and_count_only_what_is_committed() {
     let scene = Scene::of(1, &[("words", 1), ("counts", 1), ("bad", 1)]).await;
     let start = (Timestamp::now().0 / 1000 - 60) * 1000;
     let word = |time: i64, value| Record::to("words").key("a").value(value).timestamp_millis(start + time);
-    scene.brokers.send([word(0, ""), word(1, "poison"), word(-5000, ""), word(2, ""), word(3, "")]).await;
+    scene.brokers.send([word(0, ""), word(1, "poison"), word(-3_605_000, ""), word(2, ""), word(3, "")]).await;
 
     let (open, gate) = tokio::sync::watch::channel(false);
     let app = scene.app("state").dead_letters("bad").guard_steps().quiet_after(Some(Duration::from_millis(100)));

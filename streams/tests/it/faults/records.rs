@@ -209,3 +209,20 @@ async fn key_with_half_of_all_records_is_stored_once_per_commit_and_is_noted() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backlog_finds_the_newest_rows_of_a_table_that_was_filled_after_it() {
+    const PRICES: Topic<String, u64> = Topic::new("prices", json());
+    for is_shuffled in [false, true] {
+        let scene = Scene::of(1, &[("words", 1), ("prices", 1), ("counts", 1)]).await;
+        let now = Timestamp::now().0;
+        scene.brokers.send([word_at("a", now - 10_000_000)]).await;
+        let price =
+            |(value, age): (&'static str, i64)| Record::to("prices").key("a").value(value).timestamp_millis(now - age);
+        scene.brokers.send([("1", 20_000_000), ("7", 0)].map(price)).await;
+        let app = scene.app("state");
+        let prices = if is_shuffled { app.table(PRICES).shuffle() } else { app.table(PRICES) };
+        app.stream(WORDS).lookup_newest(&prices, |_, price| price.copied().unwrap_or(0)).to(COUNTS);
+        scene.run_to(app, &[("a".to_owned(), 7)].into()).await;
+    }
+}

@@ -31,11 +31,11 @@ fn assert_lines(steps: fn(&App, Texts), input: &str, expected: &[&str]) {
 
 #[test]
 fn first_late_record_is_named_and_the_others_are_counted_once_a_minute() {
-    let window = |_: &App, stream: Texts| drop(stream.window(Window::tumbling(ms(10))).count("counts"));
-    let first = "offset 1 of partition 0 of topic `in` is late, and is dropped: its time is 3, 17 ms behind";
+    let window = |_: &App, stream: Texts| drop(stream.window(Window::tumbling(ms(10)).grace(ms(0))).count("counts"));
+    let first = "offset 1 of partition 0 of topic `in` is late, and is dropped: its time is 3, at least 17 ms behind";
     let input = "20 a x, 3 a x, 4 a x, 5 a x, +60000, 6 a x";
     assert_lines(window, input, &[first, ": 2 more late records", ": 1 more late records"]);
-    assert_lines(|_, stream| write_windows(&stream.window(Window::tumbling(ms(10)))), input, &[]);
+    assert_lines(|_, stream| write_windows(&stream.window(Window::tumbling(ms(10)).grace(ms(0)))), input, &[]);
 }
 
 #[test]
@@ -50,5 +50,5 @@ fn each_kind_of_record_without_effect_has_a_line() {
     assert_lines(|_, stream| drop(stream.try_map(|_| Err::<(), _>("no"))), "0 a x", &["goes to `dead`: no"]);
     let lookup = |app: &App, stream: Texts| drop(stream.lookup(&app.table(OTHER), |_, _| ()));
     assert_lines(lookup, "5 a x, 50 a x, >1 a p", &["raise `lookup_history`"]);
-    assert_lines(lookup, ">50 a p, 5 a x", &["use `lookup_by`"]);
+    assert_lines(lookup, ">50 a p, 5 a x", &["use `lookup_newest`"]);
 }

@@ -61,7 +61,7 @@ fn new_timer_replaces_the_old_one_and_sleep_cancels_it() {
 #[test]
 fn timer_that_is_set_in_the_past_is_late_for_a_window() {
     let chain = |_: &App, stream: Texts| {
-        write_windows(&stream.process("orders", Obedient).window(Window::tumbling(ms(10))));
+        write_windows(&stream.process("orders", Obedient).window(Window::tumbling(ms(10)).grace(ms(0))));
     };
     for mut test in check(&chain, "0 a emit:x, 15 b pass, 2 a at:5, 30 b pass", "a 0..10 x") {
         assert_eq!(read(&mut test, LATE), "a @5");
@@ -108,15 +108,20 @@ fn timer_that_the_clock_has_fired_is_undone_by_an_earlier_record() {
 }
 
 #[test]
-fn processor_gets_the_correction_of_a_window_but_not_that_of_a_lookup() {
+fn correction_stops_a_processor_that_has_no_method_for_it() {
     let of_window = |_: &App, stream: Texts| {
-        let counts = stream.window(Window::tumbling(ms(10))).count("counts");
-        counts.map(|counted| format!("emit:{}", counted.value)).process("orders", Obedient).to(OUT);
+        stream.window(Window::tumbling(ms(10))).count("counts").map(|counted| format!("emit:{}", counted.value))
     };
-    check_quiet(&of_window, "0 a x, +200, 1 a x, +200", "a 1, a 2");
-    let of_lookup = |app: &App, stream: Texts| {
-        let orders = stream.lookup(&app.table(OTHER), |_, found| format!("emit:{found:?}"));
-        orders.process("orders", Obedient).to(OUT);
+    let of_lookup = |app: &App, stream: Texts| stream.lookup(&app.table(OTHER), |_, found| format!("emit:{found:?}"));
+    let check_stop = |steps: &dyn Fn(&App, Texts) -> Texts, input: &str, first: &str| {
+        let app = app();
+        steps(&app, app.stream(IN)).process("orders", Obedient).to(OUT);
+        let mut test = app.test();
+        send(&mut test, input);
+        let error = test.failure().unwrap();
+        assert!(error.to_string().contains("implement `Processor::correct`"), "{error}");
+        assert_eq!(read(&mut test, OUT), first);
     };
-    check(&of_lookup, "5 a x, >4 a p", "a None");
+    check_stop(&of_window, "0 a x, 10 b x, 1 a x", "a 1");
+    check_stop(&of_lookup, "5 a x, >4 a p", "a None");
 }

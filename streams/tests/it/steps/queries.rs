@@ -51,8 +51,8 @@ fn range_with_too_many_rows_is_refused() {
 fn open_windows_of_each_kind_are_found() {
     let cases = [
         (Window::tumbling(ms(10)).grace(ms(10)), "1 a w, 12 a x, 13 b z, 21 a y", "10..20 x?, 20..30 y?"),
-        (Window::sliding(ms(20), ms(10)), "1 a w, 12 a x, 21 b z, 15 a y", "10..30 xy?"),
-        (Window::sliding(ms(20), ms(10)), "1 a w, 12 a x", "0..20 wx?, 10..30 x?"),
+        (Window::sliding(ms(20), ms(10)).grace(ms(0)), "1 a w, 12 a x, 21 b z, 15 a y", "10..30 xy?"),
+        (Window::sliding(ms(20), ms(10)).grace(ms(0)), "1 a w, 12 a x", "0..20 wx?, 10..30 x?"),
         (Window::day("Europe/Berlin"), "90000000 a x", "82800000..169200000 x?"),
         (Window::session(ms(10)).grace(ms(20)), "1 a w, 20 a x, 25 a y, 40 a z", "20..35 xy?, 40..50 z?"),
         (Window::records(2), "1 a x, 2 a y, 3 a z", "3..4 z?"),
@@ -68,7 +68,10 @@ fn open_windows_of_each_kind_are_found() {
 
 #[test]
 fn window_that_the_clock_has_closed_is_final_until_a_record_opens_it_again() {
-    let cases = [(Window::tumbling(ms(10)), "0..10 x", "0..10 xy?"), (Window::session(ms(10)), "1..11 x", "1..12 xy?")];
+    let cases = [
+        (Window::tumbling(ms(10)).grace(ms(0)), "0..10 x", "0..10 xy?"),
+        (Window::session(ms(10)).grace(ms(0)), "1..11 x", "1..12 xy?"),
+    ];
     for (window, told, reopened) in cases {
         let app = App::new("app").quiet_after(Some(ms(10)));
         write_windows(&app.stream(IN).window(window));

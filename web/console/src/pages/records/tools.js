@@ -106,18 +106,10 @@ export function exportMenu(page, topic, hasSchemas = false) {
  */
 export function resendButton(page, topic) {
   return button('Send again…', () => {
-    const selection = selectionAsTyped(page);
-    const query = selection.late ? lateAsFilter(selection) : wholeRange(selection);
+    const query = wholeRange(selectionAsTyped(page));
     const { search } = new URL(api.url('/topics/{topic}/records', { path: { topic }, query }));
     return openResend({ topic, query: new URLSearchParams(search) });
   }, { wide: true });
-}
-
-/** Selects the same records as `late` does, which only a read takes. @param {Selection} selection */
-function lateAsFilter(selection) {
-  const { from, until, filter } = selection;
-  const conditions = [from?.startsWith('@') && `timestamp >= ${from.slice(1)}`, `timestamp < ${until?.slice(1)}`, filter && `(${filter})`];
-  return { ...selection, until: 'end', late: undefined, filter: conditions.filter(Boolean).join(' and ') };
 }
 
 /** @param {Selection} selection */
