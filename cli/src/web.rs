@@ -93,6 +93,10 @@ impl flowstone_web::Visitor for Visitor {
         Client::relayed(self.0.broker_id(), move |broker| visitor.open(broker)).connect_lazy()
     }
 
+    fn may_store_requests(&self) -> bool {
+        self.0.may_store_requests()
+    }
+
     fn local_schema(&self, request: &GetSchema) -> BoxFuture<'static, Option<Schema>> {
         let found = self.0.local_schema(request.to_pb());
         Box::pin(async move { Schema::from_pb(found.await?).ok() })

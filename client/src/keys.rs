@@ -41,6 +41,7 @@ mod dead_letters;
 pub(crate) mod erasure;
 mod event;
 mod index;
+mod misplaced;
 mod reads;
 mod version;
 
@@ -190,7 +191,8 @@ impl Keys {
     }
 
     /// Appends a tombstone, as [`append`](Self::append) does. [`get`](Self::get) then finds no record. The history
-    /// stays until compaction, retention or [`erase`](Self::erase) removes it.
+    /// stays until compaction, retention or [`erase`](Self::erase) removes it. If the key has values in other partitions
+    /// too, each of those gets a tombstone afterwards.
     pub async fn delete(&self, key: impl AsRef<[u8]>, condition: impl Into<Condition>) -> Result<Version> {
         self.append(key, condition, [Event::new(Payload::Null)]).await
     }

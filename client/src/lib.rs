@@ -86,6 +86,7 @@
 mod address;
 pub mod admin;
 pub mod archive;
+mod batch_writer;
 mod client;
 mod cluster;
 mod compression;
@@ -111,6 +112,7 @@ pub mod schemas;
 mod secret;
 pub mod security;
 pub mod spaces;
+mod strays;
 #[cfg(feature = "testkit")]
 pub mod testkit;
 mod tls;
@@ -159,8 +161,11 @@ pub use waiting::{Wait, WaitFor};
 /// Parts that Flowstone's other crates share with the client. They are not part of this crate's interface, and may change.
 #[doc(hidden)]
 pub mod internal {
+    pub use flowstone_protocol::requests::Request;
+
     pub use crate::address::ServerAddress;
     pub use crate::keys::erasure::combine as combine_erasure;
+    pub use crate::resend::origin::original_topic;
     pub use crate::secret::passwords;
     pub use crate::tls::TlsFiles;
 }

@@ -7,22 +7,29 @@ mod link;
 mod outbox;
 mod pacer;
 mod partitioner;
+mod requests;
 pub(crate) mod sender;
 mod spacing;
 mod timers;
 mod window;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flowstone_protocol::pb;
+use flowstone_protocol::requests::Request;
+use futures::future::BoxFuture;
 
+use crate::batch_writer::BatchWriter;
 use crate::cluster::Cluster;
+use crate::cluster::metadata::TopicInfo;
 use crate::compression::Compression;
 use crate::error::{Error, ErrorCode, Result};
 use crate::record::Record;
 use crate::retry::FOREVER;
+use crate::strays::Strays;
 
 pub use ack::Ack;
 pub use partitioner::Partitioner;
@@ -100,6 +107,7 @@ pub struct ProducerBuilder {
     delivery_timeout: Duration,
     in_flight: Option<usize>,
     partitioner: Partitioner,
+    tombstones_follow_keys: bool,
 }
 
 /// Maximum number of batches in flight per partition. To detect duplicates, brokers remember this many recent batches
@@ -125,6 +133,7 @@ impl ProducerBuilder {
             delivery_timeout: Duration::from_secs(120),
             in_flight: None,
             partitioner: Partitioner::default(),
+            tombstones_follow_keys: true,
         }
     }
 
@@ -218,6 +227,16 @@ impl ProducerBuilder {
         self
     }
 
+    /// Sets whether a tombstone goes to each partition of a compacted topic that has a value of its key; on by default.
+    /// To find those, the producer reads the topic once, and before each later tombstone what is new. That needs the
+    /// permission `read`. It does not apply to a record with a partition, nor with another partitioner.
+    ///
+    /// Turn it off if all producers of the topic use its partitioner, and it has never got more partitions.
+    pub fn tombstones_follow_keys(mut self, follow: bool) -> Self {
+        self.tombstones_follow_keys = follow;
+        self
+    }
+
     /// Checks the settings and returns the producer. An idempotent producer first requests a producer id.
     ///
     /// # Errors
@@ -293,6 +312,7 @@ impl ProducerBuilder {
             answered: self.acks != Acks::None,
             transactional: transactional_id.is_some(),
         };
+        let strays = (self.tombstones_follow_keys && self.partitioner.is_of_topic()).then(Strays::default);
         let settings = SenderSettings {
             acks: self.acks.to_pb(),
             fits_batches: self.fits_batches() && transactional_id.is_none(),
@@ -302,8 +322,9 @@ impl ProducerBuilder {
             paced: self.paced,
             transactional_id,
         };
+        let batch_writer = BatchWriter::new(&self.cluster);
         let core = ProducerCore::start(self.cluster, batching, settings, identity);
-        Producer { handle: Arc::new(Handle { core }) }
+        Producer { handle: Arc::new(Handle { core, strays, batch_writer }) }
     }
 }
 
@@ -334,6 +355,9 @@ pub struct Producer {
 /// State that all clones of a [`Producer`] share. The producer closes when its last clone is dropped.
 struct Handle {
     core: Arc<ProducerCore>,
+    /// `None` if tombstones go only where the partitioner puts them.
+    strays: Option<Strays>,
+    batch_writer: BatchWriter,
 }
 
 impl std::fmt::Debug for Handle {
@@ -382,11 +406,15 @@ impl Producer {
     /// Records that one task sends to one partition are stored in the order of the calls. If this future is dropped
     /// before it is ready, the record is not sent.
     ///
+    /// A tombstone [follows its key](ProducerBuilder::tombstones_follow_keys) into other partitions. Its `Ack` waits for
+    /// these copies too. They may be sent although the future is dropped.
+    ///
     /// # Errors
     /// - `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`
     /// - `MESSAGE_TOO_LARGE` for a record larger than [`record_bytes_max`](ProducerBuilder::record_bytes_max)
     /// - `INVALID_TIMESTAMP` for a timestamp before 1970
     /// - `INVALID_RECORD` for a [delay](Record::delay) of more than 7 days
+    /// - `PERMISSION_DENIED` or `TIMED_OUT` for a tombstone, if its topic cannot be read
     /// - `SHUTTING_DOWN` if the producer is closed
     #[inline]
     #[expect(clippy::manual_async_fn, reason = "an `async fn` would copy the record once more, which is slow")]
@@ -396,12 +424,86 @@ impl Producer {
             if let Some(pacer) = core.pacer.as_ref().filter(|pacer| pacer.must_wait()) {
                 Box::pin(pacer.wait()).await;
             }
+            if self.may_have_strays(&record) {
+                return self.send_deletion(record, Instant::now()).await;
+            }
             match core.try_append(&record, &mut 0) {
                 Attempt::Added(ack) => Ok(ack),
                 Attempt::Refused(error) => Err(error),
                 Attempt::UnknownTopic | Attempt::BufferFull(_) => Box::pin(self.send_waiting(&record)).await,
             }
         }
+    }
+
+    /// Returns whether `record` is a tombstone whose key may have values in other partitions.
+    #[inline]
+    fn may_have_strays(&self, record: &Record<'_>) -> bool {
+        self.key_to_follow(record).is_some()
+            && self.handle.core.cluster.snapshot().topic(record.topic).is_none_or(|topic| can_stray(topic))
+    }
+
+    #[inline]
+    fn key_to_follow<'a>(&'a self, record: &'a Record<'_>) -> Option<(&'a Strays, &'a [u8])> {
+        let is_unplaced_tombstone = record.value_bytes().is_none() && record.partition.is_none();
+        if is_unplaced_tombstone { self.handle.strays.as_ref().zip(record.key_bytes()) } else { None }
+    }
+
+    /// Returns the partitions that get a copy of `record`, because it deletes a value there.
+    async fn stray_partitions(&self, record: &Record<'_>, stored_before: Instant) -> Result<BTreeSet<i32>> {
+        let Some((strays, key)) = self.key_to_follow(record) else { return Ok(BTreeSet::new()) };
+        let cluster = &self.handle.core.cluster;
+        let topic = cluster.topic(record.topic).await?;
+        if !can_stray(&topic) {
+            return Ok(BTreeSet::new());
+        }
+        strays.partitions_of(cluster, &topic, key, stored_before).await.map_err(|error| {
+            error.adding(
+                "the tombstone was not sent, since the partitions that have its key cannot be found without reading the \
+                 topic; a tombstone that names its partition needs no search",
+            )
+        })
+    }
+
+    /// Like [`send`](Self::send), for a tombstone that must reach the values that were stored before `stored_before`.
+    /// Tombstones that arrive together so share one search. It is no part of this crate's interface.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn send_deletion<'a>(&'a self, record: Record<'a>, stored_before: Instant) -> BoxFuture<'a, Result<Ack>> {
+        Box::pin(async move {
+            let mut copies = Vec::new();
+            for partition in self.stray_partitions(&record, stored_before).await? {
+                copies.push(self.send_waiting(&record.clone().partition(partition)).await?);
+            }
+            Ok(self.send_waiting(&record).await?.with_copies(copies))
+        })
+    }
+
+    /// Stores those `records` for `topic` that no earlier attempt of `request` has stored, and returns where all are.
+    /// It needs feature level 7. It is no part of this crate's interface.
+    ///
+    /// A record fails with `PRODUCER_FENCED` if the request's id was used for other records. After an outer error,
+    /// nothing was sent.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn send_request<'a>(
+        &'a self,
+        request: Request,
+        topic: &'a str,
+        records: &'a [Record<'a>],
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<requests::Sent>> {
+        Box::pin(async move {
+            let (began, mut strays) = (Instant::now(), Vec::new());
+            for record in records {
+                strays.push(self.stray_partitions(record, began).await?);
+            }
+            let topic = self.handle.core.cluster.topic(topic).await?;
+            if topic.leaders.is_empty() {
+                return Err(Error::new(ErrorCode::NoLeader, "the topic has no partitions yet; try again"));
+            }
+            let (writer, deadline) = (&self.handle.batch_writer, tokio::time::Instant::now() + timeout);
+            requests::Attempt { writer, topic: &topic, request, records, deadline }.send(strays).await
+        })
     }
 
     async fn send_waiting(&self, record: &Record<'_>) -> Result<Ack> {
@@ -421,12 +523,16 @@ impl Producer {
         }
     }
 
-    /// Adds a record to its batch without waiting. Returns `None` if the buffer is full, or if this producer has not
-    /// used the topic before.
+    /// Adds a record to its batch without waiting. Returns `None` if the buffer is full, if this producer has not
+    /// used the topic before, or if the record is a tombstone that must [follow its
+    /// key](ProducerBuilder::tombstones_follow_keys). Call [`send`](Self::send) then.
     ///
     /// # Errors
     /// As [`send`](Self::send).
     pub fn try_send(&self, record: &Record<'_>) -> Result<Option<Ack>> {
+        if self.may_have_strays(record) {
+            return Ok(None);
+        }
         match self.handle.core.try_append(record, &mut 0) {
             Attempt::Added(ack) => Ok(Some(ack)),
             Attempt::Refused(error) => Err(error),
@@ -478,6 +584,11 @@ impl Producer {
             bytes_sent: counters.bytes_sent.load(Ordering::Relaxed),
         }
     }
+}
+
+/// Returns whether a value that a tombstone misses would stay in this topic for ever.
+fn can_stray(topic: &TopicInfo) -> bool {
+    topic.is_compacted && topic.partition_count() > 1
 }
 
 /// Buffer space reserved for a record that has not been added to a batch yet. Unused space is released on drop, for

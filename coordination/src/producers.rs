@@ -29,6 +29,7 @@
 //! uses transaction protocol version 1 continue.
 //!
 //! The machine also keeps who may append ([`WritersState`]). A mirror's batches are copies, and leave no state here.
+//! It remembers the batches of [`Requests`], which have no producer.
 //! It also holds what queues have delivered of the partition ([`QueueStates`]), because they share its checkpoint.
 //!
 //! Only the list of aborted transactions may differ between replicas. Each replica compacts its log by itself, and then
@@ -40,6 +41,7 @@ mod forgotten;
 mod holes;
 mod producer;
 mod queues;
+mod requests;
 mod restored;
 mod returned;
 mod transactions;
@@ -71,6 +73,7 @@ pub use holes::SKIPPED_OFFSETS_MAX;
 pub use producer::ActiveProducer;
 use producer::{BATCHES_MAX, Batch, Producer, ProducerChange, ahead_of};
 pub use queues::{QueueCommand, QueueReply};
+use requests::Requests;
 use transactions::Transactions;
 
 /// Maximum number of producers that one partition remembers, and of transactions that may be open in it.
@@ -89,9 +92,8 @@ pub struct Producers {
     /// The leader's view of each producer that has uncommitted entries: the committed state with these entries applied.
     /// Used only on the leader.
     overlay: HashMap<ProducerId, Producer>,
-    /// For each producer, the Raft index of its last entry and when the leader first noticed that entry. The leader
-    /// uses this to expire idle producers.
-    idle: BTreeMap<ProducerId, (RaftIndex, Timestamp)>,
+    /// Only a leader has it, to expire idle producers.
+    idle: Option<Box<IdleSince>>,
     /// Idle time after which the partition discards a producer's state. Not a `Duration`, to keep the struct small.
     expiration_ms: u64,
     /// This leader's last entry about who may append, committed or not; `None` if it has proposed none.
@@ -105,9 +107,14 @@ pub struct Producers {
     /// What the partition had lost when this replica was opened.
     lost: LostRanges,
     queues: QueueStates,
+    requests: Requests,
     /// Published after each change of the committed transactions.
     counts: Arc<TransactionCounts>,
 }
+
+/// For each producer, the Raft index of its last entry and when the leader first noticed that entry.
+#[derive(Debug, Default)]
+struct IdleSince(BTreeMap<ProducerId, (RaftIndex, Timestamp)>);
 
 /// The latest change of the log start offset, as recorded in a control entry. Holds the new log start offset, and the
 /// offset after the last deleted record. The two differ if control batches occupy the offsets between them.
@@ -231,7 +238,7 @@ impl Producers {
         Self {
             committed: Known::default(),
             overlay: HashMap::default(),
-            idle: BTreeMap::new(),
+            idle: None,
             expiration_ms: u64::try_from(expiration.as_millis()).unwrap_or(u64::MAX),
             proposed_writers: None,
             began_as_mirror: false,
@@ -239,6 +246,7 @@ impl Producers {
             returns: 0,
             lost: LostRanges::default(),
             queues: QueueStates::default(),
+            requests: Requests::default(),
             counts: Arc::default(),
         }
     }
@@ -261,7 +269,10 @@ impl Producers {
     /// Decides whether a producer's batch may be appended. `number` identifies the batch's transaction under Kafka's
     /// transaction protocol version 1, where successive transactions share a producer epoch.
     pub fn admit(&self, batch: &BatchHeader, number: Option<TransactionNumber>) -> Admission {
-        self.unless_read_only(self.admit_by_producer(batch, number))
+        self.unless_read_only(match batch.is_of_request() {
+            true => self.requests.admit(batch),
+            false => self.admit_by_producer(batch, number),
+        })
     }
 
     fn admit_by_producer(&self, batch: &BatchHeader, number: Option<TransactionNumber>) -> Admission {
@@ -493,6 +504,9 @@ impl Producers {
 
     /// Updates the leader's view of the producer state with a log entry that is appended but not committed yet.
     pub fn appended(&mut self, entry: &MachineEntry<'_>) {
+        if entry.header.is_of_request() {
+            return self.requests.appended(entry);
+        }
         if !Self::is_copy(Some(&self.writers()))
             && let Some(said) = Self::said(entry)
         {
@@ -503,6 +517,9 @@ impl Producers {
 
     /// Updates the partition's producer and transaction state with a log entry that has been committed.
     pub fn committed(&mut self, entry: &MachineEntry<'_>) {
+        if entry.header.is_of_request() {
+            return self.requests.committed(entry);
+        }
         if let MachineBody::Control { ctype, payload } = entry.body {
             match ctype {
                 ControlType::LogStart => {
@@ -540,6 +557,7 @@ impl Producers {
                     self.committed.forget(ProducerId::new(id));
                 }
                 self.committed.note_return(expired.returns);
+                self.requests.forget_below(expired.requests_below);
             }
             Err(error) => {
                 tracing::error!(%error, "cannot decode a producer expiry entry; no producer is removed")
@@ -555,29 +573,31 @@ impl Producers {
         }
         let expiration = Duration::from_millis(self.expiration_ms);
         let (committed, overlay) = (&self.committed.producers, &self.overlay);
-        self.idle.retain(|id, _| committed.contains_key(id));
+        let IdleSince(idle) = &mut **self.idle.get_or_insert_default();
+        idle.retain(|id, _| committed.contains_key(id));
         let mut expired = Vec::new();
         for (id, producer) in committed {
-            let (index, since) = self.idle.entry(*id).or_insert((producer.last_index, now));
+            let (index, since) = idle.entry(*id).or_insert((producer.last_index, now));
             if *index != producer.last_index {
                 (*index, *since) = (producer.last_index, now);
             } else if since.after(expiration) <= now && producer.open.is_none() && !overlay.contains_key(id) {
                 expired.push((producer.last_index, id.get()));
             }
         }
-        if expired.is_empty() {
+        let requests_below = self.requests.expired(now, expiration).unwrap_or(0);
+        if expired.is_empty() && requests_below == 0 {
             return None;
         }
         // The longest idle ones first, in an order that does not depend on a map.
         expired.sort_unstable();
         expired.truncate(EXPIRED_AT_ONCE_MAX);
         let producer_ids = expired.into_iter().map(|(_, id)| id).collect();
-        Some(ProducersExpired { producer_ids, returns: 0 }.encode_to_vec().into())
+        Some(ProducersExpired { producer_ids, returns: 0, requests_below }.encode_to_vec().into())
     }
 
     /// Returns whether there are producers that could expire.
     pub fn may_expire(&self) -> bool {
-        !self.committed.producers.is_empty() || self.has_outdated_producers()
+        !self.committed.producers.is_empty() || self.has_outdated_producers() || self.requests.may_expire()
     }
 
     /// Returns the first offset of the oldest open transaction, or `high_watermark` if none is open.
@@ -639,7 +659,7 @@ impl Producers {
 
     /// Prepares for leadership: idle times of producers are measured from now on.
     pub fn lead(&mut self) {
-        self.idle.clear();
+        self.idle = None;
     }
 
     /// Discards the producer state that only a leader keeps. This includes the effects of uncommitted entries, which
@@ -648,21 +668,23 @@ impl Producers {
         self.overlay.clear();
         self.proposed_writers = None;
         self.queues.step_down();
-        self.idle.clear();
+        self.requests.step_down();
+        self.idle = None;
     }
 
     pub fn checkpoint(&self) -> Bytes {
-        checkpoint::encode(&self.committed, self.queues.checkpoint())
+        checkpoint::encode(&self.committed, self.queues.checkpoint(), self.requests.checkpoint())
     }
 
     pub fn restore(&mut self, checkpoint: &[u8]) -> Result<(), Error> {
-        let (committed, queues) = checkpoint::decode(checkpoint)?;
+        let (committed, queues, requests) = checkpoint::decode(checkpoint)?;
         let Self { began_as_mirror, began_frozen, returns, expiration_ms, .. } = *self;
         let (counts, lost) = (self.counts(), self.lost.clone());
         *self = Self { committed, began_as_mirror, began_frozen, returns, expiration_ms, counts, ..Self::default() };
         self.lost = lost;
         self.counts.publish(&self.committed.transactions);
         self.queues.restore(&queues);
+        self.requests = Requests::restored(requests);
         Ok(())
     }
 }

@@ -131,9 +131,12 @@ pub fn validate_noting_marks(batch: &[u8], limits: &ValidationLimits) -> Result<
         return Err(BatchError::LastOffsetDelta { header: header.last_offset_delta, records: header.record_count });
     }
     let no_producer = header.producer_id == ProducerId::NONE;
-    if !no_producer
-        && (header.producer_id.get() < 0 || header.producer_epoch.get() < 0 || header.base_sequence.get() < 0)
-    {
+    let is_request = limits.requests
+        && header.is_of_request()
+        && !attributes.is_transactional()
+        && header.base_sequence.get().checked_add(header.record_count).is_some();
+    let has_epoch = header.producer_epoch.get() >= 0 || is_request;
+    if !no_producer && (header.producer_id.get() < 0 || !has_epoch || header.base_sequence.get() < 0) {
         return Err(BatchError::Producer {
             id: header.producer_id,
             epoch: header.producer_epoch,

@@ -28,6 +28,9 @@ pub trait Visitor: Send + Sync + 'static {
     /// request, so it does not end with this visitor's login: see [`Self::revoked`].
     fn connect(&self) -> Result<Client, Error>;
 
+    /// Returns whether the cluster's feature level lets partitions recognize a repeated request.
+    fn may_store_requests(&self) -> bool;
+
     /// Returns a schema that this broker can give to the visitor without a client's call. After `None`, ask a client.
     fn local_schema(&self, request: &GetSchema) -> BoxFuture<'static, Option<Schema>>;
 

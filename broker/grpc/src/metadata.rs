@@ -9,7 +9,7 @@ use flowstone_broker_node::admin::brokers::{NO_BROKER, broker_message, controlle
 use flowstone_broker_node::cluster_view::{ClusterView, PartitionView, Update, Watcher};
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::config::parcels::uses_parcels;
-use flowstone_coordination::config::topic::{FlushPolicy, flush_policy, partitioner_for_clients};
+use flowstone_coordination::config::topic::{FlushPolicy, effective, flush_policy, partitioner_for_clients};
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicName, pb};
 use futures::{FutureExt, Stream, StreamExt, stream};
@@ -47,6 +47,7 @@ pub(super) async fn metadata(
                 key_partitioner: String::new(),
                 relaxed: false,
                 uses_parcels: false,
+                compacted: false,
             },
         };
         request.topics.iter().map(named).collect()
@@ -76,7 +77,10 @@ fn topic_metadata(node: &Node, view: &ClusterView, topic: &Topic) -> pb::TopicMe
             alive: brokers().filter(|broker| view.is_alive(*broker)).map(BrokerId::get).collect(),
         }
     };
-    let flush = node.table.with(|table| flush_policy(table.config().topic_defaults(), &topic.overrides));
+    let (flush, compacted) = node.table.with(|table| {
+        let (defaults, own) = (table.config().topic_defaults(), &topic.overrides);
+        (flush_policy(defaults, own), effective(defaults, own, "cleanup.policy").contains("compact"))
+    });
     pb::TopicMetadata {
         name: topic.name.clone(),
         topic_id: topic.id.to_bytes().to_vec().into(),
@@ -86,6 +90,7 @@ fn topic_metadata(node: &Node, view: &ClusterView, topic: &Topic) -> pb::TopicMe
         key_partitioner: partitioner_for_clients(&topic.overrides),
         relaxed: flush == FlushPolicy::Relaxed,
         uses_parcels: uses_parcels(&topic.overrides),
+        compacted,
     }
 }
 

@@ -132,6 +132,7 @@ impl ProduceSession {
             guard: StreamGuard::new(&node, &caller),
             busy_poll: BusyPoll::new(node.poller.clone()),
             writer: Writer::new(Arc::clone(&node), caller, answer)
+                .for_own_client()
                 .knowing_only_murmur2(is_old_client)
                 .warning_by(|sender, warning| sender.warning = warning),
             node,
@@ -293,6 +294,7 @@ fn result(request_id: u64, produced: Result<Produced, Error>, warning: String) -
             request_id,
             base_offset: produced.base_offset.get(),
             log_append_time: produced.log_append_time.unwrap_or(Timestamp::NONE).get(),
+            original_timestamp: produced.is_duplicate.then_some(produced.timestamp.get()),
             error: None,
             warning,
         },
@@ -300,6 +302,7 @@ fn result(request_id: u64, produced: Result<Produced, Error>, warning: String) -
             request_id,
             base_offset: -1,
             log_append_time: -1,
+            original_timestamp: None,
             error: Some(error.to_detail()),
             warning: String::new(),
         },

@@ -35,6 +35,7 @@ pub(crate) struct TopicInfo {
     pub(crate) answers_at_once: bool,
     /// Whether a write may wait for a parcel, which takes some hundred milliseconds.
     pub(crate) uses_parcels: bool,
+    pub(crate) is_compacted: bool,
 }
 
 impl TopicInfo {
@@ -54,6 +55,7 @@ impl TopicInfo {
             partitioner: KeyPartitioner::named(&topic.key_partitioner).unwrap_or_default(),
             answers_at_once: topic.relaxed && topic.partitions.iter().all(|partition| partition.replicas.len() == 1),
             uses_parcels: topic.uses_parcels && topic.partitions.iter().any(|partition| partition.replicas.len() > 1),
+            is_compacted: topic.compacted,
         };
         for partition in &topic.partitions {
             let place = usize::try_from(partition.partition).ok().filter(|number| *number < count);
@@ -277,6 +279,7 @@ impl Snapshot {
             key_partitioner: topic.key_partitioner.clone(),
             relaxed: false,
             uses_parcels: topic.configs.iter().any(|it| it.key == "flowstone.replication" && it.value == "bucket"),
+            compacted: topic.configs.iter().any(|it| it.key == "cleanup.policy" && it.value.contains("compact")),
         };
         let mut info = TopicInfo::from_pb(&told);
         if let Some(known) = self.topics.get(&info.name) {

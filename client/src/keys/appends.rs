@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::calls::{Target, call};
+use super::misplaced;
 use super::reads::{current, newest};
 use super::version::{Condition, Version};
 use crate::consumer::ConsumerRecord;
@@ -43,7 +44,7 @@ pub(super) fn append_if(
     };
     Box::pin(async move {
         // Without a condition, lost records and those in other partitions do not matter.
-        let target = &Target {
+        let lenient = &Target {
             is_own_partition_only: target.is_own_partition_only || last_offset.is_none(),
             ignores_losses: target.ignores_losses || last_offset.is_none(),
             ..target.clone()
@@ -51,23 +52,23 @@ pub(super) fn append_if(
         let deadline = Instant::now() + target.timeout;
         let mut conflicts = 0;
         loop {
-            let mut read = newest(target, &key).await?;
+            let mut read = newest(lenient, &key).await?;
             // An open transaction may hide the expected record, or a tombstone. No later record has a lower offset.
             let may_be_hidden = |expected: Option<i64>| expected.is_none_or(|offset| offset >= read.version().since());
             if last_offset.is_some_and(|expected| expected != read.version().last_offset() && may_be_hidden(expected)) {
-                read = current(target, &key).await?;
+                read = current(lenient, &key).await?;
             }
             let found = read.version().last_offset();
             if let Some(expected) = last_offset.filter(|expected| *expected != found) {
                 return Err(other_last_offset(expected, found).at(&target.topic, read.partition()));
             }
-            match append(target, key.clone(), read.version(), events.clone(), None).await {
+            match append_in_partition(lenient, &key, read.version(), &events, None).await {
                 // The condition may still hold, for example for a key that was written and deleted.
                 Err(error) if error.code() == ErrorCode::KeyChanged => {
                     conflicts += 1;
                     pause_after_conflict(conflicts, deadline, error).await?;
                 }
-                result => return result,
+                result => return follow_deletion(target, &key, &events, result?).await,
             }
         }
     })
@@ -84,22 +85,42 @@ pub(super) fn append(
     id: Option<[u8; 16]>,
 ) -> BoxFuture<'_, Result<Version>> {
     Box::pin(async move {
-        let append_id = Bytes::copy_from_slice(&id.unwrap_or_else(rand::random));
-        let make = |topic_id: &[u8], in_doubt: bool| {
-            let resent = in_doubt || id.is_some();
-            if !version.is_of(topic_id) {
-                return Err(other_topic(resent));
-            }
-            let (version, events, append_id) = (Some(version.to_pb()), events.clone(), append_id.clone());
-            Ok(Call::Append(Append { version, events, append_id, resent }))
-        };
-        let mut in_doubt = false;
-        match call(target, &key, &mut in_doubt, &make).await {
-            Ok(answer) => Ok(answer.version),
-            Err(error) if in_doubt && error.code() != ErrorCode::KeyChanged => Err(unknown_outcome(error)),
-            Err(error) => Err(error),
-        }
+        let version = append_in_partition(target, &key, version, &events, id).await?;
+        follow_deletion(target, &key, &events, version).await
     })
+}
+
+/// Returns `version`, which `events` have given to the key. If they end with a tombstone, first deletes the key in the
+/// other partitions.
+async fn follow_deletion(target: &Target, key: &Bytes, events: &[pb::KeyEvent], version: Version) -> Result<Version> {
+    if events.last().is_some_and(|event| event.value.is_none()) {
+        Box::pin(misplaced::delete(target, key)).await?;
+    }
+    Ok(version)
+}
+
+async fn append_in_partition(
+    target: &Target,
+    key: &Bytes,
+    version: Version,
+    events: &[pb::KeyEvent],
+    id: Option<[u8; 16]>,
+) -> Result<Version> {
+    let append_id = Bytes::copy_from_slice(&id.unwrap_or_else(rand::random));
+    let make = |topic_id: &[u8], in_doubt: bool| {
+        let resent = in_doubt || id.is_some();
+        if !version.is_of(topic_id) {
+            return Err(other_topic(resent));
+        }
+        let (version, events, append_id) = (Some(version.to_pb()), events.to_vec(), append_id.clone());
+        Ok(Call::Append(Append { version, events, append_id, resent }))
+    };
+    let mut in_doubt = false;
+    match call(target, key, &mut in_doubt, &make).await {
+        Ok(answer) => Ok(answer.version),
+        Err(error) if in_doubt && error.code() != ErrorCode::KeyChanged => Err(unknown_outcome(error)),
+        Err(error) => Err(error),
+    }
 }
 
 /// Waits before the next round of a writer that has had this many `conflicts`. Returns `conflict` after `deadline`.

@@ -163,12 +163,20 @@ pub struct Ack {
     index: i32,
     timestamp: i64,
     place: Option<usize>,
+    /// For a tombstone: the acknowledgement of its copy in another partition, which has that of the next copy.
+    copy: Option<Box<Ack>>,
 }
 
 impl Ack {
     #[inline]
     pub(crate) fn new(delivery: Arc<Delivery>, index: i32, timestamp: i64) -> Self {
-        Self { delivery, index, timestamp, place: None }
+        Self { delivery, index, timestamp, place: None, copy: None }
+    }
+
+    /// Makes this acknowledgement wait for `copies`, and fail with any of them.
+    pub(crate) fn with_copies(self, copies: Vec<Self>) -> Self {
+        let copy = copies.into_iter().fold(None, |copy, ack| Some(Box::new(Self { copy, ..ack })));
+        Self { copy, ..self }
     }
 
     /// Returns the broker's warning about the record's batch, after `(&mut ack).await` has succeeded. A broker warns if
@@ -182,9 +190,10 @@ impl Ack {
     #[inline]
     pub fn is_done(&self) -> bool {
         match self.delivery.outcome.get() {
+            _ if self.copy.as_ref().is_some_and(|copy| !copy.is_done()) => false,
             Some(Outcome::Split { at, halves }) => {
                 let (delivery, index) = half(halves, *at, self.index);
-                Self { delivery, index, timestamp: self.timestamp, place: None }.is_done()
+                Self::new(delivery, index, self.timestamp).is_done()
             }
             Some(_) => true,
             None => false,
@@ -200,6 +209,10 @@ impl Future for Ack {
     type Output = Result<RecordMetadata>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        if let Some(copy) = &mut self.copy {
+            std::task::ready!(Pin::new(&mut **copy).poll(context))?;
+            self.copy = None;
+        }
         loop {
             let this = &mut *self;
             let Poll::Ready(outcome) = this.delivery.poll_outcome(&mut this.place, context) else {
@@ -217,7 +230,7 @@ impl Future for Ack {
                 Outcome::Failed(error) => return Poll::Ready(Err(error.clone())),
                 Outcome::Split { at, halves } => half(halves, *at, this.index),
             };
-            *this = Self { delivery, index, timestamp: this.timestamp, place: None };
+            *this = Self::new(delivery, index, this.timestamp);
         }
     }
 }

@@ -59,6 +59,11 @@ impl Partitioner {
         KeyPartitioner::Murmur2.partition(key, partitions)
     }
 
+    /// Returns whether this is the default, which follows the topic's setting.
+    pub(crate) fn is_of_topic(&self) -> bool {
+        matches!(self.0, Choice::OfTopic)
+    }
+
     /// Returns the partition for a record. `partitions` is the topic's number of partitions, at least 1, and
     /// `of_topic` its partitioner.
     #[inline]

@@ -332,3 +332,32 @@ async fn invalid_timestamps_and_internal_topics_are_refused() {
     assert_eq!(soon("the refusal", builder.build()).await.unwrap_err().code(), ErrorCode::InternalTopic);
     broker.stop().await;
 }
+
+#[tokio::test]
+async fn tombstone_follows_its_key_after_partitions_were_added() {
+    let broker = TestBroker::start().await.unwrap();
+    let client = broker.client().await.unwrap();
+    client.admin().create_topic(NewTopic::new("t").partitions(2).config("cleanup.policy", "compact")).await.unwrap();
+    let producer = client.producer().build().await.unwrap();
+    let store = async |record: Record<'_>| producer.send(record).await.unwrap().await.unwrap().partition;
+    // With 7 partitions, the key `a` belongs in partition 5.
+    let first = store(Record::to("t").key("a").value("old")).await;
+    client.admin().alter_topic(AlterTopic::new("t").partitions(7)).await.unwrap();
+    flowstone_test_support::until("the new partitions", async || {
+        store(Record::to("t").key("a").value("new")).await == 5
+    })
+    .await;
+    store(Record::to("t").key("other")).await;
+    // The producer has read the topic before this value came.
+    store(Record::to("t").key("a").value("by hand").partition(3)).await;
+
+    assert!(producer.try_send(&Record::to("t").key("a")).unwrap().is_none());
+    assert_eq!(store(Record::to("t").key("a")).await, 5);
+    let consumer = client.consumer().topic("t").stop_at(StopAt::End).build().await.unwrap();
+    let records: Vec<_> = soon("the records", consumer.map(Result::unwrap).collect()).await;
+    let tombstones = records.iter().filter(|it| it.key_text() == "a" && it.value.is_none());
+    let mut partitions: Vec<_> = tombstones.map(|it| it.partition).collect();
+    partitions.sort_unstable();
+    assert_eq!(partitions, [first, 3, 5]);
+    broker.stop().await;
+}

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use flowstone_protocol::internal::{
     AbortedTransactionState, Deliveries, ForgottenProducer, LogStartState, ProducerBatch, ProducerContinuation,
-    ProducerMarker, ProducerState, ProducersCheckpoint,
+    ProducerMarker, ProducerState, ProducersCheckpoint, RequestBatch,
 };
 use flowstone_protocol::{
     Error, ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence, Timestamp, TransactionNumber,
@@ -17,7 +17,7 @@ use super::transactions::Aborted;
 use super::{Known, LoggedStart};
 
 /// Encodes a partition's state of producers, transactions and queues as a checkpoint. Equal states give equal bytes.
-pub(super) fn encode(known: &Known, queues: Vec<Deliveries>) -> Bytes {
+pub(super) fn encode(known: &Known, queues: Vec<Deliveries>, requests: Vec<RequestBatch>) -> Bytes {
     let mut producers: Vec<ProducerState> = known.producers.iter().map(|(id, producer)| state(*id, producer)).collect();
     producers.sort_by_key(|producer| producer.producer_id);
     let aborted = known.transactions.aborted().map(|aborted| AbortedTransactionState {
@@ -45,6 +45,7 @@ pub(super) fn encode(known: &Known, queues: Vec<Deliveries>) -> Bytes {
         restored_to: known.restored_to.get(),
         writers: known.writers.as_deref().map(|state| (*state).into()),
         queues,
+        requests,
         returns: known.returns,
     };
     checkpoint.encode_to_vec().into()
@@ -82,7 +83,7 @@ fn state(id: ProducerId, producer: &Producer) -> ProducerState {
 ///
 /// # Errors
 /// `CORRUPT_LOG` if the bytes are not a valid checkpoint.
-pub(super) fn decode(bytes: &[u8]) -> Result<(Known, Vec<Deliveries>), Error> {
+pub(super) fn decode(bytes: &[u8]) -> Result<(Known, Vec<Deliveries>, Vec<RequestBatch>), Error> {
     let ProducersCheckpoint {
         producers,
         aborted,
@@ -92,6 +93,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(Known, Vec<Deliveries>), Error> {
         restored_to,
         writers,
         queues,
+        requests,
         returns,
     } = ProducersCheckpoint::decode(bytes).map_err(|error| malformed(&format!("is malformed: {error}")))?;
     let writers = writers.filter(|_| !is_injected(Bug::ForgetWriters)).map(|entry| Box::new(entry.into()));
@@ -121,7 +123,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(Known, Vec<Deliveries>), Error> {
         log_start: Offset::new(offset),
         records_end: Offset::new(records_end),
     });
-    Ok((known, queues))
+    Ok((known, queues, requests))
 }
 
 fn producer(state: ProducerState) -> Result<Producer, Error> {

@@ -1,4 +1,5 @@
 mod queues;
+mod requests;
 mod writers;
 
 use std::collections::VecDeque;

@@ -278,3 +278,7 @@ pub const OWNERS: FeatureGate = FeatureGate::at(7);
 
 /// From this level on, the metadata stores logouts from the console. Older brokers cannot read these records.
 pub const ENDED_SESSIONS: FeatureGate = FeatureGate::at(7);
+
+/// From this level on, a partition remembers the batches of HTTP requests with an `Idempotency-Key`. Older brokers would
+/// take each request for a producer.
+pub const STORED_REQUESTS: FeatureGate = FeatureGate::at(7);

@@ -229,6 +229,11 @@ impl BatchHeader {
         self.producer_id.get() >= 0
     }
 
+    /// Returns whether the batch is a part of a [request](crate::requests), and so has no producer.
+    pub const fn is_of_request(&self) -> bool {
+        self.has_producer() && self.producer_epoch.get() < ProducerEpoch::NONE.get()
+    }
+
     /// Returns the sequence number of the last record. The result is meaningless unless an idempotent producer wrote
     /// the batch.
     pub const fn last_sequence(&self) -> Sequence {

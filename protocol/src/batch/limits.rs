@@ -26,6 +26,8 @@ pub struct ValidationLimits {
     pub missing_timestamps: bool,
     /// Whether every record must have a key (compacted topics).
     pub require_keys: bool,
+    /// Whether the batch may be a part of a [request](crate::requests).
+    pub requests: bool,
 }
 
 impl ValidationLimits {
@@ -46,6 +48,7 @@ impl ValidationLimits {
             any_timestamp: false,
             missing_timestamps: false,
             require_keys: false,
+            requests: false,
         }
     }
 }

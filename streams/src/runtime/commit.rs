@@ -40,7 +40,8 @@ enum Sender<'a> {
 impl Committer {
     /// Creates a worker's producer. This aborts what an earlier process with the same `id` has left open.
     pub(super) async fn new(client: &Client, plan: &Plan, id: String, buffer_bytes: usize) -> Result<Self> {
-        let settings = client.producer().buffer_bytes(buffer_bytes).paced(false);
+        // An app may not read its outputs, and a commit must not wait for a search of them.
+        let settings = client.producer().buffer_bytes(buffer_bytes).paced(false).tombstones_follow_keys(false);
         let writer = match plan.settings.delivery {
             Delivery::ExactlyOnce => {
                 let settings = settings.transactional_id(id).transaction_timeout(plan.settings.session_timeout);

@@ -278,7 +278,7 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
             let send = async {
                 let producer = match &self.letters {
                     Some(producer) => producer,
-                    None => self.letters.insert(self.client.producer().build().await?),
+                    None => self.letters.insert(self.client.producer().tombstones_follow_keys(false).build().await?),
                 };
                 producer.send(dead_letter(dead_letters, &letter)).await?.await
             };

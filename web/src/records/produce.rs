@@ -2,8 +2,10 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 use bytes::Bytes;
+use flowstone_client::internal::Request;
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{Error, ErrorCode, Producer, Record, RecordMetadata};
 use flowstone_notation::record_json::Parsed;
@@ -120,18 +122,33 @@ pub(super) async fn value(call: Call) -> Answer {
     Ok(response)
 }
 
+/// Fails if a partition knows the request's `Idempotency-Key` with other records.
+fn check_not_reused(results: &Results) -> Result<(), Failure> {
+    let mut errors = results.iter().filter_map(|result| result.as_ref().err());
+    let Some(reused) = errors.find(|error| error.code() == ErrorCode::ProducerFenced) else { return Ok(()) };
+    let outcome = match results.iter().flatten().count() {
+        0 => "nothing was written now".to_owned(),
+        stored => format!("{stored} record(s) went to partitions that do not know the key, and are stored"),
+    };
+    Err(Failure::invalid(format!("{}; {outcome}", reused.message())).with_status(StatusCode::UNPROCESSABLE_ENTITY))
+}
+
 /// Writes the records of a body with this many `bytes`, but not those that an earlier request is known to have stored.
 async fn write(call: Call, records: Vec<Parsed>, bytes: usize, once: Option<Once>) -> Result<Written, Failure> {
     let ((results, warning), scope) = match once {
-        None => (send(&call, records).await?, None),
+        None => (send(&call, &records, None).await?, None),
         Some(once) => match append_lone(&call, &once, &records).await? {
             Some((partition, offset, timestamp)) => {
                 let results = vec![Ok(Stored { partition, offset, timestamp })];
                 return Ok(Written { results, scope: Some(Scope::Cluster), warning: None });
             }
-            None => (send_and_remember(call, records, bytes, once).await?, Some(Scope::Broker)),
+            None => {
+                let scope = if call.visitor.may_store_requests() { Scope::Cluster } else { Scope::Broker };
+                (send_and_remember(call, records, bytes, once).await?, Some(scope))
+            }
         },
     };
+    check_not_reused(&results)?;
     Ok(Written {
         results: results.into_iter().map(|result| result.map(|it| Stored::from(&it))).collect(),
         scope,
@@ -141,7 +158,7 @@ async fn write(call: Call, records: Vec<Parsed>, bytes: usize, once: Option<Once
 
 async fn send_and_remember(
     call: Call,
-    records: Vec<Parsed>,
+    mut records: Vec<Parsed>,
     bytes: usize,
     once: Once,
 ) -> Result<(Results, Warning), Failure> {
@@ -150,18 +167,28 @@ async fn send_and_remember(
     let mut request = tokio::time::timeout(DELIVERY_TIMEOUT, request.lock_owned()).await.map_err(|_| {
         Failure::new(ErrorCode::Overloaded, "an earlier request with this `Idempotency-Key` is under way; try again")
     })?;
-    let unsent = request.begin(&once, records)?;
+    let unsent = request.begin(&once, records.len())?;
     call.keep_body(bytes).await?;
     // A sender that gives up closes its connection, which drops this future. Its records may be stored all the same.
     let sending = tokio::spawn(async move {
-        let (sent, warning) = if unsent.is_empty() { (Vec::new(), None) } else { send(&call, unsent).await? };
+        let (sent, warning) = if unsent.is_empty() {
+            (Vec::new(), None)
+        } else if call.visitor.may_store_requests() {
+            // Partitions know a record by its place among all those of the request.
+            let (all, warning) = send(&call, &records, Some(once.request())).await?;
+            (unsent.iter().map(|index| all[*index].clone()).collect(), warning)
+        } else {
+            let rest: Vec<_> = unsent.iter().map(|index| std::mem::take(&mut records[*index])).collect();
+            send(&call, &rest, None).await?
+        };
         Ok::<_, Failure>((request.end(&once, sent), warning))
     });
     sending.await.map_err(|error| Failure::new(ErrorCode::Internal, format!("sending ended early: {error}")))?
 }
 
 /// Sends the records in their order, and returns a result for each. An outer error means that none was sent.
-async fn send(call: &Call, records: Vec<Parsed>) -> Result<(Results, Warning), Failure> {
+/// With a `request`, partitions do not store again what they have of it.
+async fn send(call: &Call, records: &[Parsed], request: Option<Request>) -> Result<(Results, Warning), Failure> {
     let (topic, connected) = (call.name("topic"), call.connected(Sharing::User)?);
     let count = connected.client.partition_count(topic).await?;
     if let Some(unknown) = records.iter().filter_map(|record| record.partition).find(|it| !(0..count).contains(it)) {
@@ -169,20 +196,36 @@ async fn send(call: &Call, records: Vec<Parsed>) -> Result<(Results, Warning), F
         return Err(Failure::new(ErrorCode::UnknownPartition, message));
     }
     let producer = producer(&connected, call.shared.limits.request_bytes).await?;
-    let (results, warning) = send_with(producer, topic, &records).await;
+    let (results, warning) = send_with(producer, topic, records, request).await?;
 
     // The producer outlives requests, so it may still have known a deleted topic of this name.
     let is_unknown = |result: &Result<_, Error>| result.as_ref().is_err_and(|it| it.code() == ErrorCode::UnknownTopic);
     if results.iter().all(is_unknown) && connected.client.partition_count(topic).await.is_ok() {
-        return Ok(send_with(producer, topic, &records).await);
+        return Ok(send_with(producer, topic, records, request).await?);
     }
     Ok((results, warning))
 }
 
-async fn send_with(producer: &Producer, topic: &str, records: &[Parsed]) -> (Results, Warning) {
+async fn send_with(
+    producer: &Producer,
+    topic: &str,
+    records: &[Parsed],
+    request: Option<Request>,
+) -> Result<(Results, Warning), Error> {
+    let Some(request) = request else { return Ok(send_each(producer, topic, records).await) };
+    let records: Vec<_> = records.iter().map(|record| to_record(topic, record)).collect();
+    producer.send_request(request, topic, &records, DELIVERY_TIMEOUT).await
+}
+
+async fn send_each(producer: &Producer, topic: &str, records: &[Parsed]) -> (Results, Warning) {
+    let arrived_at = Instant::now();
     let (total, mut acks, mut refusal) = (records.len(), Vec::with_capacity(records.len()), None);
     for record in records {
-        match producer.send(to_record(topic, record)).await {
+        let queued = match record.value {
+            Some(_) => producer.send(to_record(topic, record)).await,
+            None => producer.send_deletion(to_record(topic, record), arrived_at).await,
+        };
+        match queued {
             Ok(ack) => acks.push(ack),
             // The topic is gone or out of reach, and asking for it again would take long for each further record.
             Err(error) => {

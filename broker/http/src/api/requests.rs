@@ -152,8 +152,8 @@ async fn pass_on(
     for secret in [header::AUTHORIZATION, header::COOKIE] {
         request.headers_mut().remove(secret);
     }
-    let visitor =
-        Visitor { caller, relay: started.relay.clone(), schemas: started.schemas.clone(), drain: port.drain.clone() };
+    let (relay, feature_level) = (started.relay.clone(), started.node.table.with(|table| table.feature_level()));
+    let visitor = Visitor { caller, relay, feature_level, schemas: started.schemas.clone(), drain: port.drain.clone() };
     Ok((site.answer)(visitor, request).await)
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::cluster::relay::Relay;
+use flowstone_levels::gates;
 use flowstone_protocol::{Error, pb};
 use futures::future::BoxFuture;
 use tokio::io::DuplexStream;
@@ -27,6 +28,8 @@ impl fmt::Debug for LocalSchemas {
 pub struct Visitor {
     pub(super) caller: Caller,
     pub(super) relay: Relay,
+    /// The cluster's feature level when the request arrived.
+    pub(super) feature_level: i32,
     pub(super) schemas: LocalSchemas,
     pub(super) drain: watch::Receiver<bool>,
 }
@@ -46,6 +49,11 @@ impl Visitor {
     /// Returns the id of the broker that serves the request.
     pub fn broker_id(&self) -> i32 {
         self.relay.broker_id()
+    }
+
+    /// Returns whether the cluster's feature level lets partitions recognize a repeated request.
+    pub fn may_store_requests(&self) -> bool {
+        gates::STORED_REQUESTS.is_open_at(self.feature_level)
     }
 
     /// Opens a connection to the gRPC services of `broker`, on which all calls are made as this visitor. The connection

@@ -98,6 +98,10 @@ pub(super) struct Rules {
     schemas: Option<SchemaRules>,
     /// The topic's retention time, if a queue can lose a delayed record to it.
     short_retention: Option<Duration>,
+    /// Whether the feature level lets partitions remember requests.
+    stores_requests: bool,
+    /// Whether a tombstone is exempt from `key_place`.
+    tombstones_may_stray: bool,
 }
 
 impl Rules {
@@ -146,7 +150,25 @@ impl Rules {
             check: node.schema_check.get().and_then(Weak::upgrade),
         });
         let uses_parcels = topic.uses_parcels;
-        Self { limits, codec, log_append_time, uses_parcels, key_place, old_client_place, schemas, short_retention }
+        Self {
+            limits,
+            codec,
+            log_append_time,
+            uses_parcels,
+            key_place,
+            old_client_place,
+            schemas,
+            short_retention,
+            stores_requests: gates::STORED_REQUESTS.is_open_at(level),
+            tombstones_may_stray: false,
+        }
+    }
+
+    /// Accepts the batches of requests, and tombstones that follow a misplaced key. From one of Kafka's clients, such a
+    /// tombstone would be a mistake of its partitioner, and would delete nothing.
+    pub(super) fn take_own_batches(&mut self) {
+        self.limits.requests = self.stores_requests;
+        self.tombstones_may_stray = true;
     }
 
     /// Lifts the topic's limits on timestamps.
@@ -231,7 +253,12 @@ impl Rules {
             None => None,
             Some((partition, partitions, partitioner)) => {
                 let bytes_max = self.limits.max_decompressed_bytes;
-                let hashes = partitioner.placed_key_hashes(batch.clone(), bytes_max, partition, partitions)?;
+                let hashes = partitioner.key_hashes(
+                    batch.clone(),
+                    bytes_max,
+                    (partition, partitions),
+                    self.tombstones_may_stray,
+                )?;
                 Some(Box::new(BatchKeys { hashes, unchanged_from: None }))
             }
         };
@@ -318,6 +345,8 @@ mod tests {
             old_client_place: None,
             schemas: None,
             short_retention: None,
+            stores_requests: false,
+            tombstones_may_stray: false,
         }
     }
 

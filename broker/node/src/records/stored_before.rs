@@ -31,6 +31,7 @@ pub(super) async fn answer(partition: &OpenPartition, header: BatchHeader) -> Re
             Ok(Some(Produced {
                 base_offset,
                 log_append_time: has_append_time.then_some(timestamp),
+                timestamp,
                 is_duplicate: true,
             }))
         }

@@ -73,6 +73,7 @@ pub struct Writer<T: Send + 'static> {
     answer: Answer<T>,
     warn: fn(&mut T, String),
     knows_only_murmur2: bool,
+    is_own_client: bool,
     takes_any_time: bool,
     skips_parcels: bool,
     /// How long the client waits for an answer, if its protocol tells that.
@@ -148,6 +149,7 @@ impl<T: Send + 'static> Writer<T> {
             answer,
             warn: |_, _| (),
             knows_only_murmur2: false,
+            is_own_client: false,
             takes_any_time: false,
             skips_parcels: false,
             timeout: None,
@@ -164,6 +166,13 @@ impl<T: Send + 'static> Writer<T> {
     #[must_use]
     pub fn knowing_only_murmur2(mut self, knows_only_murmur2: bool) -> Self {
         self.knows_only_murmur2 = knows_only_murmur2;
+        self
+    }
+
+    /// Lets the client send the batches that only Flowstone's own clients make.
+    #[must_use]
+    pub fn for_own_client(mut self) -> Self {
+        self.is_own_client = true;
         self
     }
 
@@ -284,6 +293,9 @@ impl<T: Send + 'static> Writer<T> {
         let passes_holds = !transactional_id.is_empty()
             && queue_rules::passes_holds(&self.node, &self.caller, &partition.topic, &accepted_queues);
         let mut rules = Rules::new(&self.node, &partition, self.knows_only_murmur2, received);
+        if self.is_own_client {
+            rules.take_own_batches();
+        }
         if self.takes_any_time {
             rules.lift_timestamp_limits();
         }

@@ -4,7 +4,6 @@
 mod csv_lines;
 mod schemas;
 mod sent;
-mod strays;
 
 use crate::command_line::args::{Common, key_value};
 use crate::connect::connect;
@@ -32,7 +31,6 @@ use schemas::{Encoders, SchemaArgs};
 use sent::{End, Pending, Sent};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
-use strays::Strays;
 
 /// Interval at which acknowledgements are polled while the input is idle. The command polls because awaiting an
 /// acknowledgement would make the producer send its batch before the batch is full.
@@ -296,7 +294,6 @@ struct Target {
     /// Number of partitions of the topic.
     partitions: i32,
     encoders: Encoders,
-    strays: Strays,
 }
 
 enum AnyProducer {
@@ -310,7 +307,7 @@ async fn set_up(args: &ProduceArgs, common: &Common, idempotent: bool) -> Outcom
     let client = connect(common).await?;
     let partitions = check_destination(&client, args).await?;
     let encoders = args.schemas.load(&args.topic, &client, common).await?;
-    let target = Target { partitions, encoders, strays: Strays::new(&client, &args.topic, common.timeout) };
+    let target = Target { partitions, encoders };
     let message_bytes_max = message_bytes_max(&client, &args.topic, LIMITS_WITHIN.max(common.timeout / 10)).await;
     let line_bytes_max = line_bytes_max(args, message_bytes_max);
     check_csv_file(args, &input, line_bytes_max)
@@ -335,12 +332,12 @@ async fn set_up(args: &ProduceArgs, common: &Common, idempotent: bool) -> Outcom
 
 /// Reads a file of CSV to its end, so that a mistake in a late row stores no earlier one. A pipe can be read only once.
 async fn check_csv_file(args: &ProduceArgs, input: &Input, line_bytes_max: usize) -> Result<(), String> {
-    let csv_lines = args.csv_lines();
+    let mut csv_lines = args.csv_lines();
     let is_csv = args.input == InputForm::Csv || csv_lines.is_some();
     let Some(input) = input.once_more().filter(|_| is_csv) else { return Ok(()) };
     let (mut lines, mut number) = (args.read_ahead(input, line_bytes_max), 0_u64);
     while let Some(chunk) = lines.chunks.recv().await.transpose()? {
-        let Some(csv_lines) = csv_lines else { continue };
+        let Some(csv_lines) = &mut csv_lines else { continue };
         number += u64::from(chunk.skipped_bytes.is_some());
         for line in chunk.lines() {
             number += 1;
@@ -397,6 +394,14 @@ impl Sink<'_> {
         match self {
             Self::Plain(producer) => producer.send(record).await,
             Self::Transaction(transaction) => transaction.send(record).await,
+        }
+    }
+
+    /// Sends a tombstone to each partition that has got a value of its key before `arrived_at`.
+    async fn send_deletion(&self, record: Record<'_>, arrived_at: Instant) -> flowstone_client::Result<Ack> {
+        match self {
+            Self::Plain(producer) => producer.send_deletion(record, arrived_at).await,
+            Self::Transaction(transaction) => transaction.send_deletion(record, arrived_at).await,
         }
     }
 
@@ -567,7 +572,7 @@ fn kept_partition(parsed: &Parsed, topic: &str, partitions: i32) -> Result<i32, 
 async fn feed(
     sink: &Sink<'_>,
     args: &ProduceArgs,
-    Target { partitions, encoders, strays }: &mut Target,
+    Target { partitions, encoders }: &mut Target,
     chunk: &Chunk,
     sent: &mut Sent,
 ) -> Result<(), String> {
@@ -578,8 +583,8 @@ async fn feed(
     if args.input == InputForm::Lines {
         sent.carriage_returns_removed += chunk.removed_like_first();
     }
-    strays.expire();
-    let csv_lines = args.csv_lines();
+    let arrived_at = Instant::now();
+    let mut csv_lines = args.csv_lines();
     for line in chunk.lines() {
         sent.line += 1;
         let mut record = Record::to(&args.topic);
@@ -592,9 +597,9 @@ async fn feed(
         let is_blank = || line.iter().all(u8::is_ascii_whitespace);
         let (key, value) = match (args.input, &args.key_delimiter) {
             (InputForm::Lines, _) if encoders.are_used()[1] && !args.tombstone && is_blank() => continue,
-            (InputForm::Lines, _) if csv_lines.is_some_and(|csv| csv.is_empty_row(line)) => continue,
+            (InputForm::Lines, _) if csv_lines.as_ref().is_some_and(|csv| csv.is_empty_row(line)) => continue,
             (InputForm::Lines, delimiter) => {
-                csv_lines.map_or(Ok(()), |csv| csv.check(line)).map_err(in_line)?;
+                csv_lines.as_mut().map_or(Ok(()), |csv| csv.check(line)).map_err(in_line)?;
                 sent.carriage_returns += u64::from(!args.raw && line.ends_with(b"\r"));
                 let (key, value) = delimiter.as_ref().map_or((None, line), |delimiter| delimiter.split(line));
                 let is_null = args.tombstone && value.is_empty();
@@ -651,19 +656,14 @@ async fn feed(
         if let Some(delay) = args.delay {
             record = record.delay(delay);
         }
-        if let (Some(key), None) = (record.key_bytes(), record.value_bytes())
-            && args.partition.is_none()
-            && !args.keep_partitions
-        {
-            for partition in strays.partitions_of(key).await.map_err(in_line)? {
-                match sink.send(record.clone().partition(partition)).await {
-                    Ok(ack) => sent.pending.push_back(Pending { ack, line: number, bytes: 0, ignored_partition: None }),
-                    Err(error) => sent.failed(number, &error),
-                }
-            }
-        }
         let bytes = record.value_bytes().map_or(0, <[u8]>::len);
-        match sink.send(record).await {
+        let queued = if record.value_bytes().is_some() {
+            sink.send(record).await
+        } else {
+            let what = || format!("waiting for {}, which is read to find the keys to delete", args.topic);
+            waiting_for(what, sink.send_deletion(record, arrived_at)).await
+        };
+        match queued {
             Ok(ack) => sent.pending.push_back(Pending { ack, line: sent.line, bytes, ignored_partition }),
             Err(error) => sent.failed(sent.line, &error),
         }

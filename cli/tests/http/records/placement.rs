@@ -66,3 +66,32 @@ async fn other_partitioner_is_recognized_and_no_key_moves_silently() {
     let stored = api.send("POST", &format!("{original}/value?key=acct-0"), "paid").await.ok();
     assert_eq!(stored["partition"], wanted["partition"]);
 }
+
+#[tokio::test]
+async fn every_route_that_deletes_a_key_reaches_its_values_in_other_partitions() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let topic = super::topic_with(&api, 4, json!({"cleanup.policy": "compact"})).await;
+    let (path, keys) = (format!("{topic}/records"), ["plain", "once", "indexed"]);
+    let values = keys.iter().flat_map(|key| (0..4).map(move |at| json!({"key": key, "value": "v", "partition": at})));
+    api.post(&path, json!({"records": values.collect::<Vec<_>>()})).await.ok();
+
+    let tombstone = |key: &str| json!({"records": [{"key": key, "value": null}]});
+    api.post(&path, tombstone("plain")).await.ok();
+    for broker in [1, 2] {
+        cluster.api(broker).header("idempotency-key", "k").post(&path, tombstone("once")).await.ok();
+    }
+    cluster.run(&["topic", "alter", super::name(&topic), "-c", "flowstone.key.index=true"]).ok();
+    let key = format!("{topic}/keys/indexed");
+    flowstone_test_support::until("the index", async || api.get(&key).await.status == 200).await;
+    api.delete(&key).await.ok();
+
+    let page = super::read(&api, &topic, "").await;
+    let records = page["records"].as_array().expect("records");
+    for key in keys {
+        let tombstones = records.iter().filter(|it| it["key"] == key && it["value"].is_null());
+        let mut partitions: Vec<_> = tombstones.map(|it| it["partition"].as_i64()).collect();
+        partitions.sort();
+        assert_eq!(partitions, [0, 1, 2, 3].map(Some), "{key}");
+    }
+}

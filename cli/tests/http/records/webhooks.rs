@@ -59,12 +59,11 @@ async fn parameters_and_times_of_other_programs_are_understood() {
 }
 
 #[tokio::test]
-async fn repeated_webhook_is_stored_once_within_the_scope_that_its_answer_names() {
+async fn repeated_webhook_is_stored_once_by_any_broker() {
     let cluster = Cluster::open();
     let api = cluster.api(1);
-    for (topic, brokers, scope) in
-        [(indexed(&api, 3).await, [1, 2, 3], "cluster"), (topic(&api, 3).await, [2, 2, 2], "broker")]
-    {
+    let brokers = [1, 2, 3];
+    for topic in [indexed(&api, 3).await, topic(&api, 3).await] {
         let path = format!("{topic}/value?key=k&header=X-Signature");
         let send = async |broker: usize, id: &str, body: &str| {
             let api = cluster.api(broker).header("idempotency-key", id).header("x-signature", &body.len().to_string());
@@ -77,7 +76,7 @@ async fn repeated_webhook_is_stored_once_within_the_scope_that_its_answer_names(
         let wanted =
             json!({"partition": first["partition"], "offset": first["offset"], "timestamp": first["timestamp"]});
         for answer in answers.iter().chain([&later]) {
-            assert_eq!((answer.ok(), answer.header("idempotency-scope")), (wanted.clone(), Some(scope)));
+            assert_eq!((answer.ok(), answer.header("idempotency-scope")), (wanted.clone(), Some("cluster")));
         }
         send(brokers[0], "a", "other").await.fails(422, "offset 0");
         assert_eq!(values(&api, &topic).await, json!([r#"{"a":1,"b":2}"#, "second"]));
@@ -86,6 +85,21 @@ async fn repeated_webhook_is_stored_once_within_the_scope_that_its_answer_names(
             api.header("idempotency-key", "a").send_json("PATCH", &topic, json!({"unset": ["segment.ms"]})).await;
         assert_eq!((changed.status, changed.header("idempotency-scope")), (200, Some("none")));
     }
+}
+
+#[tokio::test]
+async fn request_for_several_partitions_gets_its_first_answer_from_other_brokers() {
+    let cluster = Cluster::open();
+    // The records of a partition do not fit one batch.
+    let topic = topic_with(&cluster.api(1), 3, json!({"max.message.bytes": "2000"})).await;
+    let record = |number: usize| json!({"key": (number > 5).then(|| number.to_string()), "value": "x".repeat(300)});
+    let (path, body) = (format!("{topic}/records"), json!({"records": (0..40).map(record).collect::<Vec<_>>()}));
+    let post =
+        async |broker, body: &Value| cluster.api(broker).header("idempotency-key", "k").post(&path, body.clone()).await;
+    let first = post(1, &body).await.ok();
+    post(2, &json!({"records": [record(0)]})).await.fails(422, "other records");
+    assert_eq!(post(2, &body).await.ok(), first);
+    assert_eq!(values(&cluster.api(3), &topic).await.as_array().map(Vec::len), Some(40));
 }
 
 #[tokio::test]
@@ -101,6 +115,8 @@ async fn repetition_sends_only_the_records_that_failed() {
         api.post(&path, body.clone()).await.fails(413, "max.message.bytes");
     }
     cluster.run(&["topic", "alter", name(&topic), "-c", "max.message.bytes=9000"]).ok();
+    // This broker knows nothing of the earlier attempts.
+    let api = cluster.api(2).header("idempotency-key", "batch");
     flowstone_test_support::until("the new limit", async || api.post(&path, body.clone()).await.status == 200).await;
     assert_eq!(values(&api, &topic).await, json!(["a", "b", large]));
 }

@@ -662,6 +662,7 @@ impl Log for Service {
                     request_id: request.request_id,
                     base_offset: *answer.as_ref().unwrap_or(&-1),
                     log_append_time: -1,
+                    original_timestamp: None,
                     error: answer.err().map(|error| error.to_detail()),
                     warning: String::new(),
                 }],

@@ -136,10 +136,6 @@ impl Append {
 
     /// Stores the records, unless an earlier request has. Returns the version that they gave the key.
     pub(super) async fn store(mut self) -> Result<Version, Failure> {
-        if self.wanted == Wanted::Any && !self.needs_key && self.repeatable.is_none() {
-            // Records of the key in other partitions matter only to a condition, or as an earlier attempt.
-            self.target.keys = self.target.keys.clone().own_partition_only();
-        }
         if self.wanted == Wanted::Any && !self.needs_key {
             // If an earlier attempt is lost, it is right to store the records again.
             self.target.keys = self.target.keys.clone().ignore_losses();

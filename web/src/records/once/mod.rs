@@ -1,7 +1,7 @@
 //! What recognizes a repeated request: its `Idempotency-Key`, and a fingerprint of its records.
 //!
-//! A topic's key index finds the earlier request on any broker, since its last record has the header [`MARK_HEADER`].
-//! Without that index, only the broker that served the earlier request knows it.
+//! A topic's key index finds an earlier append to a key, since its last record has the header [`MARK_HEADER`]. Any other
+//! request is recognized by its partitions, as a [`Request`].
 
 mod fingerprint;
 mod remembered;
@@ -9,6 +9,7 @@ mod remembered;
 use std::hash::Hasher;
 
 use axum::body::Body;
+use flowstone_client::internal::Request;
 use flowstone_notation::record_json::Parsed;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use siphasher::sip128::{Hasher128, SipHasher24};
@@ -69,6 +70,11 @@ impl Once {
         hasher.finish128().as_bytes()
     }
 
+    /// Returns what partitions know the request by.
+    pub(super) fn request(&self) -> Request {
+        Request { id: u128::from_be_bytes(self.id(&[])) as u64, fingerprint: self.fingerprint }
+    }
+
     /// Returns the value of [`MARK_HEADER`]: the hash of user and `Idempotency-Key`, a dot, and the fingerprint.
     pub(super) fn mark(&self) -> String {
         format!("{:032x}.{:016x}", u128::from_be_bytes(self.id(&[])), self.fingerprint)
@@ -104,5 +110,7 @@ mod tests {
         let record = Parsed { value: Some(r#"{"a":[1,"x"]}"#.into()), timestamp: Some(7), ..Parsed::default() };
         let once = Once { user: "User:ann".into(), text: "p-17".into(), fingerprint: fingerprint::of(&[record]) };
         assert_eq!(once.mark(), "0666d6eb2aa0eb364f6b57a32bb099dd.2197a6db54cb2705");
+        let (id, epoch) = once.request().as_producer();
+        assert_eq!((id.get(), epoch.get()), (0x4f6b_57a3_2bb0_99dd, -30921));
     }
 }

@@ -1,10 +1,12 @@
 //! The latest requests with an `Idempotency-Key` that this broker has written without the key index.
+//!
+//! Partitions remember them too, from feature level 7 on. But each knows only its own part, so it misses an attempt that
+//! went elsewhere: before the topic got more partitions or its index, or with other records.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use flowstone_client::{Error, ErrorCode, RecordMetadata};
-use flowstone_notation::record_json::Parsed;
 use parking_lot::Mutex;
 
 use super::{Once, reused};
@@ -70,16 +72,16 @@ impl Remembered {
 }
 
 impl Request {
-    /// Begins an attempt. Returns those of its `records` that are not known to be stored.
-    pub(in crate::records) fn begin(&mut self, once: &Once, records: Vec<Parsed>) -> Result<Vec<Parsed>, Failure> {
+    /// Begins an attempt. Returns the indexes of those of its `records` that are not known to be stored.
+    pub(in crate::records) fn begin(&mut self, once: &Once, records: usize) -> Result<Vec<usize>, Failure> {
         if self.fingerprint.is_some_and(|earlier| earlier != once.fingerprint) {
             return Err(reused(&match self.stored.iter().flatten().next() {
                 Some(first) => format!("stored from offset {} of partition {} on", first.offset, first.partition),
                 None => "which may be stored".to_owned(),
             }));
         }
-        self.stored.resize(records.len(), None);
-        Ok(records.into_iter().zip(&self.stored).filter(|(_, it)| it.is_none()).map(|(record, _)| record).collect())
+        self.stored.resize(records, None);
+        Ok((0..records).filter(|index| self.stored[*index].is_none()).collect())
     }
 
     /// Ends an attempt with the results of the records that [`Self::begin`] returned. Returns the results of all.

@@ -382,6 +382,7 @@ fn write_appends(file: &File, file_bytes: u64, flush: bool, inbox: &mpsc::Receiv
             request_id: append.request_id,
             base_offset: offset.get(),
             log_append_time: -1,
+            original_timestamp: None,
             error: None,
             warning: String::new(),
         };
