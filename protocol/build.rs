@@ -25,6 +25,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "flowstone/v1/queues.proto",
         "flowstone/v1/usage.proto",
         "flowstone/v1/spaces.proto",
+        "flowstone/v1/rehearsal.proto",
     ];
     let internal = [
         "flowstone/internal/v1/metadata.proto",

@@ -16,6 +16,7 @@ mod placement;
 mod protection;
 mod queues;
 mod recovery;
+mod rehearsal;
 mod retention;
 mod survey;
 mod transactions;
@@ -64,6 +65,7 @@ pub use queues::{
     UndeletedQueue,
 };
 pub use recovery::{RecoveredPartition, RecoveryOutcome};
+pub use rehearsal::Rehearsed;
 pub use retention::RetentionLoss;
 pub use survey::Gathered;
 pub use transactions::{TransactionDescription, TransactionState, TransactionSummary};

@@ -37,6 +37,7 @@ pub use acls::{Acl, Operation, Resource};
 pub use decisions::{AccessDecision, AccessTest, Denial, Denials};
 pub use principals::{PrincipalChange, PrincipalDescription};
 pub use quotas::Quota;
+pub(crate) use quotas::change as quota_change;
 
 pub use crate::quota_kind::QuotaKind;
 

@@ -27,6 +27,7 @@ mod mirrors;
 mod produce;
 mod produce_requests;
 mod queues;
+mod rehearsals;
 mod schemas;
 mod security;
 pub mod server;

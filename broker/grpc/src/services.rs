@@ -14,8 +14,8 @@ use tonic::service::Routes;
 use crate::bodies::Sizes;
 use crate::calls::{Call, Parts};
 use crate::{
-    admin, archive, auth, autopilot, coordinators, copies, groups, keys, log, mirrors, queues, schemas, security,
-    spaces, standard, transactions, usage,
+    admin, archive, auth, autopilot, coordinators, copies, groups, keys, log, mirrors, queues, rehearsals, schemas,
+    security, spaces, standard, transactions, usage,
 };
 
 /// Maximum size of a response of the service `Log`, apart from those of `Produce` and `Fetch`. The metadata of very many
@@ -77,6 +77,7 @@ fn calls(request_bytes_max: usize) -> HashMap<&'static str, (&'static Call, Size
         (queues::MIRROR_CALLS, usual),
         (queues::STREAMS, usual),
         (schemas::CALLS, Sizes { request_bytes_max: request_bytes_max.max(schemas::REQUEST_BYTES_MAX), ..usual }),
+        (rehearsals::CALLS, usual),
         (security::CALLS, usual),
         (spaces::CALLS, usual),
         (transactions::CALLS, usual),

@@ -9,7 +9,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 /// Names of the services whose health `grpc.health.v1` reports. The empty name stands for the whole server.
-const SERVICES: [&str; 17] = [
+const SERVICES: [&str; 18] = [
     "",
     "flowstone.v1.Log",
     "flowstone.v1.Admin",
@@ -26,6 +26,7 @@ const SERVICES: [&str; 17] = [
     "flowstone.v1.Queues",
     "flowstone.v1.Schemas",
     "flowstone.v1.Usage",
+    "flowstone.v1.Rehearsals",
     "flowstone.v1.Spaces",
 ];
 

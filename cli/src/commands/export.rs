@@ -46,7 +46,7 @@ pub(crate) async fn run(args: ExportArgs, common: &Common) -> Outcome {
     let args = within_own_spaces(args, common).await?;
     let sections = if args.only.is_empty() { Section::ALL.into() } else { args.only.iter().copied().collect() };
     let client = connect(common).await?;
-    let (mut state, topics) = state::fetch(&client, &sections, |_| true).await?;
+    let (mut state, topics) = state::fetch(&client, &sections, |_, _| true).await?;
     for left_out in state.leave_out() {
         say(format_args!("warning: {left_out}"));
     }

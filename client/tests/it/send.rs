@@ -265,6 +265,7 @@ fn cluster(admin: Admin) {
         admin.recover_partition_at(&name, 0, None, None).await?;
         admin.stop_waiting(1).await?;
         admin.limits().await?;
+        admin.rehearse(Vec::new()).await?;
         admin.forget_transactional_ids(&name, std::time::Duration::ZERO, true).await?;
         admin.plan_empty_recovery(&name, 0, None).await?;
         admin.recover_partition_empty(&name, 0, None).await?;

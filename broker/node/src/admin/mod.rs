@@ -33,6 +33,7 @@ pub mod partitions;
 mod protection;
 pub mod reassignments;
 mod recovery;
+pub mod rehearsal;
 pub mod replica_sizes;
 pub mod security;
 pub mod spaces;

@@ -11,6 +11,7 @@ use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
 use flowstone_protocol::pb::copies_client::CopiesClient;
 use flowstone_protocol::pb::mirrors_client::MirrorsClient;
 use flowstone_protocol::pb::queues_client::QueuesClient;
+use flowstone_protocol::pb::rehearsed_change::Change;
 use flowstone_protocol::{
     ClusterId, Compression, Error, ErrorCode, FILE_DESCRIPTOR_SET, ProducerEpoch, ProducerId, RecordBatchBuilder,
     Sequence, pb,
@@ -78,6 +79,7 @@ fn data_cases(id: &Bytes) -> Vec<Case> {
     let join = message!(JoinGroup, group: "joined", member_id: "m", topics: [NAME.to_owned()]);
     let find = |kind: pb::CoordinatorKind| message!(FindCoordinatorsRequest, kind: kind, keys: [NAME.to_owned()]);
     let by_key = |call: pb::key_request::Call| message!(KeyRequest, topic_id: id.clone(), call: call);
+    let rehearsal = |change: Change| message!(RehearseRequest, changes: [message!(RehearsedChange, change: change)]);
     let reading = [(Read, Group), (Read, Topic)];
     vec![
         case("Log/Produce", produce, &[(Write, Topic)]),
@@ -92,6 +94,9 @@ fn data_cases(id: &Bytes) -> Vec<Case> {
         filtered("Usage/ListTopicUse", (), &[(Describe, Topic)]),
         filtered("Usage/SumRackTraffic", (), &[(Describe, Topic)]),
         case("Usage/SumSpaceUsage", (), &[]),
+        case("Rehearsals/Rehearse", rehearsal(Change::DeleteTopic(NAME.to_owned())), &[(Delete, Topic)]),
+        case("Rehearsals/Rehearse", rehearsal(Change::DeleteQueue(NAME.to_owned())), &[(Delete, Group)]),
+        case("Rehearsals/Rehearse", rehearsal(Change::AlterAcls(Default::default())), &[(Alter, Cluster)]),
         case("Usage/ListConnections", (), &[]),
         case("Usage/ListConnections", message!(ListConnectionsRequest, principal: "User:x"), &[(Describe, Cluster)]),
         case("Log/InitProducer", (), &[]),

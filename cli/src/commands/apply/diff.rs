@@ -39,7 +39,7 @@ impl Prune {
         if self == Prune::Settings { "settings" } else { self.section().name() }
     }
 
-    fn section(self) -> Section {
+    pub(super) fn section(self) -> Section {
         match self {
             Prune::Topics | Prune::Settings => Section::Topics,
             Prune::Queues => Section::Queues,
@@ -129,13 +129,6 @@ pub(super) fn diff(file: &File, cluster: &State, prune: &[Prune]) -> Diff {
 }
 
 impl Diff {
-    /// Returns the name of the space that `topic` has now, if that space is changed or deleted.
-    pub(super) fn changing_space(&self, cluster: &State, topic: &str) -> Option<String> {
-        let name = cluster.spaces.of_topic(topic)?;
-        let mut changing = self.spaces.iter().map(|change| &change.after.name).chain(&self.deleted_spaces);
-        changing.find(|changing| *changing == name).cloned()
-    }
-
     /// Returns the things that the file does not name, if their kind is pruned. Otherwise counts them as kept.
     fn pruned<T>(&mut self, kind: Prune, prune: &[Prune], unnamed: impl Iterator<Item = T>) -> Vec<T> {
         if prune.contains(&kind) {
@@ -147,10 +140,10 @@ impl Diff {
 
     fn topics(&mut self, file: &File, cluster: &State, prune: &[Prune]) {
         let wanted = &file.state.topics;
+        let spellings = by_lower_case(cluster.topics.keys().chain(wanted.keys()).map(String::as_str));
         for (name, topic) in wanted {
             let Some(present) = cluster.topics.get(name) else {
-                let others = cluster.topics.keys().chain(wanted.keys());
-                self.warn_of_case("topic", name, others.map(String::as_str));
+                self.warn_of_case("topic", name, &spellings);
                 self.created.push((name.clone(), topic.clone()));
                 continue;
             };
@@ -219,6 +212,7 @@ impl Diff {
 
     fn queues(&mut self, file: &File, cluster: &State, prune: &[Prune]) {
         let wanted = &file.state.queues;
+        let spellings = by_lower_case(cluster.queues.keys().chain(wanted.keys()).map(String::as_str));
         for (name, queue) in wanted {
             let (before, mut after) = (cluster.queues.get(name).cloned(), queue.clone());
             if let Some(present) = &before {
@@ -232,7 +226,7 @@ impl Diff {
                     .settings
                     .extend(unnamed.filter(|it| !unset.contains(it)).map(|(key, value)| (key.clone(), value.clone())));
             } else {
-                self.warn_of_case("queue", name, cluster.queues.keys().chain(wanted.keys()).map(String::as_str));
+                self.warn_of_case("queue", name, &spellings);
             }
             let line = file.lines.get(&Named::Queue(name.clone())).copied();
             let change = QueueChange { name: name.clone(), line, before, after };
@@ -283,9 +277,9 @@ impl Diff {
         self.granted = wanted.members.difference(&cluster.members).cloned().collect();
         self.revoked = self.pruned(Prune::Roles, prune, cluster.members.difference(&wanted.members).cloned());
         let roles: BTreeSet<String> = self.granted.iter().map(|(role, _)| role.clone()).collect();
+        let spellings = by_lower_case(cluster.members.iter().map(|(role, _)| role.as_str()).chain(BUILT_IN_ROLES));
         for role in roles {
-            let known = cluster.members.iter().map(|(role, _)| role.as_str());
-            self.warn_of_case("role", &role, known.chain(BUILT_IN_ROLES));
+            self.warn_of_case("role", &role, &spellings);
         }
         let is_admin = |(role, _): &(String, String)| role == "admin";
         if self.revoked.iter().any(is_admin) && !wanted.members.iter().any(is_admin) {
@@ -295,9 +289,20 @@ impl Diff {
         }
     }
 
-    fn warn_of_case<'a>(&mut self, kind: &str, name: &str, mut known: impl Iterator<Item = &'a str>) {
-        if let Some(other) = known.find(|other| *other != name && other.eq_ignore_ascii_case(name)) {
+    fn warn_of_case(&mut self, kind: &str, name: &str, known: &Spellings<'_>) {
+        if let Some(other) = known.get(&name.to_ascii_lowercase()).into_iter().flatten().find(|other| **other != name) {
             self.warnings.push(format!("`{name}` and `{other}` differ only in case, and are two {kind}s"));
         }
     }
+}
+
+/// Names, by their form in lower case.
+type Spellings<'a> = BTreeMap<String, BTreeSet<&'a str>>;
+
+fn by_lower_case<'a>(names: impl Iterator<Item = &'a str>) -> Spellings<'a> {
+    let mut spellings = Spellings::new();
+    for name in names {
+        spellings.entry(name.to_ascii_lowercase()).or_default().insert(name);
+    }
+    spellings
 }

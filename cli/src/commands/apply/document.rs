@@ -50,7 +50,8 @@ impl Parsed {
                 let shown: String = shown.chars().take(80).collect();
                 // Text that was copied from a web page has spaces that look like any other.
                 let shown = shown.replace('\u{a0}', "<no-break space>");
-                Err(Mistake { line, what: format!("`{shown}` is not valid TOML: {}", error.message().trim()) })
+                let shown = if shown.is_empty() { "the file".to_owned() } else { format!("`{shown}`") };
+                Err(Mistake { line, what: format!("{shown} is not valid TOML: {}", error.message().trim()) })
             }
         }
     }

@@ -1,17 +1,22 @@
 //! `flowstone apply`: makes a cluster's topics, queues, roles, ACLs, quotas, spaces and levels of compatibility match a file.
 //!
-//! `read` turns the file into a `State`, and `state` fetches the cluster's. `diff` compares the two. `plan` has the
-//! cluster check the result, and only then changes anything. `write` is the reverse of `read`, for `flowstone export`.
+//! `read` turns the file into a `State`, and `state` fetches the cluster's. `diff` compares the two; `scope` and
+//! `needed` limit what is pruned. `plan` has the cluster check the result, each change alone and all together in a
+//! `rehearsal`, and only then changes anything. `write` is the reverse of `read`, for `flowstone export`.
 
 mod diff;
 mod document;
+mod needed;
 mod plan;
 mod queues;
 mod read;
+mod rehearsal;
+mod scope;
 mod spaces;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
+mod topics;
 mod view;
 pub(crate) mod write;
 
@@ -30,6 +35,8 @@ use diff::Prune;
 use document::Mistake;
 use flowstone_text::printable;
 use plan::Plan;
+use scope::Scope;
+use state::Section;
 use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use view::Differences;
@@ -98,14 +105,20 @@ pub(crate) struct ApplyArgs {
 pub(crate) async fn run(args: ApplyArgs, common: &Common) -> Outcome {
     let file = read::read(&load(&args.file)?).map_err(|mistakes| refusal(&args.file, mistakes))?;
     let client = connect(common).await?;
-    let is_wanted = |topic: &str| args.prune.contains(&Prune::Topics) || file.state.topics.contains_key(topic);
+    let scope = if args.prune.is_empty() { Scope::default() } else { Scope::fetch(&client).await? };
+    let is_wanted = |section: Section, name: &str| {
+        file.state.names(section, name) || (args.prune.iter().any(|kind| kind.section() == section) && scope.has(name))
+    };
     let (mut cluster, described) = state::fetch(&client, &file.state.sections, is_wanted).await?;
+    scope.confine(&mut cluster, &file.state);
     if let copies @ 1.. = cluster.forget_copies(&client.security(), &file.state).await? {
         say(format_args!(
             "note: {copies} role(s), ACL(s) and quota(s) that a mirror has copied are left to its copier"
         ));
     }
-    let plan = Plan::check(&client, (&file, &cluster), diff::diff(&file, &cluster, &args.prune), described).await?;
+    let mut diff = diff::diff(&file, &cluster, &args.prune);
+    needed::spare(&client.admin(), &scope, &mut diff).await?;
+    let mut plan = Plan::check(&client, (&file, &cluster), diff, described).await?;
     if !plan.diff.mistakes.is_empty() {
         return Err(refusal(&args.file, plan.diff.mistakes));
     }
@@ -116,6 +129,9 @@ pub(crate) async fn run(args: ApplyArgs, common: &Common) -> Outcome {
         printed => printed?,
     }
     remark_on(&client.admin(), &plan);
+    if let Some(denial) = plan.denial.take() {
+        return Err(denial.context("nothing was changed"));
+    }
     let (admin, count) = (client.admin(), differences.0.len());
     if count == 0 {
         say(format_args!("nothing to change"));

@@ -1,24 +1,29 @@
 //! Has the cluster check a diff, and carries the diff out.
 
 use super::diff::Diff;
-use super::document::Mistake;
 use super::queues;
-use super::read::{File, Named};
+use super::read::File;
+use super::rehearsal::{Objections, rehearse};
 use super::state::{Described, State, Topic};
+use super::topics::{new_topic, refused};
 use crate::command_line::args::Common;
 use crate::commands::space::view;
 use crate::commands::topic::change::{self, Checked};
 use crate::commands::topic::retention::local_limit_warnings;
 use crate::commands::undoing::Thing;
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Failure, Outcome};
 use crate::output::stdio::say;
 use crate::values::principal::warn_if_open;
 use flowstone_client::schemas::{AlterSettings, Mode, Schemas};
 use flowstone_client::security::{Acl, PrincipalChange, Security};
-use flowstone_client::{Client, DeleteQueue, DeleteTopic, ErrorCode, NewTopic};
+use flowstone_client::{Admin, Client, DeleteQueue, DeleteTopic, ErrorCode};
+use futures::{StreamExt, stream};
+use std::collections::BTreeSet;
 
 /// Maximum number of ACLs or members of roles in one call, so that its changes fit into one batch of the metadata log.
 const CHANGES_PER_CALL: usize = 500;
+/// Number of new topics that are checked at once.
+const CHECKED_AT_ONCE: usize = 16;
 
 /// A diff that the cluster has checked.
 #[derive(Debug)]
@@ -27,28 +32,8 @@ pub(super) struct Plan {
     pub(super) diff: Diff,
     /// The changes of existing topics. Their values are spelled as the cluster stores them.
     pub(super) altered: Vec<Checked>,
-}
-
-fn new_topic(name: &str, topic: &Topic) -> NewTopic {
-    let new = topic.partitions.into_iter().fold(NewTopic::new(name), NewTopic::partitions);
-    let new = topic.replicas.into_iter().fold(new, NewTopic::replicas);
-    topic.settings.iter().fold(new, |new, (key, value)| new.config(key, value))
-}
-
-/// Converts the refusal of a topic into a mistake, at the line of the key that the refusal names first. Returns any
-/// other failure unchanged.
-fn refused(file: &File, topic: &str, failure: Failure) -> Outcome<Mistake> {
-    let named = Named::Topic(topic.to_owned());
-    let what = match failure {
-        Failure::Error { exit: Exit::Usage | Exit::Failed, message } => message,
-        other => return Err(other.context(format_args!("line {}", file.lines.get(&named).unwrap_or(&1)))),
-    };
-    let keys = file.lines.iter().filter_map(|(named, line)| match named {
-        Named::Key(of, key) if of == topic => Some((what.find(if key == "replicas" { "replica" } else { key })?, line)),
-        _ => None,
-    });
-    let line = keys.min().map(|(_, line)| line).or(file.lines.get(&named)).copied();
-    Ok(Mistake { line, what })
+    /// The first change for which the user lacks a permission. The differences can be shown all the same.
+    pub(super) denial: Option<Failure>,
 }
 
 impl Plan {
@@ -61,24 +46,15 @@ impl Plan {
         mut described: Described,
     ) -> Outcome<Plan> {
         let (admin, spaces) = (client.admin(), client.spaces());
-        for space in &mut diff.spaces {
-            diff.mistakes.extend(space.check(&spaces, &mut diff.warnings).await?);
+        for mut space in std::mem::take(&mut diff.spaces) {
+            match space.check(&spaces, &mut diff.warnings).await? {
+                Some(mistake) => diff.mistakes.push(mistake),
+                None if space.is_empty() => {}
+                None => diff.spaces.push(space),
+            }
         }
-        diff.spaces.retain(|space| !space.is_empty());
         for name in &diff.deleted_spaces {
             spaces.delete(name, true).await?;
-        }
-        for (name, topic) in &diff.created {
-            match admin.create_topic(new_topic(name, topic).validate_only(true)).await {
-                Ok(new) => diff.warnings.extend(local_limit_warnings(&new)),
-                Err(error) => match diff.changing_space(cluster, name) {
-                    // One file may raise a limit, and add the topics that need it.
-                    Some(space) if error.code() == ErrorCode::PolicyViolation => diff.warnings.push(format!(
-                        "topic {name} can be created only if the change of space {space} allows it: {error}"
-                    )),
-                    _ => diff.mistakes.push(refused(file, name, error.into())?),
-                },
-            }
         }
         let moves_replicas = diff.altered.iter().any(|change| change.replicas.is_some());
         let mut hosts = if moves_replicas { change::hosts(&admin).await? } else { Default::default() };
@@ -94,20 +70,54 @@ impl Plan {
                 Err(failure) => diff.mistakes.push(refused(file, &name, failure)?),
             }
         }
-        for topic in diff.deleted.iter().filter_map(|name| described.get(name)) {
-            if let Err(error) = topic.check_may_delete() {
-                diff.mistakes.push(refused(file, &topic.name, error.into())?);
+        for name in std::mem::take(&mut diff.deleted) {
+            match described.get(&name).map(|topic| topic.check_may_delete()) {
+                Some(Err(error)) => diff.mistakes.push(refused(file, &name, error.into())?),
+                _ => diff.deleted.push(name),
             }
         }
+
+        let mut plan = Plan { diff, altered, denial: None };
+        // The rehearsal comes before the calls for new things, because a file may have very many of them.
+        let Objections { mistakes, denial } = rehearse(&admin, file, cluster, &plan.diff, &plan.altered).await?;
+        if mistakes.is_empty() && denial.is_none() {
+            plan.check_new_topics(&admin, file).await?;
+            plan.check_queues(&admin).await?;
+        }
+        plan.diff.mistakes.extend(mistakes);
+        plan.denial = denial;
+        Ok(plan)
+    }
+
+    /// Has the controller check each new topic against the brokers that are up, and collects the warnings.
+    async fn check_new_topics(&mut self, admin: &Admin, file: &File) -> Outcome {
+        let diff = &mut self.diff;
+        let changes_spaces = !diff.spaces.is_empty() || !diff.deleted_spaces.is_empty();
+        let requests =
+            Vec::from_iter(diff.created.iter().map(|(name, topic)| new_topic(name, topic).validate_only(true)));
+        let answers = stream::iter(requests).map(|request| admin.create_topic(request)).buffered(CHECKED_AT_ONCE);
+        for ((name, _), answer) in diff.created.iter().zip(answers.collect::<Vec<_>>().await) {
+            match answer {
+                Ok(new) => diff.warnings.extend(local_limit_warnings(&new)),
+                // One file may raise a limit, and add the topics that need it. The rehearsal has checked that.
+                Err(error) if changes_spaces && error.code() == ErrorCode::PolicyViolation => {}
+                Err(error) => diff.mistakes.push(refused(file, name, error.into())?),
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_queues(&mut self, admin: &Admin) -> Outcome {
+        let diff = &mut self.diff;
+        let new = BTreeSet::from_iter(diff.created.iter().map(|(name, _)| name.as_str()));
         for queue in &mut diff.queues {
-            let is_new = |topic: &str| diff.created.iter().any(|(new, _)| new == topic);
-            diff.mistakes.extend(queue.check(&admin, is_new, &mut diff.warnings).await?);
+            diff.mistakes.extend(queue.check(admin, |topic| new.contains(topic), &mut diff.warnings).await?);
         }
         diff.queues.retain(|queue| !queue.is_empty());
         for name in &diff.deleted_queues {
-            diff.mistakes.extend(queues::check_deletion(&admin, name).await?);
+            diff.mistakes.extend(queues::check_deletion(admin, name).await?);
         }
-        Ok(Plan { diff, altered })
+        Ok(())
     }
 
     /// Checks that the user may change roles, ACLs and quotas, as far as the plan does. Sends empty changes for that.

@@ -3,7 +3,7 @@
 use super::document::Mistake;
 use crate::commands::queue::settings::{DEAD_LETTERS, OF_NEW_QUEUE};
 use crate::failure::{Exit, Failure, Outcome};
-use flowstone_client::admin::QueueDefinition;
+use flowstone_client::admin::{QueueDefinition, Rehearsed};
 use flowstone_client::{Admin, AlterQueue, ErrorCode, NewQueue};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,21 +62,31 @@ impl QueueChange {
         self.before.as_ref().is_some_and(|before| before.topics == self.after.topics) && self.settings().is_empty()
     }
 
-    /// Creates or changes the queue.
-    pub(super) async fn send(&self, admin: &Admin, validate_only: bool) -> flowstone_client::Result<QueueDefinition> {
+    fn creation(&self) -> NewQueue {
+        let queue = self.after.topics.iter().fold(NewQueue::new(&self.name), NewQueue::topic);
+        self.settings().into_iter().fold(queue, |queue, (key, _, new)| queue.config(key, new.unwrap_or_default()))
+    }
+
+    fn alteration(&self) -> AlterQueue {
         let ((added, removed), settings) = (self.topics(), self.settings().into_iter());
-        if self.before.is_none() {
-            let queue = added.into_iter().fold(NewQueue::new(&self.name), NewQueue::topic);
-            let queue = settings.fold(queue, |queue, (key, _, new)| queue.config(key, new.unwrap_or_default()));
-            return admin.create_queue(queue.validate_only(validate_only)).await;
-        }
         let change = added.into_iter().fold(AlterQueue::new(&self.name), AlterQueue::add_topic);
         let change = removed.into_iter().fold(change, AlterQueue::remove_topic);
-        let change = settings.fold(change, |change, (key, _, new)| match new {
+        settings.fold(change, |change, (key, _, new)| match new {
             Some(value) => change.set(key, value),
             None => change.unset(key),
-        });
-        admin.alter_queue(change.validate_only(validate_only)).await
+        })
+    }
+
+    pub(super) fn rehearsed(&self) -> Rehearsed {
+        if self.before.is_none() { self.creation().into() } else { self.alteration().into() }
+    }
+
+    /// Creates or changes the queue.
+    pub(super) async fn send(&self, admin: &Admin, validate_only: bool) -> flowstone_client::Result<QueueDefinition> {
+        match self.before {
+            None => admin.create_queue(self.creation().validate_only(validate_only)).await,
+            Some(_) => admin.alter_queue(self.alteration().validate_only(validate_only)).await,
+        }
     }
 
     /// Asks the cluster whether it would accept the change, and spells its values as the cluster stores them. The check
@@ -118,7 +128,7 @@ pub(super) fn warnings_of(queue: &QueueDefinition) -> Vec<String> {
 }
 
 /// Returns the queues of the cluster. A cluster that does not support them has none.
-pub(super) async fn fetch(admin: &Admin) -> Outcome<BTreeMap<String, Queue>> {
+pub(super) async fn fetch(admin: &Admin, is_wanted: impl Fn(&str) -> bool) -> Outcome<BTreeMap<String, Queue>> {
     let listed = match admin.list_queues(false).await {
         // COMPAT(0.2.0): It has no queues.
         Err(error) if error.code() == ErrorCode::Unsupported => Vec::new(),
@@ -127,6 +137,9 @@ pub(super) async fn fetch(admin: &Admin) -> Outcome<BTreeMap<String, Queue>> {
     let mut queues = BTreeMap::new();
     for QueueDefinition { name, topics, hidden_topics, configs, .. } in listed.into_iter().map(|listing| listing.queue)
     {
+        if configs.is_empty() && !is_wanted(&name) {
+            continue;
+        }
         if configs.is_empty() {
             let message =
                 format!("you may not read the settings of queue {name}; ask for `describe-configs` on its group");

@@ -11,10 +11,12 @@ use flowstone_client::schemas::Compatibility;
 use flowstone_client::security::{Acl, QuotaKind, Resource};
 use std::collections::BTreeMap;
 
-/// Longest name of a role that brokers accept, in bytes. They have no dry run for roles, ACLs and quotas.
+/// Longest name of a role that brokers accept, in bytes. A check here can name the line.
 const ROLE_BYTES_MAX: usize = 64;
 /// Longest name of a user, a group or a resource that brokers accept, in bytes.
 const NAME_BYTES_MAX: usize = 255;
+/// Number of spaces that a cluster takes. Each space of a file is compared with all others, so this is checked first.
+const SPACES_MAX: usize = 1_000;
 
 /// Something that a file names, and that the cluster may refuse.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +53,10 @@ pub(super) fn read(bytes: &[u8]) -> Result<File, Vec<Mistake>> {
                 continue;
             }
         };
+        if section == Section::Spaces && file.state.spaces.by_name.len() + entries.len() > SPACES_MAX {
+            mistakes.push(node.mistake(format!("a cluster takes {SPACES_MAX} spaces; join some")));
+            continue;
+        }
         file.state.sections.insert(section);
         for entry in entries {
             match section {

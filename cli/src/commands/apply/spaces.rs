@@ -6,10 +6,14 @@ use crate::commands::space::limits::{self, KEYS};
 use crate::commands::space::view;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::values::principal;
+use flowstone_client::admin::Rehearsed;
 use flowstone_client::spaces::{AlterSpace, ChangedSpace, NewSpace, Space};
 use flowstone_client::{ErrorCode, Spaces};
 use std::collections::{BTreeMap, BTreeSet};
 use toml_edit::{Array, Key, Value};
+
+/// Number of rules that a space takes.
+const RULES_MAX: usize = 64;
 
 /// The spaces of a cluster or of a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,6 +68,9 @@ pub(super) fn read(node: Node<'_>, earlier: &KnownSpaces) -> Result<Space, Mista
         space.limits.set(limit, value.map(|value| value.parse(|text| limits::parse(limit, text))).transpose()?);
     }
     for rule in rules.iter().flat_map(Node::elements) {
+        if space.rules.len() == RULES_MAX {
+            return Err(rule.mistake(format!("a space has at most {RULES_MAX} rules; give fewer")));
+        }
         space.rules.push(rule.parse(parse_rule)?);
     }
     Ok(with_sorted_rules(space))
@@ -125,17 +132,24 @@ impl SpaceChange {
         self.before.as_ref() == Some(&self.after)
     }
 
+    pub(super) fn rehearsed(&self) -> Rehearsed {
+        if self.before.is_none() { NewSpace::from(self.after.clone()).into() } else { self.alteration().into() }
+    }
+
     pub(super) async fn send(&self, spaces: &Spaces, validate_only: bool) -> flowstone_client::Result<ChangedSpace> {
-        let after = &self.after;
-        if self.before.is_none() {
-            return spaces.create(NewSpace::from(after.clone()).validate_only(validate_only)).await;
+        match self.before {
+            None => spaces.create(NewSpace::from(self.after.clone()).validate_only(validate_only)).await,
+            Some(_) => spaces.alter(self.alteration().validate_only(validate_only)).await,
         }
+    }
+
+    fn alteration(&self) -> AlterSpace {
+        let after = &self.after;
         let change = AlterSpace::new(&after.name).prefix(&after.prefix).without_owner().clear_rules(true);
         let change = after.more_prefixes.iter().fold(change, AlterSpace::add_prefix);
         let change = after.owner.iter().fold(change, |change, owner| change.owner(owner));
         let change = KEYS.into_iter().fold(change, |change, (_, limit)| change.limit(limit, after.limits.get(limit)));
-        let change = after.rules.iter().fold(change, |change, rule| change.require(rule));
-        spaces.alter(change.validate_only(validate_only)).await
+        after.rules.iter().fold(change, |change, rule| change.require(rule))
     }
 
     /// Asks the cluster whether it would accept the change, and spells its rules as the cluster stores them. Adds the

@@ -110,6 +110,16 @@ impl Topic {
 }
 
 impl State {
+    /// Returns whether this state has the topic, queue or subject `name` in `section`.
+    pub(super) fn names(&self, section: Section, name: &str) -> bool {
+        match section {
+            Section::Topics => self.topics.contains_key(name),
+            Section::Queues => self.queues.contains_key(name),
+            Section::Compatibility => self.levels.contains_key(&Some(name.to_owned())),
+            Section::Roles | Section::Acls | Section::Quotas | Section::Spaces => false,
+        }
+    }
+
     /// Takes the mirror topics out of an export, since only a copier can create them, and the queues that are not
     /// known in full. Returns what the file lacks.
     pub(crate) fn leave_out(&mut self) -> Vec<String> {
@@ -174,11 +184,11 @@ impl State {
 pub(super) type Described = BTreeMap<String, TopicDescription>;
 
 /// Fetches these sections from the cluster. Describes only the topics for which `is_wanted` holds; the others have just
-/// their names.
+/// their names. Leaves out a queue or subject that is not wanted, if the user may not read its settings.
 pub(crate) async fn fetch(
     client: &Client,
     sections: &BTreeSet<Section>,
-    is_wanted: impl Fn(&str) -> bool,
+    is_wanted: impl Fn(Section, &str) -> bool,
 ) -> Outcome<(State, Described)> {
     let (admin, security) = (client.admin(), client.security());
     let mut state = State { sections: sections.clone(), ..State::default() };
@@ -187,13 +197,13 @@ pub(crate) async fn fetch(
         let listed = admin.list_topics().await?;
         state.mirrored.extend(listed.iter().filter(|topic| topic.mirror.is_some()).map(|topic| topic.name.clone()));
         let names = listed.into_iter().map(|topic| topic.name);
-        let (wanted, others): (Vec<String>, Vec<String>) = names.partition(|name| is_wanted(name));
+        let (wanted, others): (Vec<String>, Vec<String>) = names.partition(|name| is_wanted(Section::Topics, name));
         described = describe(&admin, &wanted).await?;
         state.topics.extend(others.into_iter().map(|name| (name, Topic::default())));
         state.topics.extend(described.iter().map(|(name, topic)| (name.clone(), Topic::of(topic))));
     }
     if sections.contains(&Section::Queues) {
-        state.queues = queues::fetch(&admin).await?;
+        state.queues = queues::fetch(&admin, |name| is_wanted(Section::Queues, name)).await?;
     }
     if sections.contains(&Section::Roles) {
         for known in security.list_principals().await? {
@@ -213,7 +223,8 @@ pub(crate) async fn fetch(
         state.quotas.extend(quotas.into_iter().map(|quota| ((quota.entity, quota.kind), quota.value)));
     }
     if sections.contains(&Section::Compatibility) {
-        state.levels = levels(&client.schemas()).await.map_err(|it| it.context("the levels of compatibility"))?;
+        let levels = levels(&client.schemas(), |name| is_wanted(Section::Compatibility, name)).await;
+        state.levels = levels.map_err(|it| it.context("the levels of compatibility"))?;
     }
     if sections.contains(&Section::Spaces) {
         state.spaces = spaces::fetch(&client.spaces()).await?;
@@ -221,7 +232,7 @@ pub(crate) async fn fetch(
     Ok((state, described))
 }
 
-async fn levels(schemas: &Schemas) -> Outcome<Levels> {
+async fn levels(schemas: &Schemas, is_wanted: impl Fn(&str) -> bool) -> Outcome<Levels> {
     // Any other call would create the registry's topic.
     if !schemas.is_in_use().await? {
         return Ok(Levels::new());
@@ -235,6 +246,9 @@ async fn levels(schemas: &Schemas) -> Outcome<Levels> {
     for subject in schemas.subjects(ListSubjects::default().deleted(true)).await? {
         let Some(settings) = subject.settings else {
             let name = &subject.name;
+            if !is_wanted(name) {
+                continue;
+            }
             let message = format!("you may not read the settings of subject {name}; ask for `describe-configs` on it");
             return Err(Failure::new(Exit::Denied, message));
         };

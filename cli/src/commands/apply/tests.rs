@@ -211,12 +211,10 @@ fn space_keeps_what_the_file_does_not_name_unless_it_is_pruned() {
     assert_eq!(after.rules, ["replicas>=3", "retention.ms <= 7d"]);
     // The owner, two limits, one rule, and the other space.
     assert_eq!((after.owner.as_deref(), kept.kept[&Prune::Spaces]), (Some("Role:team-ads"), 5));
-    assert_eq!(kept.changing_space(&state(SAMPLE), "ads.clicks").as_deref(), Some("ads"));
-    assert_eq!(kept.changing_space(&state(SAMPLE), "bills"), None);
 
     let pruned = compared(file, SAMPLE, &[Prune::Spaces]);
     assert_eq!(pruned.spaces[0].after, state(file).spaces.by_name["ads"]);
-    assert_eq!(pruned.changing_space(&state(SAMPLE), "bills").as_deref(), Some("others"));
+    assert_eq!(pruned.deleted_spaces, ["others"]);
 }
 
 #[test]

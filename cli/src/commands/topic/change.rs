@@ -188,21 +188,27 @@ impl Checked {
         self.moves.iter().any(|planned| planned.to.len() < planned.from.len())
     }
 
-    /// Changes the topic and begins its moves, without waiting for them.
+    /// Returns the request that comes before the moves, and the one that comes after them.
     ///
     /// `min.insync.replicas` must fit the replicas at every moment, so the settings come after added replicas and
     /// before dropped ones. New partitions come last, and get the new number of replicas.
+    pub(crate) fn requests(&self) -> (Option<AlterTopic>, Option<AlterTopic>) {
+        if self.moves.is_empty() || self.change.adds_replicas(&self.before) {
+            return (None, self.change.request());
+        }
+        let settings = Change { partitions: None, ..self.change.clone() };
+        (settings.request(), Change { set: Vec::new(), unset: Vec::new(), ..self.change.clone() }.request())
+    }
+
+    /// Changes the topic and begins its moves, without waiting for them.
     pub(crate) async fn begin(&self, admin: &Admin) -> Outcome {
-        let mut rest = self.change.clone();
-        if !self.moves.is_empty() && !self.change.adds_replicas(&self.before) {
-            if let Some(request) = (Change { partitions: None, ..rest.clone() }).request() {
-                admin.alter_topic(request).await?;
-            }
-            (rest.set, rest.unset) = (Vec::new(), Vec::new());
+        let (before_moves, after_moves) = self.requests();
+        if let Some(request) = before_moves {
+            admin.alter_topic(request).await?;
         }
         let begun = stream::iter(&self.moves).map(|it| admin.shift_partition(&it.topic, it.partition, &it.to));
         let _: Vec<PlannedMove> = begun.buffered(CALLS_AT_ONCE).try_collect().await.map_err(moves::not_confirmed)?;
-        if let Some(request) = rest.request() {
+        if let Some(request) = after_moves {
             admin.alter_topic(request).await?;
         }
         Ok(())

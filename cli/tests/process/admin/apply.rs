@@ -150,3 +150,55 @@ fn standby_is_told_of_missing_users_and_apply_leaves_its_copies_alone() {
         apply(&standby, file, &prune).fails(0, &["mirror", "nothing to change"]);
     }
 }
+
+#[test]
+fn file_that_exceeds_a_limit_only_as_a_whole_changes_nothing() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = Daemon::start(&folder.path().join("data"));
+    broker.run(&["space", "create", "ads", "--prefix", "ads.", "--partitions", "4", "--groups", "1"]).ok();
+    broker.run(&["cluster", "config", "set", "limits.topics=4"]).ok();
+    let before = broker.run(&["export"]).text();
+    let many = |count: usize, line: fn(usize) -> String| String::from_iter((0..count).map(line));
+    let in_space = many(3, |n| format!("[topics.'ads.{n}']\npartitions = 2\n"));
+    for (file, says) in [
+        (in_space.clone(), "stdin:6: space `ads` has 4 of its 4 partitions"),
+        (format!("{in_space}[spaces.ads]\nprefix = 'ads.'\npartitions = 5"), "4 of its 5 partitions"),
+        (many(5, |n| format!("[topics.t{n}]\n")), "limits.topics"),
+        (many(2, |n| format!("[queues.'ads.{n}']\ntopics = 't'\n")) + "[topics.t]", "all of its 1 queues"),
+        ("[topics.t]\n[roles]\n".to_owned() + &many(33, |n| format!("r{n} = 'ann'\n")), "32"),
+        ("[acls]\n".to_owned() + &many(50_001, |n| format!("u{n}={{allow='read',topic='t'}}\n")), "50001 ACLs"),
+        (many(1001, |n| format!("[spaces.s{n}]\nprefix = 's{n}.'\n")), "1000 spaces"),
+        (many(20_000, |n| format!("[topics.t{n:060}]\n")), "split it"),
+    ] {
+        apply(&broker, &file, &[]).fails(2, &["nothing was changed", says]);
+    }
+    apply(&broker, &in_space, &["--dry-run"]).fails(2, &["4 of its 4 partitions"]);
+    assert_eq!(broker.run(&["export"]).text(), before);
+}
+
+#[test]
+fn topics_that_queues_apps_and_clients_need_are_not_pruned() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = Daemon::start(&folder.path().join("data"));
+    let run = |line: &str| broker.run(&Vec::from_iter(line.split(' ')));
+    run("topic create jobs dead new-jobs app-seen-changelog app.seen.changelog gone-seen-changelog watched idle").ok();
+    broker
+        .feed(
+            &["apply", "-f", "-"],
+            b"[queues.mail]\ntopics = 'jobs'\nconfig.errors.deadletterqueue.topic.name = 'dead'",
+        )
+        .ok();
+    broker.feed(&["produce", "idle"], b"a\n").ok();
+    run("consume idle -g app -n 1 --from start").ok();
+    let _reader = Running::start(&["consume", "watched", "--server", &broker.server]);
+    until("the reader", || run("topic clients watched").text().contains("reads"));
+
+    let pruned = apply(&broker, "[topics]\n[queues.more]\ntopics = 'new-jobs'", &["--prune", "topics", "--yes"]);
+    pruned.fails(
+        0,
+        &["queue mail reads it", "dead letters of queue mail", "queue more", "stream app app", "uses it now"],
+    );
+    let left = run("topic list -o name").text();
+    let left = Vec::from_iter(left.lines().filter(|name| !name.starts_with("more")));
+    assert_eq!(left, ["app-seen-changelog", "app.seen.changelog", "dead", "jobs", "new-jobs", "watched"]);
+}

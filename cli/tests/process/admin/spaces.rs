@@ -191,6 +191,29 @@ fn exported_spaces_are_applied_to_another_cluster() {
 }
 
 #[test]
+fn owner_prunes_only_in_its_space_and_changes_nothing_without_all_permissions() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let cluster = Cluster::start(folder.path(), "data");
+    cluster.add_teams();
+    cluster.add_spaces();
+    cluster.user("pay", "acl allow ads consume delete --topic pay.orders").ok();
+    cluster.user("ads", "topic create ads.old ads.kept").ok();
+    cluster.admin("acl deny ads delete --topic ads.kept").ok();
+    let topics = || cluster.admin("topic list -o name").text();
+
+    let foreign_acl = "[topics.'ads.new']\n[acls]\nads = { allow = 'write', topic = 'pay.orders' }";
+    cluster.user_feeds("ads", "apply -f -", foreign_acl).fails(5, &["nothing was changed", "outside the spaces"]);
+    for flag in ["--dry-run", "--yes"] {
+        let line = format!("apply -f - --prune topics {flag}");
+        cluster.user_feeds("ads", &line, "[topics.'ads.new']").fails(5, &["nothing was changed", "ads.kept"]);
+    }
+    assert_eq!(topics(), "ads.kept\nads.old\npay.orders\n");
+
+    cluster.user_feeds("ads", "apply -f - --prune topics --yes", "[topics.'ads.kept']").ok();
+    assert_eq!(topics(), "ads.kept\npay.orders\n");
+}
+
+#[test]
 fn teams_stay_apart_after_a_restore() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let [old, new] = ["old", "new"].map(|name| Cluster::start(folder.path(), name));

@@ -201,7 +201,7 @@ fn operator_commands_move_partitions_and_report_health() {
     assert_eq!(led[0]["leader"], other, "{led}");
     // Reduce the number of replicas first, then restore it.
     let to = format!("{leader},{other}");
-    let moved = cluster.run(&["partition", "move", "t", "1", "--to", &to, "-o", "json"]).json();
+    let moved = cluster.run(&["partition", "move", "t", "1", "--to", &to, "--yes", "-o", "json"]).json();
     assert_eq!(moved[0]["to"].as_array().map(Vec::len), Some(2), "{moved}");
     assert_eq!(cluster.run(&["partition", "list", "--moving", "-o", "json"]).json(), serde_json::json!([]));
     let listed = cluster.run(&["partition", "list", "t", "-o", "json"]).json();

@@ -238,7 +238,7 @@ fn three_brokers_survive_the_deletion_of_all_data_and_copy_a_segment_that_one_ha
 #[test]
 fn replica_in_a_moved_directory_is_neither_called_lost_nor_given_up() {
     let site = Site::of(3);
-    site.says("partition move t 0 --to 3");
+    site.says("partition move t 0 --to 3 --yes");
     let away = site.folder.path().join("away");
     fs::rename(site.data(2), &away).expect("renamed");
     until("only the advice that keeps the records", || {

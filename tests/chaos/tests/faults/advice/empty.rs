@@ -85,7 +85,7 @@ fn replicas_that_return_after_an_empty_recovery_are_set_aside() {
             ["unassigned", "overwritten"].iter().all(|text| segment_with(&aside, text).is_some())
         });
     }
-    operator.ok("partition move t 0 --to 4,5");
+    operator.ok("partition move t 0 --to 4,5 --yes");
     assert_eq!(operator.ok("consume t -e"), "new\n");
 }
 

@@ -27,7 +27,7 @@ fn racks_listeners_and_replicas_are_evened_out() {
     for (command, text) in
         [(DOCTOR, "use 3 replicas on 3 brokers"), ("cluster health --without 2", "use three replicas")]
     {
-        operator.ok("partition move t 0 --to 1,2");
+        operator.ok("partition move t 0 --to 1,2 --yes");
         let advice = operator.is_told(command, text);
         operator.follows(&advice.replace("TOPIC", "t"), "topic alter");
         operator.is_mended();

@@ -1,0 +1,30 @@
+//! The topics of `flowstone apply`: the request that creates one, and the line to which a refusal belongs.
+
+use super::document::Mistake;
+use super::read::{File, Named};
+use super::state::Topic;
+use crate::failure::{Exit, Failure, Outcome};
+use flowstone_client::NewTopic;
+
+pub(super) fn new_topic(name: &str, topic: &Topic) -> NewTopic {
+    let new = topic.partitions.into_iter().fold(NewTopic::new(name), NewTopic::partitions);
+    let new = topic.replicas.into_iter().fold(new, NewTopic::replicas);
+    topic.settings.iter().fold(new, |new, (key, value)| new.config(key, value))
+}
+
+/// Converts the refusal of a topic into a mistake, at the line of the key that the refusal names first. Returns any
+/// other failure unchanged.
+pub(super) fn refused(file: &File, topic: &str, failure: Failure) -> Outcome<Mistake> {
+    let named = Named::Topic(topic.to_owned());
+    let what = match failure {
+        Failure::Error { exit: Exit::Usage | Exit::Failed, message } => message,
+        other => return Err(other.context(format_args!("line {}", file.lines.get(&named).unwrap_or(&1)))),
+    };
+    let keys = file.lines.range(Named::Key(topic.to_owned(), String::new())..).map_while(|(named, line)| match named {
+        Named::Key(of, key) if of == topic => Some((key.as_str(), line)),
+        _ => None,
+    });
+    let keys = keys.filter_map(|(key, line)| Some((what.find(if key == "replicas" { "replica" } else { key })?, line)));
+    let line = keys.min().map(|(_, line)| line).or(file.lines.get(&named)).copied();
+    Ok(Mistake { line, what })
+}
