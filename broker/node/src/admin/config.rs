@@ -2,14 +2,14 @@
 
 use flowstone_coordination::config::archive::Interval;
 use flowstone_coordination::config::autopilot;
-use flowstone_coordination::config::cluster::{ClusterConfig, SECURITY_ACCESS, TOPIC, check_key};
+use flowstone_coordination::config::cluster::{ClusterConfig, REPLICATION_FACTOR, SECURITY_ACCESS, TOPIC, check_key};
 use flowstone_coordination::config::protection::DELETE_TOPIC_ENABLE;
 use flowstone_coordination::config::topic::{TopicOverrides, topic_key};
 use flowstone_coordination::config::units::show_duration;
 use flowstone_coordination::config::{given, parcels, queue_defaults, undelete};
 use flowstone_coordination::metadata::commands::{AlterClusterConfig, MetadataCommand, MetadataReply};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
-use flowstone_protocol::{Error, pb};
+use flowstone_protocol::{Error, ErrorCode, pb};
 use futures::future::BoxFuture;
 
 use super::odd_answer;
@@ -38,8 +38,26 @@ pub fn alter<'a>(
     Box::pin(async move {
         // The controller would store given texts unchecked, so their keys are refused here as unknown.
         keys(&request).filter(|key| given::is_key(key)).try_for_each(|key| check_key(key, &[]))?;
+        if caller.may(Operation::AlterConfigs, Resource::Cluster) {
+            check_default_replicas(node, &request)?;
+        }
         change(node, caller, request).await
     })
+}
+
+/// Refuses a default with which no topic could be created. Kafka's protocol takes one, as Kafka does.
+fn check_default_replicas(node: &Node, request: &pb::AlterClusterConfigRequest) -> Result<(), Error> {
+    let brokers = node.table.with(|table| table.brokers().filter(|broker| !broker.draining).count());
+    let mut values = request.set.iter().filter(|entry| entry.key == REPLICATION_FACTOR);
+    let Some(replicas) = values.find_map(|entry| entry.value.trim().parse::<usize>().ok()) else { return Ok(()) };
+    if replicas <= brokers {
+        return Ok(());
+    }
+    let text = format!(
+        "`{REPLICATION_FACTOR}`: each of {replicas} replicas needs its own broker, and the cluster has {brokers}; add \
+         brokers first"
+    );
+    Err(Error::new(ErrorCode::InvalidConfig, text))
 }
 
 fn keys(request: &pb::AlterClusterConfigRequest) -> impl Iterator<Item = &String> {
@@ -117,10 +135,9 @@ pub async fn alter_topic(
     if set.is_empty() && unset.is_empty() {
         return Ok(());
     }
-    let detail = format!("{:?}", (&set, &unset));
     let set = set.into_iter().map(|(key, value)| pb::ConfigEntry { key, value }).collect();
     let request = pb::AlterTopicRequest { name: topic.name.clone(), set, unset, validate_only, ..Default::default() };
-    check_settings_change(caller, &request, &format_args!("{detail}"))?;
+    check_settings_change(caller, &request, &request)?;
     node.control.run(node, caller, calls::AlterTopic(request)).await?;
     node.control.caught_up_soon().await;
     Ok(())

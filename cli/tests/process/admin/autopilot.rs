@@ -45,7 +45,9 @@ fn autopilot_is_paused_partitions_are_pinned_and_a_broker_is_maintained() {
     run("broker-admin maintain 2 --end").fails(0, &["has ended"]);
     until("broker 2 to lead again", || cluster.leader("t", 1) == 2);
 
-    run("partition move t 1 --to 2").ok();
+    run("partition move t 1 --to 2").fails(2, &["nothing was changed", "t/1 from 3 to 1", "--yes"]);
+    run("cluster config set default.replication.factor=9").fails(2, &["9 replicas", "the cluster has 3"]);
+    run("partition move t 1 --to 2 --yes").ok();
     run("broker-admin maintain 2").fails(1, &["stays in maintenance", "without another replica", "t/1"]);
 
     run("cluster config set autopilot.mode=advise").ok();

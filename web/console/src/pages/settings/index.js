@@ -3,7 +3,6 @@
 import { api } from '../../kit/api.js';
 import { filterBox } from '../../kit/controls.js';
 import { h } from '../../kit/dom.js';
-import { plural } from '../../kit/format.js';
 import { card, cardWith, header } from '../../kit/layout.js';
 import { refusal } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
@@ -28,10 +27,7 @@ export default function settings(page) {
     const owner = {
       source: 'cluster',
       refusal: refusal(allowed, { operation: 'alter-configs' }),
-      save: async (body, dryRun) => {
-        await checkReplicas(Number(body.set?.['default.replication.factor']));
-        return api.patch('/cluster/config', { query: { dry_run: dryRun }, body });
-      },
+      save: (body, dryRun) => api.patch('/cluster/config', { query: { dry_run: dryRun }, body }),
       command: ({ set = {}, unset, accept_loss: yes }) => (unset
         ? commandLine('cluster config unset', unset, { yes })
         : commandLine('cluster config set', Object.entries(set).map((pair) => pair.join('=')), { yes })),
@@ -42,11 +38,4 @@ export default function settings(page) {
       cardWith('Defaults for topics', h('span.dim.wide', 'They apply to every topic without a value of its own'), of(true)),
     ];
   }
-}
-
-/** Throws if the cluster has too few brokers for this default. @param {number} replicas NaN if it does not change. */
-async function checkReplicas(replicas) {
-  if (Number.isNaN(replicas)) return;
-  const { length } = (await api.get('/cluster')).brokers;
-  if (replicas > length) throw new Error(`Each of ${replicas} replicas needs its own broker, and the cluster has ${plural(length, 'broker')}. Add brokers first.`);
 }
