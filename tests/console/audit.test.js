@@ -14,8 +14,8 @@ test('the audit log shows a denial in its columns, and only to those who may rea
   const page = await open('#/audit?follow=true');
   await search(page, `value.principal = User:${user} and value.operation != Login`);
   const [first] = await until(async () => (await rows(page))[0]?.[2] === `User:${user}` && rows(page), 'the denial');
-  assert.deepEqual(first.slice(3, 7), ['denied', 'Describe', 'topic __audit', '']);
-  assert.equal(first[7], '127.0.0.1');
+  assert.deepEqual(first.slice(3, 8), ['denied', '', 'Describe', 'topic __audit', '']);
+  assert.equal(first[8], '127.0.0.1');
   await page.getByRole('columnheader', { name: 'Permission' }).waitFor();
 
   await search(page, `value.detail contains ${user}`);
@@ -23,5 +23,15 @@ test('the audit log shows a denial in its columns, and only to those who may rea
   await until(() => detail.evaluate((cell) => cell.clientWidth > 200), 'room for the detail');
 
   await choose(page, 'Filtered events', 'Logins');
-  await until(async () => new Set((await rows(page)).map((cells) => cells[4])).size === 1 && (await rows(page))[0][4] === 'Login', 'logins');
+  await until(async () => new Set((await rows(page)).map((cells) => cells[5])).size === 1 && (await rows(page))[0][5] === 'Login', 'logins');
+});
+
+test('a refused change is listed as failed, and in words', async ({ cluster, open }) => {
+  const topic = unique('twice');
+  await cluster.cli('topic', 'create', topic);
+  await assert.rejects(cluster.cli('topic', 'create', topic, '-c', 'retention.ms=1h'));
+  const page = await open('#/audit?follow=true');
+  await search(page, `value.resource contains ${topic} and value.outcome = failed`);
+  const [row] = await until(async () => (await rows(page))[0]?.[4] === 'failed' && rows(page), 'the failed change');
+  assert.match(row[7], new RegExp(`^create topic: name=${topic}, .*retention.ms=`));
 });

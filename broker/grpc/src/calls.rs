@@ -91,7 +91,7 @@ impl Call {
                 Box::new(move |extensions, request| {
                     Box::pin(async move {
                         let (caller, request_bytes) = (caller(&extensions), request.len());
-                        let work = begin(&parts, &caller, request)?;
+                        let work = parts.node.access.audit.with_outcome(begin(&parts, &caller, request)?);
                         let response = match api {
                             Some(api) => counted(&parts.node, api, request_bytes, work).await,
                             None => work.await,
@@ -120,7 +120,7 @@ async fn counted(
     node: &Node,
     api: Api,
     request_bytes: usize,
-    work: BoxFuture<'_, Result<Bytes, Error>>,
+    work: impl Future<Output = Result<Bytes, Error>>,
 ) -> Result<Bytes, Error> {
     let received = Instant::now();
     node.metrics.received(api, request_bytes);

@@ -56,6 +56,11 @@ pub(super) struct Call {
 }
 
 impl Call {
+    /// Runs one change of this request, so that the audit log has its outcome.
+    pub(super) async fn audited<T>(&self, change: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        self.node.access.audit.with_outcome(change).await
+    }
+
     pub(super) fn shares(&self) -> &Shares {
         &self.share_connection.shares
     }

@@ -50,7 +50,7 @@ async fn add(call: &Call, topic: CreatePartitionsTopic, validate_only: bool) -> 
         validate_only: validate_only || is_empty,
     };
     let charge = mutation_quota::charge(call, Mutation::Grow { name: &name, total: count }, request.validate_only)?;
-    match charge.settle(add_partitions(&call.node, &call.caller, request).await) {
+    match charge.settle(call.audited(add_partitions(&call.node, &call.caller, request)).await) {
         Ok(_) if is_empty => Err(Refusal::invalid_assignment("the list is empty; give one for each new partition")),
         Ok(topic) => Ok(Created::of(&topic)?),
         Err(error) if error.code == Failure::InvalidPartitions => {

@@ -65,7 +65,7 @@ async fn create(
     };
     let charge = mutation_quota::charge(call, Mutation::Create { name: &name, partitions }, validate_only)?;
     let topic = NewTopic { name: name.to_string(), layout, configs: configs.clone(), validate_only };
-    let topic = charge.settle(create_topic(&call.node, &call.caller, topic).await);
+    let topic = charge.settle(call.audited(create_topic(&call.node, &call.caller, topic)).await);
     let topic = topic.map_err(|error| match error.code {
         Failure::InternalTopic => unless_taken(error.into()),
         _ => refusal(call, error, counts),

@@ -53,5 +53,5 @@ async fn delete(call: &Call, (name, partition): (ByteString, i32), offset: i64) 
         return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, "`cleanup.policy` does not contain `delete`"));
     }
     let request = pb::TrimPartitionRequest { topic: name.to_string(), partition, offset, ..Default::default() };
-    Ok(trim(&call.node, &call.caller, request).await?.log_start)
+    Ok(call.audited(trim(&call.node, &call.caller, request)).await?.log_start)
 }

@@ -56,7 +56,7 @@ async fn delete_within_quota(call: &Call, topic: NameAndId) -> Result<NameAndId,
         (None, id) => Mutation::DeleteById(TopicId::from_bytes(id.into_bytes())),
     };
     let charge = mutation_quota::charge(call, mutation, false)?;
-    charge.settle(delete(call, topic).await)
+    charge.settle(call.node.access.audit.with_outcome_by(delete(call, topic), Refusal::outcome).await)
 }
 
 async fn delete(call: &Call, (name, id): NameAndId) -> Result<NameAndId, Refusal> {

@@ -56,7 +56,7 @@ fn all_in_need(call: &Call, election: Election) -> Partitions<()> {
 
 async fn elect(call: &Call, election: Election, (name, partition): (ByteString, i32)) -> Result<(), Refusal> {
     let topic = lookup::existing(call, &name)?;
-    match elections::elect(&call.node, &call.caller, election, &topic, partition).await? {
+    match call.audited(elections::elect(&call.node, &call.caller, election, &topic, partition)).await? {
         Elected::Done => Ok(()),
         Elected::NotNeeded => Err(Refusal::new(
             ErrorCode::ELECTION_NOT_NEEDED,

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use bytestring::ByteString;
+use flowstone_broker_node::access::audit::Outcome;
 use flowstone_broker_node::access::{Operation, Resource};
 use flowstone_broker_node::admin::move_list::list_moves;
 use flowstone_broker_node::admin::reassignments::{NotReassigned, Reassignment, cancel, reassign};
@@ -62,14 +63,21 @@ async fn alter_one(
     wanted: Option<Reassignment>,
 ) -> Result<(), Refusal> {
     let topic = lookup::existing(call, &name)?;
-    let result = match wanted {
-        // Kafka checks the brokers before their number.
-        Some(wanted) if !are_distinct_brokers(call, &wanted.brokers) => {
-            reassign(&call.node, &call.caller, &topic, partition, Reassignment { may_resize: true, ..wanted }).await
+    let change = async {
+        match wanted {
+            // Kafka checks the brokers before their number.
+            Some(wanted) if !are_distinct_brokers(call, &wanted.brokers) => {
+                reassign(&call.node, &call.caller, &topic, partition, Reassignment { may_resize: true, ..wanted }).await
+            }
+            Some(wanted) => reassign(&call.node, &call.caller, &topic, partition, wanted).await,
+            None => cancel(&call.node, &call.caller, &topic, partition).await,
         }
-        Some(wanted) => reassign(&call.node, &call.caller, &topic, partition, wanted).await,
-        None => cancel(&call.node, &call.caller, &topic, partition).await,
     };
+    let outcome = |why: &NotReassigned| match why {
+        NotReassigned::Other(error) => Outcome::of(error),
+        _ => Outcome::Failed(None),
+    };
+    let result = call.node.access.audit.with_outcome_by(change, outcome).await;
     result.map_err(|why| {
         let code = match why {
             NotReassigned::Moving | NotReassigned::TooLate(_) => ErrorCode::REASSIGNMENT_IN_PROGRESS,

@@ -3,6 +3,7 @@
 pub(super) mod wording;
 
 use bytestring::ByteString;
+use flowstone_broker_node::access::audit::Outcome;
 use flowstone_broker_node::access::{Operation, Resource};
 use flowstone_kafka::ErrorCode;
 use flowstone_protocol::Error;
@@ -22,6 +23,14 @@ pub(super) enum Refusal {
 impl Refusal {
     pub(super) fn new(code: ErrorCode, message: impl Into<ByteString>) -> Self {
         Self::Kafka(code, message.into())
+    }
+
+    /// Returns what the audit log says of a change that has ended like this.
+    pub(super) fn outcome(&self) -> Outcome {
+        match self {
+            Self::Broker(error) => Outcome::of(error),
+            Self::Kafka(..) => Outcome::Failed(None),
+        }
     }
 
     pub(super) fn invalid_request(message: impl Into<ByteString>) -> Self {

@@ -16,7 +16,7 @@ pub(super) async fn delete_groups(call: &Call, request: DeleteGroupsRequest) -> 
 }
 
 async fn deleted(call: &Call, group_id: ByteString) -> DeletableGroupResult {
-    let error_code = match delete(&call.node, &call.caller, &group_id).await {
+    let error_code = match call.audited(delete(&call.node, &call.caller, &group_id)).await {
         Ok(()) => Code::NONE,
         // An open transaction has offsets of the group. Clients repeat the request after this code.
         Err(error) if error.code == ErrorCode::ConcurrentTransactions => Code::COORDINATOR_LOAD_IN_PROGRESS,

@@ -52,7 +52,9 @@ pub(crate) fn listed(call: &Call) -> Vec<(Arc<Queue>, &'static str)> {
 pub(crate) async fn delete(call: &Call, name: &str) -> Result<(), Refused> {
     check_group(call, Operation::Delete, name)?;
     check_empty(call, coordinated(call, name)?)?;
-    admin::share::delete(&call.shares().queues, &call.caller, name).await.map_err(|error| Refused::of(call, error))
+    call.audited(admin::share::delete(&call.shares().queues, &call.caller, name))
+        .await
+        .map_err(|error| Refused::of(call, error))
 }
 
 /// Returns Kafka's name for the state of a share group.

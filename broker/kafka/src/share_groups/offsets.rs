@@ -67,7 +67,7 @@ async fn altered(
         responses.push(AlterShareGroupOffsetsResponseTopic { topic_name, topic_id: shown_id(&id), partitions });
     }
     let starts = starts.into_iter().map(|((topic, partition), offset)| (topic.to_owned(), partition, offset)).collect();
-    let set = admin::share::set_offsets(&call.shares().queues, &call.caller, name, starts).await;
+    let set = call.audited(admin::share::set_offsets(&call.shares().queues, &call.caller, name, starts)).await;
     set.map(|()| responses).map_err(|error| Refused::of(call, error))
 }
 

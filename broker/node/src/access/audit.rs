@@ -12,7 +12,9 @@
 //! counted.
 
 mod denials;
+mod detail;
 mod event;
+mod outcome;
 mod repeats;
 pub mod writer;
 
@@ -28,7 +30,9 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Notify;
 
 use self::denials::RecentDenials;
-use self::event::{Action, Client, Event, shortened};
+use self::detail::Detail;
+pub use self::event::Outcome;
+use self::event::{Action, Change, Client, Event, shortened};
 use self::repeats::{Occurrence, Repeats};
 use crate::clock;
 use crate::metrics::Metrics;
@@ -103,7 +107,7 @@ impl Audit {
     }
 
     /// Records in the audit log that a permitted request changed `resource`. Unlike logins, repeated changes are never
-    /// merged into one event. The caller must limit the length of the description `detail`.
+    /// merged into one event. `detail` is a sentence, or the `Debug` text of the request.
     pub fn changed(
         &self,
         principal: &str,
@@ -113,7 +117,7 @@ impl Audit {
         detail: Option<String>,
     ) {
         let (client, action) = (Client::new(principal, address), Action::new(operation, resource));
-        self.report(&Event::Change { client, action, detail }, 1);
+        self.report_with_outcome(Change { client, action, detail: detail.as_deref().map(Detail::of) });
     }
 
     /// Returns the most recent requests that lacked a permission, oldest first and without duplicates. Includes

@@ -22,9 +22,6 @@ use super::policy::Policy;
 use super::quotas::ConnectionQuota;
 use super::user_counters::UserCounters;
 
-/// Maximum length in bytes of the text with which an audit event describes a requested change.
-const DETAIL_BYTES_MAX: usize = 2 << 10;
-
 /// The sender of a request: a client, or another broker of the cluster. Cloning is cheap.
 #[derive(Clone)]
 pub struct Caller(Sender);
@@ -225,9 +222,8 @@ impl Caller {
 
     /// Writes a change that this caller requested to the audit log, even if permission checks are off. `detail`
     /// describes the change and must not contain a secret.
-    pub(crate) fn record_change(&self, operation: Operation, resource: Resource<'_>, mut detail: String) {
+    pub(crate) fn record_change(&self, operation: Operation, resource: Resource<'_>, detail: String) {
         let Some(client) = self.as_client() else { return };
-        detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));
         client.policy.audit.changed(client.identity.principal(), client.origin.ip(), operation, resource, Some(detail));
     }
 

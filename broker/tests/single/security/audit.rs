@@ -99,6 +99,25 @@ async fn logins_changes_and_merged_denials_reach_the_topic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn change_is_recorded_with_its_outcome() {
+    let secured = Secured::start(&[]).await;
+    secured.create_user("root", &["admin"]).await;
+    let mut admin = AdminClient::new(secured.channel(Some("root")).await);
+    for (validate_only, is_accepted) in [(true, true), (false, true), (false, false)] {
+        let request = pb::CreateTopicRequest { name: "orders".into(), validate_only, ..Default::default() };
+        assert_eq!(admin.create_topic(request).await.is_ok(), is_accepted);
+    }
+    let created = json!({"operation": "Create", "resource": "topic orders"});
+    let events = read(&secured.local, &audit_topic(&secured).await, |all| matching(all, &created).len() >= 3).await;
+    let events = events.expect("readable");
+    let outcomes = matching(&events, &created).into_iter().map(|event| json!([event["outcome"], event["reason"]]));
+    let expected = json!([["dry run", null], ["succeeded", null], ["failed", "TOPIC_ALREADY_EXISTS"]]);
+    assert_eq!(Value::from_iter(outcomes), expected);
+    drop(admin);
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reading_needs_an_acl_with_the_topics_name_and_nobody_writes() {
     let secured = Secured::start(&[]).await;
     secured.add_acls(vec![allow("everything", All, TOPIC, "*"), allow("auditor", Read, TOPIC, "__audit")]).await;
@@ -139,7 +158,8 @@ async fn end_of_a_protection_is_recorded_even_without_permission_checks() {
         AdminClient::new(secured.local.clone()).alter_topic(request).await.expect("altered");
     }
     let altered = json!({"operation": "AlterConfigs", "resource": "topic orders"});
-    let ends = |event: &&Value| event["detail"].as_str().is_some_and(|detail| detail.contains(r#"value: "false""#));
+    let ends =
+        |event: &&Value| event["detail"].as_str().is_some_and(|detail| detail.contains("flowstone.protected=false"));
     let topic = audit_topic(&secured).await;
     read(&secured.local, &topic, |events| matching(events, &altered).iter().any(ends)).await.expect("readable");
     secured.stop().await;
@@ -166,11 +186,7 @@ async fn promotion_and_freeze_are_recorded_for_each_topic() {
     let events = events.expect("readable");
     let text = |event: &Value, key: &str| event[key].as_str().expect("text").to_owned();
     let recorded = matching(&events, &altered).into_iter().map(|it| text(it, "resource") + ": " + &text(it, "detail"));
-    let expected = [
-        r#"topic copy: EndMirror { mirror: "edge", validate_only: false }"#,
-        "topic copy: FreezeTopics { undo: false, validate_only: false }",
-        "topic orders: FreezeTopics { undo: false, validate_only: false }",
-    ];
+    let expected = ["topic copy: end mirror: mirror=edge", "topic copy: freeze topics", "topic orders: freeze topics"];
     assert_eq!(recorded.collect::<Vec<_>>(), expected);
     secured.stop().await;
 }

@@ -168,7 +168,7 @@ fn deleted(call: &Call, acl: Binding, result: &Result<(), Refusal>) -> DeleteAcl
 
 async fn alter(call: &Call, request: pb::AlterAclsRequest) -> Result<(), Refusal> {
     if !request.add.is_empty() || !request.remove.is_empty() {
-        alter_acls(&call.node, &call.caller, request).await?;
+        call.audited(alter_acls(&call.node, &call.caller, request)).await?;
     }
     Ok(())
 }

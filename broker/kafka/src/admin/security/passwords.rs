@@ -109,7 +109,7 @@ pub(in crate::admin) async fn alter(
     let known = &known.unwrap_or_default();
     let results = items.run(TIMEOUT, |user, changes| async move {
         let changes = vec![to_change(&user, changes, known)?];
-        alter_principals(&call.node, &call.caller, pb::AlterPrincipalsRequest { changes }).await?;
+        call.audited(alter_principals(&call.node, &call.caller, pb::AlterPrincipalsRequest { changes })).await?;
         Ok(())
     });
     let results = results.await.into_iter().map(|(user, result)| {

@@ -144,7 +144,7 @@ async fn alter_one(
         quotas.push(pb::Quota { entity: entity.clone(), key: key.to_owned(), value });
     }
     if !quotas.is_empty() {
-        alter_quotas(&call.node, &call.caller, pb::AlterQuotasRequest { quotas, validate_only }).await?;
+        call.audited(alter_quotas(&call.node, &call.caller, pb::AlterQuotasRequest { quotas, validate_only })).await?;
     }
     Ok(())
 }

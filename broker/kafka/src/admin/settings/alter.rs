@@ -105,7 +105,7 @@ async fn alter(
                     if replaces {
                         keep_protection(&topic, &mut changes)?;
                     }
-                    Ok(alter_topic(node, caller, &topic, changes, validate_only).await?)
+                    Ok(call.audited(alter_topic(node, caller, &topic, changes, validate_only)).await?)
                 }
                 // Kafka reports an invalid setting before a missing topic.
                 Err(missing) => translate(&Stored::new(Place::Topic, cluster, node.id), false).and(Err(missing.into())),
@@ -113,7 +113,7 @@ async fn alter(
         }
         Owner::Known(place) => {
             let changes = translate(&Stored::new(place, cluster, node.id), false)?;
-            Ok(alter_cluster(node, caller, changes, validate_only).await?)
+            Ok(call.audited(alter_cluster(node, caller, changes, validate_only)).await?)
         }
         Owner::Group => groups::alter(call, &name, &edits, replaces, validate_only).await,
         Owner::Other => Err(Refusal::invalid_config(

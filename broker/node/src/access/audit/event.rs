@@ -9,6 +9,8 @@ use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use super::detail::Detail;
+
 /// Maximum length in bytes of two texts in an audit event: the principal's name, and the reason why a login failed.
 const TEXT_BYTES_MAX: usize = 512;
 
@@ -54,7 +56,25 @@ impl Action {
 pub(super) enum Event {
     Login { client: Client, method: String, failure: Option<String> },
     Denial { client: Client, action: Action, acl: Option<String>, is_enforced: bool },
-    Change { client: Client, action: Action, detail: Option<String> },
+    Change(Change, Option<Outcome>),
+}
+
+/// A change for which a client has got permission.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Change {
+    pub(super) client: Client,
+    pub(super) action: Action,
+    pub(super) detail: Option<Detail>,
+}
+
+/// How the request for a change has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Outcome {
+    Succeeded,
+    /// With the error's code, if it has one.
+    Failed(Option<flowstone_protocol::ErrorCode>),
+    /// The client has gone, or the controller has not answered.
+    Unknown,
 }
 
 /// Truncates a text that a client may have chosen, so that every audit event has a bounded size.
@@ -75,8 +95,17 @@ impl Event {
             Self::Denial { client, action, acl, is_enforced } => {
                 (client, action.to_fields(), if *is_enforced { "denied" } else { "observed" }, text(acl), Vec::new())
             }
-            Self::Change { client, action, detail } => {
-                (client, action.to_fields(), "allowed", Value::Null, vec![("detail", text(detail))])
+            Self::Change(Change { client, action, detail }, outcome) => {
+                let (outcome, error) = match outcome {
+                    Some(Outcome::Failed(code)) => (Some("failed"), code.map(|code| code.as_str())),
+                    _ if detail.as_ref().is_some_and(|detail| detail.is_dry_run) => (Some("dry run"), None),
+                    Some(Outcome::Succeeded) => (Some("succeeded"), None),
+                    Some(Outcome::Unknown) => (Some("unknown"), None),
+                    None => (None, None),
+                };
+                let detail = detail.as_ref().map(|detail| detail.text.as_str());
+                let more = vec![("outcome", outcome.into()), ("reason", error.into()), ("detail", detail.into())];
+                (client, action.to_fields(), "allowed", Value::Null, more)
             }
         };
         let time = OffsetDateTime::from_unix_timestamp(time.get().div_euclid(1_000)).ok();

@@ -10,16 +10,18 @@ import { RecordBrowser } from '../records/browser.js';
 /** @import { Page } from '../../kit/page.js' */
 
 const TOPIC = '__audit';
-/** The field `result` tells only whether a request was permitted, so its title must not suggest that a change was made. */
+/** The field `result` tells only whether a request was permitted. `outcome` tells whether the change was made. */
 const TITLES = new Map(Object.entries({
-  principal: 'Principal', result: 'Permission', operation: 'Operation', resource: 'Resource', detail: 'Detail', address: 'Address', count: 'Count', reason: 'Reason',
+  principal: 'Principal', result: 'Permission', outcome: 'Outcome', operation: 'Operation', resource: 'Resource', detail: 'Detail',
+  address: 'Address', count: 'Count', reason: 'Reason',
 }).map(([field, title]) => [`value.${field}`, title]));
 /** @type {Record<string, string>} */
-const TONES = { denied: 'bad', observed: 'warn' };
+const TONES = { denied: 'bad', observed: 'warn', failed: 'bad', unknown: 'warn' };
 /** @type {[string, string][]} */
 const KINDS = [
   ['All events', ''],
   ['Requested changes', 'value.result = allowed and value.operation != Login'],
+  ['Failed changes', 'value.outcome = failed'],
   ['Denied requests', 'value.result != allowed and value.operation != Login'],
   ['Logins', 'value.operation = Login'],
   ['Failed logins', 'value.operation = Login and value.result = denied'],
@@ -37,7 +39,7 @@ export default function audit(page) {
     const kinds = menu(KINDS.find((kind) => kind[1] === filter)?.[0] ?? 'Filtered events', KINDS.map(([text, filter]) => (
       [text, page.href({ filter, not_decoded: null, record: null })])));
     const { data, error } = described;
-    const heading = header('Audit log', { facts: 'Logins, denied requests and requested changes. An allowed change may still have failed' }, data && kinds);
+    const heading = header('Audit log', { facts: 'Logins, denied requests, and changes with their outcomes' }, data && kinds);
     if (!data) {
       const isMissing = error instanceof ApiError && error.status === 404;
       const need = { operation: 'read', topic: TOPIC };
@@ -48,7 +50,7 @@ export default function audit(page) {
       empty: nothing,
       preset: {
         titles: TITLES,
-        tone: (name, text) => (name === 'value.result' && Object.hasOwn(TONES, text) ? TONES[text] : undefined),
+        tone: (name, text) => (['value.result', 'value.outcome'].includes(name) && Object.hasOwn(TONES, text) ? TONES[text] : undefined),
       },
     });
     return [heading, browser.view(data.partitions)];
