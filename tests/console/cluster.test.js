@@ -72,6 +72,19 @@ test('a move that cuts replicas needs the name of the topic', async ({ cluster, 
   await page.getByRole('button', { name: 'Move partition', disabled: true }).waitFor();
   await page.getByLabel('to confirm').fill(topic);
   await page.getByRole('button', { name: 'Move partition', disabled: false }).waitFor();
+  await assert.rejects(cluster.cli('partition', 'move', topic, 0, '--to', 2), /from 3 to 1/);
+  await finish(page, cluster, 'Move partition');
+  await until(async () => `${(await placeOf(cluster, topic)).replicas}` === '2');
+  await cluster.cli('topic', 'delete', topic, '--now');
+});
+
+test('a disk has the same size among the brokers and in the autopilot', async ({ cluster }) => {
+  const sizes = (brokers) => brokers.map(({ disk_total_bytes: total }) => total);
+  await until(async () => {
+    const [health, autopilot] = await Promise.all([cluster.api('GET', 'cluster/health'), cluster.api('GET', 'autopilot')]);
+    assert.deepEqual(sizes(health.brokers), sizes(autopilot.brokers));
+    return true;
+  }, 'equal sizes');
 });
 
 test('a partition is moved and gets another leader, by button and by command', { long: true }, async ({ cluster, open }) => {

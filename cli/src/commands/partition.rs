@@ -7,9 +7,9 @@ mod recover;
 
 use crate::command_line::args::Common;
 use crate::connect::{connect, connect_lazy};
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::output::moves::{self, Awaited};
-use crate::output::stdio::say;
+use crate::output::stdio::{confirm, say, would_ask};
 use crate::output::{self, Format, List, Row};
 use crate::values::topics;
 use clap::{Args, Subcommand};
@@ -122,6 +122,9 @@ pub(crate) struct MoveArgs {
     /// Return once the move has begun
     #[arg(long)]
     no_wait: bool,
+    /// Do not ask if --to names fewer brokers than the partition has; a script needs this flag for such a move
+    #[arg(short, long)]
+    yes: bool,
 }
 
 #[derive(Args, Debug)]
@@ -280,6 +283,9 @@ async fn move_partition(admin: &Admin, args: &MoveArgs, format: Format) -> Outco
         output::full_disks::warn(admin, &planned).await;
         return moves::show_plan(planned, format);
     }
+    if !args.yes {
+        confirm_fewer_replicas(&admin.plan_move(topic, partition, &args.to).await?)?;
+    }
     let planned = admin.move_partition(topic, partition, &args.to).await.map_err(moves::not_confirmed)?;
     warn_of_few_replicas(&planned);
     output::full_disks::warn(admin, std::slice::from_ref(&planned)).await;
@@ -291,6 +297,19 @@ async fn move_partition(admin: &Admin, args: &MoveArgs, format: Format) -> Outco
     }
     pins::tell(admin, topic, partition).await;
     output::print_done(format, &List(vec![planned]))
+}
+
+/// `--to` replaces all brokers, but is easily taken for the one broker that a replica should go to.
+fn confirm_fewer_replicas(PlannedMove { topic, partition, from, to, .. }: &PlannedMove) -> Outcome {
+    if to.len() >= from.len() {
+        return Ok(());
+    }
+    let cut = format!("the replicas of {topic}/{partition} from {} to {}", from.len(), to.len());
+    if !would_ask(false) {
+        let remedy = "name all its brokers in --to, or use --yes if that is meant";
+        return Err(Failure::usage(format!("nothing was changed: this cuts {cut}; {remedy}")));
+    }
+    confirm(&format!("Cut {cut}?"), false)
 }
 
 fn warn_of_few_replicas(planned: &PlannedMove) {

@@ -174,7 +174,7 @@ def four_gib(context: Context) -> str:
     def add_replica(topic: str) -> float:
         leader = cluster.leader(topic).id
         took = seconds(lambda: cluster.cli("partition", "move", topic, 0, "--to", f"{leader},{3 - leader}"))
-        cluster.cli("partition", "move", topic, 0, "--to", leader)
+        cluster.cli("partition", "move", topic, 0, "--to", leader, "--yes")
         wait_for("the removal of the replica", lambda: not cluster.json("partition", "list", "--moving"))
         return took
 

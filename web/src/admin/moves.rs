@@ -2,6 +2,7 @@
 
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{MoveDescription, WhichMoves};
+use http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -19,6 +20,8 @@ struct Move {
     topic: String,
     partition: Id,
     brokers: Vec<Id>,
+    #[serde(default)]
+    accept_fewer_replicas: bool,
 }
 
 #[derive(Deserialize)]
@@ -59,14 +62,22 @@ pub(super) async fn list(call: Call) -> Answer {
 
 pub(super) async fn start(call: Call) -> Answer {
     let (admin, dry_run) = (call.admin()?, call.is_dry_run()?);
-    let Move { topic, partition: Id(partition), brokers } = call.json().await?;
+    let Move { topic, partition: Id(partition), brokers, accept_fewer_replicas } = call.json().await?;
     not_empty("brokers", &brokers)?;
     let brokers: Vec<_> = brokers.into_iter().map(|broker| broker.0).collect();
-    let planned = match dry_run {
-        true => admin.plan_move(&topic, partition, &brokers).await,
-        false => admin.move_partition(&topic, partition, &brokers).await,
-    };
-    plan(&[planned?], 0, dry_run)
+    let planned = admin.plan_move(&topic, partition, &brokers).await?;
+    if dry_run {
+        return plan(&[planned], 0, true);
+    }
+    let (before, after) = (planned.from.len(), planned.to.len());
+    if after < before && !accept_fewer_replicas {
+        let message = format!(
+            "nothing was changed: this cuts the replicas from {before} to {after}; send `\"accept_fewer_replicas\": true` \
+             if that is meant"
+        );
+        return Err(Failure::invalid(message).with_status(StatusCode::CONFLICT));
+    }
+    plan(&[admin.move_partition(&topic, partition, &brokers).await?], 0, false)
 }
 
 pub(super) async fn cancel(call: Call) -> Answer {

@@ -11,7 +11,7 @@ async fn pause_pin_and_maintenance_are_set_shown_and_ended() {
     let api = cluster.api(1);
     api.post("topics", json!({"name": "t", "partitions": 2})).await.ok();
     api.post("autopilot/pause", json!({})).await.ok();
-    api.post("moves", json!({"topic": "t", "partition": 1, "brokers": [1]})).await.ok();
+    api.post("moves", json!({"topic": "t", "partition": 1, "brokers": [1], "accept_fewer_replicas": true})).await.ok();
     api.post("brokers/1/maintenance", json!({"duration": "soon"})).await.fails(400, "`duration`");
     api.post("brokers/1/maintenance", json!({"duration": "2"})).await.fails(400, "has no unit");
     api.post("brokers/9/maintenance", json!({"duration": "1h"})).await.fails(404, "no broker 9");

@@ -15,7 +15,8 @@ async fn move_to(api: &Api, topic: &str, brokers: &[u32]) {
     };
     let path = format!("topics/{topic}");
     if api.get(&path).await.ok()["partitions"][0]["replicas"] != json!(brokers) {
-        let started = api.post("moves", json!({"topic": topic, "partition": 0, "brokers": brokers})).await.ok();
+        let body = json!({"topic": topic, "partition": 0, "brokers": brokers, "accept_fewer_replicas": true});
+        let started = api.post("moves", body).await.ok();
         assert_eq!(started["moves"][0]["to"], json!(brokers));
     }
     once(api, &path, is_there).await;
@@ -38,6 +39,7 @@ async fn leader_and_replicas_move() {
     assert_eq!(planned["moves"][0]["from"], before["items"][0]["cells"][0]["replicas"]);
     api.delete(&format!("moves/{topic}/0")).await.fails(400, "move");
     api.delete("moves").await.fails(400, "exactly one");
+    api.post("moves", json!({"topic": topic, "partition": 0, "brokers": [2]})).await.fails(409, "from 3 to 1");
     api.delete("moves?to=1&from=2").await.fails(400, "exactly one");
     api.delete("moves?to=99&dry_run=true").await.fails(400, "no broker 99");
     assert_eq!(api.delete("moves?all=true&dry_run=true").await.ok()["dry_run"], true);

@@ -63,14 +63,15 @@ function move(placed, all) {
       value: replicas.join(', '),
       hint: `One for each replica, the preferred leader first. The cluster has ${all.join(', ')}.`,
     }),
-    command: (values) => commandLine('partition move', [topic, partition], { to: body(values).brokers.join(',') }),
+    command: (values, /** @type {Schemas['Plan'] | undefined} */ plan) => (
+      commandLine('partition move', [topic, partition], { to: body(values).brokers.join(','), yes: plan && cuts(plan).length > 0 })),
     plan: async (values, signal) => api.post('/moves', { query: { dry_run: true }, body: body(values), signal }),
     showPlan: (plan) => [planView(plan), cuts(plan).map(({ from, to }) => warning(
       h('b', `This cuts the replicas from ${from.length} to ${to.length}. `),
       to.length < 3 ? 'The partition then stops if one of its brokers fails' : 'The partition then survives fewer failures',
       to.length === 1 ? ', and its records are lost with that disk.' : '.'))],
     confirm: (plan) => (cuts(plan).length > 0 ? topic : undefined),
-    run: (values) => api.post('/moves', { body: body(values) }),
+    run: (values, plan) => api.post('/moves', { body: { ...body(values), accept_fewer_replicas: cuts(plan).length > 0 } }),
     done: () => `${placeName(placed)} is moving`,
   });
 }
