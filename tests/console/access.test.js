@@ -147,7 +147,7 @@ test('a setting is checked, changed and reset, by button and by command', async 
   await press(page, 'Change default.replication.factor');
   await fill(page, { Value: '9' });
   await press(page, 'Preview');
-  await page.getByRole('alert').getByText('the cluster has 3 brokers').waitFor();
+  await page.getByRole('alert').getByText('the cluster has 3; add brokers first').waitFor();
   for (const way of WAYS) {
     await page.reload();
     await press(page, `Change ${key}`);

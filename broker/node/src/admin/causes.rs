@@ -50,6 +50,8 @@ pub(super) enum Cause {
     Cut(BrokerId, BrokerId),
     /// The broker sends heartbeats, but does not answer requests of the controller.
     Unanswering(BrokerId),
+    /// The broker is among the first voters of a new cluster, and has not registered.
+    Unregistered(BrokerId),
     /// The broker's data directory is an older copy, and its replicas have not all caught up.
     Outdated(BrokerId),
     /// Replicas on the broker have failed.
@@ -103,6 +105,7 @@ impl Cause {
             | Self::DiskStalls(broker)
             | Self::DiskFull(broker)
             | Self::Unanswering(broker)
+            | Self::Unregistered(broker)
             | Self::Failed(broker)
             | Self::Decommissioned(broker)
             | Self::Emptied(broker)
@@ -231,8 +234,13 @@ impl Cause {
                  partitions that it leads refuse writes; if `df` shows free space, see `df -i`"
                 ),
             ),
-            Self::Unanswering(broker) => (
-                format!("broker {broker} does not answer broker {controller}, the controller"),
+            Self::Unanswering(broker) | Self::Unregistered(broker) => (
+                match self {
+                    Self::Unregistered(_) => {
+                        format!("broker {broker} has not joined broker {controller}, the controller")
+                    }
+                    _ => format!("broker {broker} does not answer broker {controller}, the controller"),
+                },
                 advice!(
                     stuck_broker_is_restarted,
                     "check that it is running, and check the network between the two brokers"

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
+use flowstone_coordination::metadata::table::METADATA_TOPIC_ID;
 use flowstone_protocol::peer::{DiskProbe, ReplicaReport};
 use flowstone_protocol::{BrokerId, DirectoryId, ErrorCode, TopicPartition, pb};
 
@@ -87,7 +88,10 @@ impl Survey<'_> {
             });
         };
         let is_in_sync = |place: &ReplicaLocation| self.rows.is_in_sync(tp, place, report);
-        let lacking = self.rows.lacking((tp, entry), report);
+        let mut lacking = self.rows.lacking((tp, entry), report);
+        // The first voters of the metadata follow its leader before they have registered, and so before topics can use them.
+        let unregistered = entry.places().filter(|place| !self.brokers.contains_key(&place.broker));
+        lacking.extend(unregistered.filter(|place| !lacking.contains(place)).copied().collect::<Vec<_>>());
         let mut burdens = dead_leavers((tp, entry), report, self.rows);
         burdens.retain(|place| !lacking.contains(place));
         if lacking.is_empty() && burdens.is_empty() {
@@ -128,6 +132,9 @@ impl Survey<'_> {
         let disk = self.reports.disk(broker);
         let row = self.rows.of(tp, place);
         match self.brokers.get(&broker) {
+            None if tp.topic == METADATA_TOPIC_ID => {
+                (Cause::Unregistered(broker), format!("broker {broker} has not joined the cluster yet"))
+            }
             None => (Cause::Decommissioned(broker), format!("broker {broker} is not part of the cluster any more")),
             Some((_, true)) => (Cause::Down(broker), format!("broker {broker} is down")),
             Some((directory, _)) if *directory != place.directory => {
@@ -289,6 +296,20 @@ mod tests {
         let survey = Survey { brokers, reports: &reports, rows: &rows, cut: &cut, is_joint: true };
         let found = survey.problem("t", (tp, &entry), leaders.get(&tp).copied());
         found.into_iter().flat_map(|found| found.causes).map(|(cause, _)| cause).collect()
+    }
+
+    #[test]
+    fn voter_that_follows_the_metadata_but_has_not_registered_is_a_cause() {
+        let tp = TopicPartition { topic: METADATA_TOPIC_ID, partition: PartitionId::new(0) };
+        let entry = PartitionEntry::new(Assignment::new(vec![place(1, 1), place(2, 2), place(3, 3)]));
+        let member = |replica_id: u64| MemberReport { replica_id, in_sync: true, ..MemberReport::default() };
+        let leader =
+            ReplicaReport { replica_id: 1, members: (1..=3).map(member).collect(), ..ReplicaReport::default() };
+        let reports = Reports::default();
+        let brokers = entry.places().take(2).map(|place| (place.broker, (place.directory, false))).collect();
+        let survey = Survey { brokers, reports: &reports, rows: &reports.rows(), cut: &[], is_joint: true };
+        let problem = survey.problem("metadata", (tp, &entry), Some((BrokerId::new(1), &leader))).expect("a problem");
+        assert!(matches!(problem.causes[..], [(Cause::Unregistered(broker), _)] if broker.get() == 3));
     }
 
     #[test]
