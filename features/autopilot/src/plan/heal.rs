@@ -95,7 +95,7 @@ pub(super) fn apply(
             is_overdue[host] = true;
             lost.extend(model.hosts[host].held.iter().map(|index| (urgency(&model.parts[*index]), *index, *broker)));
         } else {
-            let text = format!("{}; its replicas go to other brokers in {}", dead(*broker), roughly(*left));
+            let text = format!("{}; {}", dead(*broker), prospect(model, host, *left));
             obstacles.push(Obstacle { kind: ObstacleKind::Waiting, broker: Some(*broker), text });
         }
     }
@@ -140,6 +140,23 @@ pub(super) fn apply(
         Obstacle { kind, broker: Some(broker), text: format!("{}; {why}", dead(broker)) }
     }));
     obstacles
+}
+
+/// Says what becomes of the replicas of `host` if it is still dead after `left`.
+fn prospect(model: &Model<'_>, host: HostId, left: Duration) -> String {
+    let held = &model.hosts[host].held;
+    let has_taker = |part: &Part<'_>| {
+        let places = model.places_of(part);
+        model.hosts.ids().any(|other| model.hosts[other].is_member && !places.contains(&other))
+    };
+    let (all, left) = (held.len(), roughly(left));
+    match held.iter().filter(|index| has_taker(&model.parts[**index])).count() {
+        0 => "no other broker can take its replicas: start it, or add a broker".to_owned(),
+        taken if taken == all => format!("its replicas go to other brokers in {left}"),
+        taken => {
+            format!("{taken} of its {all} replicas go to other brokers in {left}, and no broker can take the rest")
+        }
+    }
 }
 
 /// Makes another replica the preferred leader if the first one should stay a follower.

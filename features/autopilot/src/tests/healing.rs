@@ -201,3 +201,13 @@ fn history_keeps_the_last_200_actions() {
     let history = world.status().history;
     assert_eq!((actions.len(), history.len(), Some(&history[0].action)), (251, 200, actions.last()));
 }
+
+#[test]
+fn no_healing_is_promised_if_every_broker_has_the_partitions() {
+    let mut world = World::of(3);
+    world.create("A", 2, 3, GIB, 0);
+    world.pass(1);
+    world.kill(3);
+    world.pass(3);
+    world.assert_obstacle(ObstacleKind::Waiting, "no other broker can take its replicas");
+}
