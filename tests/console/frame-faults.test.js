@@ -31,6 +31,8 @@ test('with a broker killed the pages name it, and its own console leads through 
   const brokers = await open('#/brokers', { broker: 3 });
   const states = brokers.getByRole('table', { name: 'Brokers' }).locator('tbody td:nth-child(2)');
   await states.first().waitFor();
+  const knowsOthers = () => performance.getEntriesByType('resource').some(({ name }) => name.endsWith('/cluster/health'));
+  await until(() => own.evaluate(knowsOthers), 'the addresses of the other consoles');
   await cluster.kill(3);
   try {
     await brokers.getByText(/does not answer/).first().waitFor();
@@ -38,6 +40,10 @@ test('with a broker killed the pages name it, and its own console leads through 
     await brokers.close();
     await own.getByText(/does not answer.*These data were loaded .* ago/).waitFor();
     assert(await row.isVisible());
+    await own.getByText('Broker 3, which serves this console, cannot be reached').waitFor();
+    const elsewhere = new URL(await own.getByRole('link', { name: 'broker 1', exact: true }).getAttribute('href'));
+    assert.deepEqual([elsewhere.port, elsewhere.pathname + elsewhere.hash], [new URL(cluster.url(1)).port, `/ui/${view}`]);
+    await until(async () => /no (other )?broker can take/.test(await cluster.cli('autopilot')), 'no promise of healing');
     await other.locator('.causes').getByText(/broker 3/i).first().waitFor();
     await until(async () => {
       const name = new RegExp(`^Brokers (Warning|Problem) ?${1 + await otherProblems(cluster)}$`);
@@ -58,7 +64,7 @@ test('with a broker killed the pages name it, and its own console leads through 
   await Promise.all([own.close(), other.close(), healthy(cluster)]);
 });
 
-test('a login at the identity provider returns to the same view, with the permissions of its groups', { long: true }, async ({ cluster, open, t }) => {
+test('a login at the identity provider returns to the same view, with the permissions of its groups', async ({ cluster, open, t }) => {
   await fillWithHostileNames(cluster);
   const provider = await startProvider(t, cluster.url(3), cluster.home);
   await cluster.cli('role', 'grant', 'viewer', 'Group:support');
@@ -90,4 +96,20 @@ test('a login at the identity provider returns to the same view, with the permis
   await settled(second);
   await second.getByRole('link', { name: LONG_TOPIC }).waitFor();
   await healthy(cluster);
+});
+
+test('a login that expires leads to the form, and from there to the same view', async ({ cluster, open }) => {
+  const view = '#/brokers/2';
+  const page = await open(view);
+  const cookies = await page.context().cookies();
+  assert(cookies.length > 0);
+  // A browser drops the cookie when its time is over.
+  await page.context().addCookies(cookies.map((cookie) => ({ ...cookie, expires: 1 })));
+  await page.getByText('Your login has ended').waitFor();
+  assert.equal(await page.getByRole('navigation', { name: 'Pages' }).count(), 0);
+  await page.getByLabel('User').fill('admin');
+  await page.getByLabel('Password').fill(cluster.password('admin'));
+  await page.keyboard.press('Enter');
+  await page.getByRole('heading', { name: 'Broker 2' }).waitFor();
+  assert.equal(new URL(page.url()).hash, view);
 });

@@ -47,6 +47,8 @@ pub struct Node {
     pub id: BrokerId,
     /// Advertised address (`HOST:PORT`) of the admin HTTP server.
     pub admin_address: String,
+    /// URL by which people reach the HTTP port. Not set if the port is off, or its address is not known.
+    pub http_url: OnceLock<String>,
     pub cluster: ClusterId,
     /// Committed cluster metadata, as far as this broker has applied it.
     pub table: Published<MetadataTable>,

@@ -168,6 +168,20 @@ pub(super) fn advertised(advertise: &str, listen: &str, bound: SocketAddr) -> St
     }
 }
 
+/// Returns the URL by which people reach the HTTP port, whose socket addresses are `bound`. A port that listens on all
+/// addresses is taken to have the host of the client listener.
+pub(super) fn http_url(config: &Config, bound: &[SocketAddr]) -> Option<String> {
+    let (listen, bound) = (config.http.listen.first()?, *bound.first()?);
+    if let Some(url) = config.http.advertise.first() {
+        return Some(url.to_string());
+    }
+    let address = match bound.ip().is_unspecified() {
+        true => format!("{}:{}", config.advertise.client.rsplit_once(':')?.0, bound.port()),
+        false => advertised("", listen, bound),
+    };
+    Some(format!("{}://{address}", if config.tls.is_on() { "https" } else { "http" }))
+}
+
 /// Returns the advertised address of each Kafka listener. `bound` has their socket addresses, in the order of the
 /// configuration.
 pub(super) fn kafka_advertised(config: &KafkaConfig, bound: &[SocketAddr]) -> Vec<Listener> {

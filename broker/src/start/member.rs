@@ -326,6 +326,7 @@ impl Starting {
             config: config.clone(),
             id: config.node.id,
             admin_address,
+            http_url: std::sync::OnceLock::new(),
             cluster,
             table,
             control,

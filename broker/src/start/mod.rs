@@ -170,6 +170,9 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     member.compare_with_archive(standing, &connection).await;
     let shards = Arc::downgrade(&member.shards);
     let node = starting.open_replicas(member, Arc::clone(&disk), connection.backups(), admin_address).await?;
+    if let Some(url) = listeners::http_url(&config, &http_addrs) {
+        node.http_url.get_or_init(|| url);
+    }
     let (archive, tasks) = Archive::start(&node, connection, shards);
     tasks.into_iter().for_each(|task| starting.spawn(task));
     let parcel_store = parcel_store.or_else(|| {

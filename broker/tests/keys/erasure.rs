@@ -253,7 +253,7 @@ async fn audit_log_has_the_erasure_but_not_the_key() {
     let mut officer = KeysClient::new(secured.channel(Some("officer")).await);
     until("the erasure", async || officer.erase_key(request.clone()).await.map_err(|it| it.to_string())).await;
     until("the event", async || {
-        let files = files_with(secured.dir.path(), "EraseKeyRequest { partition: 0 }");
+        let files = files_with(secured.dir.path(), "erase key: partition=0");
         if files.is_empty() { Err("no file has it".to_owned()) } else { Ok(()) }
     })
     .await;

@@ -108,8 +108,11 @@ pub struct BrokerHealth {
     pub leaders: i32,
     /// Free space on the disk with the broker's data directory, in bytes.
     pub disk_free_bytes: u64,
-    /// Size of the disk with the broker's data directory, in bytes.
+    /// Used and free bytes of the disk with the broker's data directory, without those that it reserves for others.
     pub disk_total_bytes: u64,
+    /// URL of the broker's HTTP port. `None` if it has none, or has not answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub http_url: Option<String>,
     /// Milliseconds since the broker's last heartbeat; `None` if the controller never received one.
     pub silent_ms: Option<i64>,
     /// Human-readable description of any further problems on the broker; empty if there are none.
@@ -595,6 +598,7 @@ impl BrokerHealth {
             leaders: broker.leaders,
             disk_free_bytes: broker.disk_free_bytes,
             disk_total_bytes: broker.disk_total_bytes,
+            http_url: (!broker.http_url.is_empty()).then_some(broker.http_url),
             silent_ms: (broker.silent_ms >= 0).then_some(broker.silent_ms),
             detail: broker.detail,
         }

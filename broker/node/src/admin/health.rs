@@ -305,7 +305,11 @@ fn broker_health(
         replicas: replicas as i32,
         leaders,
         disk_free_bytes: if is_here { node.disk_space.free_bytes() } else { disk.free_bytes },
-        disk_total_bytes: if is_here { node.disk_space.total_bytes() } else { disk.total_bytes },
+        disk_total_bytes: match is_here {
+            true => node.disk_space.total_bytes().saturating_sub(node.disk_space.reserved_bytes()),
+            false => disk.total_bytes.saturating_sub(disk.reserved_bytes),
+        },
+        http_url: reports.by_broker.get(&broker.id).map(|report| report.http_url.clone()).unwrap_or_default(),
         detail: detail.join("; "),
         maintenance_until_ms: table.autopilot().maintained.get(&broker.id).map(|until| until.get()),
         silent_ms: silence.map_or(-1, |silence| i64::try_from(silence.as_millis()).unwrap_or(i64::MAX)),

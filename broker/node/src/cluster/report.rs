@@ -109,6 +109,7 @@ pub(crate) fn of_this_broker<'a>(
             limits,
             replicas,
             is_disk_full,
+            http_url: node.http_url.get().cloned().unwrap_or_default(),
             disk_free_bytes: node.disk_space.free_bytes(),
             disk_total_bytes: node.disk_space.total_bytes(),
             is_outdated: node.control.book.generations().is_outdated(),

@@ -2,6 +2,7 @@
 
 import { href, parseAddress } from '../kit/address.js';
 import { asError } from '../kit/api.js';
+import { lostBrokerNotice } from '../kit/consoles.js';
 import { button } from '../kit/controls.js';
 import { closeDialogs } from '../kit/dialog.js';
 import { h, redraw, View } from '../kit/dom.js';
@@ -36,7 +37,8 @@ export class Router {
     /** @type {Child} */
     let content;
     try {
-      content = withNotice(...gatherMissing(this.#view));
+      const [page, missing] = gatherMissing(this.#view);
+      content = withNotice(page, [lostBrokerNotice(), missing]);
     } catch (error) {
       reportError(error);
       content = broken(error);

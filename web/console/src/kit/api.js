@@ -55,6 +55,12 @@ export function asError(thrown) {
 }
 
 let loginEnded = () => {};
+let unanswered = false;
+
+/** Returns whether the broker could not be reached, and has answered nothing since. */
+export function isUnanswered() {
+  return unanswered;
+}
 
 /** Sets the function that is called when the API answers 401 outside of logging in. @param {() => void} listener */
 export function onLoginEnded(listener) {
@@ -118,9 +124,12 @@ async function send(method, address, input, isAboutLogin) {
     signal,
   }).catch((error) => {
     if (signal?.aborted && signal.reason?.name !== 'TimeoutError') throw error;
+    // One slow request says nothing about the broker.
+    unanswered ||= !signal?.aborted;
     const outcome = method.toUpperCase() === 'GET' ? '' : ' The change may or may not have been made.';
     throw new ApiError(0, `The broker that serves this console does not answer.${outcome}`);
   });
+  unanswered = false;
   if (response.ok) return response;
   if (response.status === 401 && !isAboutLogin) loginEnded();
   // A proxy in front of the broker answers with a page of its own.

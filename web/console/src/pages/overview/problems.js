@@ -1,6 +1,7 @@
 // Counts the problems that the navigation shows beside the pages.
 
 import { api } from '../../kit/api.js';
+import { rememberConsoles } from '../../kit/consoles.js';
 import { session } from '../../kit/session.js';
 import { archiveCauses } from '../backups/words.js';
 import { healthCauses } from '../brokers/health.js';
@@ -16,7 +17,7 @@ import { longTransactions } from '../transactions/long.js';
 export default async function problems(signal) {
   const [health, groups, queues, transactions] = await Promise.all([
     // A denied request would appear among the denials and in the audit log.
-    session().allowed.includes('describe') ? api.get('/cluster/health', { signal }).catch(() => undefined) : undefined,
+    session().allowed.includes('describe') ? loadHealth(signal).catch(() => undefined) : undefined,
     worstGroups(signal).catch(() => undefined),
     api.get('/queues', { query: { sort: '-stalled_partitions' }, signal }).catch(() => undefined),
     longTransactions(signal).catch(() => undefined),
@@ -29,6 +30,13 @@ export default async function problems(signal) {
     queues: { level: 'warn', count: queues?.items.filter(({ figures }) => figures?.stalled_partitions).length ?? 0 },
     transactions: { level: 'warn', count: transactions?.total ?? 0 },
   };
+}
+
+/** @param {AbortSignal} signal */
+async function loadHealth(signal) {
+  const health = await api.get('/cluster/health', { signal });
+  rememberConsoles(health.brokers);
+  return health;
 }
 
 /** @param {Cause[]} found @returns {Problems[string]} */
