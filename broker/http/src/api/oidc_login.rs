@@ -91,15 +91,15 @@ async fn finish(provider: &Provider, visit: &Visit<'_>, back: &str) -> Result<Re
 
 async fn log_in(provider: &Provider, visit: &Visit<'_>, flow: &CodeFlow, back: &str) -> Result<Session, String> {
     let (access, origin) = (&visit.node.access, &visit.sender.origin);
-    let token = match parameter(visit, "code") {
-        Some(code) => provider.id_token(flow, back, &code).await,
+    let tokens = match parameter(visit, "code") {
+        Some(code) => provider.tokens(flow, back, &code).await,
         None => {
             let error = parameter(visit, "error").unwrap_or_default();
             Err(format!("the identity provider has refused the login with `{}`", repeated(&error)))
         }
     };
-    let token = token.inspect_err(|why| access.audit.login("unknown", origin.ip(), "OIDC", Some(why)))?;
-    let session = access.session_by_id_token(origin, &token, &provider.client_id, &flow.nonce()).await;
+    let tokens = tokens.inspect_err(|why| access.audit.login("unknown", origin.ip(), "OIDC", Some(why)))?;
+    let session = access.session_by_id_token(origin, &tokens, &provider.client_id, &flow.nonce()).await;
     session.map_err(|error| error.message)
 }
 

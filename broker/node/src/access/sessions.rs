@@ -33,17 +33,25 @@ impl Access {
 
     /// Logs a user in to the console with the ID token that the identity provider issued for the login with `nonce`.
     ///
+    /// Okta and others name one person differently in its ID token and in its access token, which programs log in with.
+    /// So the name is that of the access token, if that is one for this cluster. The same ACLs then apply to both.
+    ///
     /// # Errors
     /// `UNAUTHENTICATED` if the token is refused. `OVERLOADED` if it cannot be verified yet.
     pub async fn session_by_id_token(
         &self,
         origin: &Origin,
-        token: &Secret,
+        (token, access_token): &(Secret, Option<Secret>),
         client_id: &str,
         nonce: &Secret,
     ) -> Result<Session, Error> {
         let oidc = self.oidc.as_ref().ok_or_else(|| unauthenticated("this broker has no `oidc.issuer`"))?;
-        let jwt = oidc.verify_id_token(token.expose(), client_id, nonce.expose()).await;
+        let mut jwt = oidc.verify_id_token(token.expose(), client_id, nonce.expose()).await;
+        if let (Ok(jwt), Some(access_token)) = (&mut jwt, access_token)
+            && let Ok(of_programs) = oidc.verify(access_token.expose()).await
+        {
+            jwt.user = of_programs.user;
+        }
         self.admit(origin, "OIDC", jwt.as_ref().map_err(Error::clone).and_then(Identity::of_jwt))?;
         let jwt = jwt?;
         let groups = fitting(jwt.groups, NAMES_BYTES_MAX.saturating_sub(jwt.user.len()), &self.rules());

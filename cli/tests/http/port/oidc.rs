@@ -102,6 +102,15 @@ async fn login_returns_to_the_same_view_with_the_groups_of_the_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn person_has_the_same_name_in_the_console_as_with_an_access_token() {
+    let (provider, broker) = start(&[]).await;
+    let answer =
+        log_in(broker.api(), &provider, json!({"sub": "00u2yulup4eWbOttd1t7", "login": "ann@example.com"})).await;
+    let session = broker.api().header("cookie", &cookies_of(&answer)).get("session").await.ok();
+    assert_eq!(session["principal"], "User:ann@example.com");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stream_ends_when_its_token_expires_and_a_new_token_goes_on() {
     let (provider, broker) = start(&[]).await;
     broker.security().await.grant_role("admin", "Group:ops").await.expect("granted");

@@ -113,7 +113,13 @@ impl Provider {
                         && encode(digest(&SHA256, form["code_verifier"].as_bytes())) == login["code_challenge"]
                 });
                 granted.map_or((400, json!({"error": "invalid_grant"})), |(_, claims)| {
-                    (200, json!({"id_token": self.sign(&claims)}))
+                    // As at Okta, the access token has the login in `sub`, and the ID token an id.
+                    let access_token = claims["login"].as_str().map_or("opaque".to_owned(), |login| {
+                        let mut of_programs = self.claims("flowstone");
+                        of_programs["sub"] = login.into();
+                        self.sign(&of_programs)
+                    });
+                    (200, json!({"id_token": self.sign(&claims), "access_token": access_token}))
                 })
             }
         };

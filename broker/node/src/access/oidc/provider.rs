@@ -96,8 +96,8 @@ impl Provider {
         Ok(format!("{page}{}{query}", if page.query().is_some() { '&' } else { '?' }))
     }
 
-    /// Exchanges the `code` of the login `flow` for an ID token, which is not verified yet.
-    pub async fn id_token(&self, flow: &CodeFlow, back: &str, code: &str) -> Result<Secret, String> {
+    /// Exchanges the `code` of the login `flow` for an ID token and perhaps an access token. Neither is verified yet.
+    pub async fn tokens(&self, flow: &CodeFlow, back: &str, code: &str) -> Result<(Secret, Option<Secret>), String> {
         let _turn = self.exchanges.try_acquire().map_err(|_| "too many logins are in progress; try again")?;
         let endpoints = self.endpoints().await?;
         let (secret, verifier) = (read_blocking(&self.secret_file, read_secret).await?, flow.verifier());
@@ -120,7 +120,7 @@ impl Provider {
         }
         let (status, answer) = self.ask(&endpoints.token, request, form(&fields).into()).await?;
         match (status, answer["id_token"].as_str()) {
-            (StatusCode::OK, Some(token)) => Ok(Secret::new(token)),
+            (StatusCode::OK, Some(token)) => Ok((Secret::new(token), answer["access_token"].as_str().map(Secret::new))),
             (StatusCode::OK, None) => Err("the identity provider has sent no ID token".to_owned()),
             _ => Err(format!(
                 "the identity provider has refused the code with {status}, `{}`; log in again, or check \
