@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
+use flowstone_archive::store::SoftDeleted;
 use flowstone_archive::{Listed, Request, Store, StoreError};
 use flowstone_broker_node::metrics::Metrics;
 use prometheus_client::collector::Collector;
@@ -102,6 +103,10 @@ impl Store for Metered {
 
     fn folders<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<String>> {
         self.count("list", self.store.folders(prefix))
+    }
+
+    fn soft_deleted<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<SoftDeleted>> {
+        self.store.soft_deleted(prefix)
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> Request<'a, ()> {

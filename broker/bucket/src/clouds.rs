@@ -9,7 +9,7 @@ use std::sync::Arc;
 use flowstone_broker_config::ArchiveConfig;
 use object_store::aws::{AmazonS3Builder, AwsCredentialProvider, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorage, GoogleCloudStorageBuilder};
 use object_store::list::PaginatedListStore;
 use object_store::path::Path;
 use object_store::{ObjectStore, RetryConfig};
@@ -30,6 +30,10 @@ const AWS_PLATFORM: [&str; 7] = [
 /// The same for Azure.
 const AZURE_PLATFORM: [&str; 5] =
     ["AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_FEDERATED_TOKEN_FILE", "AZURE_AUTHORITY_HOST", "IDENTITY_ENDPOINT"];
+
+pub(crate) const GOOGLE_ENDPOINT: &str = "https://storage.googleapis.com";
+/// Amazon reserves this ending for the directory buckets of S3 Express One Zone.
+const DIRECTORY_BUCKET: &str = "--x-s3";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cloud {
@@ -64,6 +68,8 @@ pub(crate) struct Clients {
     pub(crate) with_checksums: Arc<dyn Client>,
     /// The keys, if they are AWS's. Those of a role are fetched when they are needed.
     pub(crate) aws_keys: Option<AwsCredentialProvider>,
+    /// The same, if they are Google's.
+    pub(crate) google_keys: Option<GcpCredentialProvider>,
 }
 
 /// What a client is built from, apart from the location.
@@ -88,6 +94,13 @@ impl Location {
         if !is_label(bucket) {
             return Err(invalid("a bucket's name has only letters, digits, `-`, `_` and `.`"));
         }
+        // Such a bucket has endpoints and sessions of its own, and lists only prefixes that end with `/`.
+        if cloud == Cloud::S3 && bucket.ends_with(DIRECTORY_BUCKET) {
+            return Err(invalid(
+                "this is a directory bucket of S3 Express, which is not supported and lies in one zone; use a general \
+                 purpose bucket",
+            ));
+        }
         let prefix = Path::parse(prefix).map_err(|_| invalid("no part of the prefix may be empty, `.` or `..`"))?;
         let prefix = if prefix.as_ref().is_empty() { String::new() } else { format!("{prefix}/") };
         let given = |text: &str| (!text.is_empty()).then(|| text.trim_end_matches('/').to_owned());
@@ -111,12 +124,16 @@ impl Location {
 
     /// Builds the clients. Sends no request.
     pub(crate) fn clients(&self, access: &Access<'_>) -> Result<Clients, String> {
-        let plain = match self.cloud {
+        let (plain, google_keys) = match self.cloud {
             Cloud::S3 => return self.s3(access),
-            Cloud::Google => self.google(access)?,
-            Cloud::Azure => self.azure(access)?,
+            Cloud::Google => {
+                let client = self.google(access)?;
+                let keys = Arc::clone(client.credentials());
+                (client as Arc<dyn Client>, Some(keys))
+            }
+            Cloud::Azure => (self.azure(access)?, None),
         };
-        Ok(Clients { with_checksums: Arc::clone(&plain), plain, aws_keys: None })
+        Ok(Clients { with_checksums: Arc::clone(&plain), plain, aws_keys: None, google_keys })
     }
 
     fn s3(&self, access: &Access<'_>) -> Result<Clients, String> {
@@ -152,14 +169,14 @@ impl Location {
         let with_checksums = Arc::new(build(builder.clone().with_checksum_algorithm(Checksum::SHA256))?);
         let plain = Arc::new(build(builder)?);
         let aws_keys = Some(Arc::clone(plain.credentials()));
-        Ok(Clients { plain, with_checksums, aws_keys })
+        Ok(Clients { plain, with_checksums, aws_keys, google_keys: None })
     }
 
-    fn google(&self, access: &Access<'_>) -> Result<Arc<dyn Client>, String> {
+    fn google(&self, access: &Access<'_>) -> Result<Arc<GoogleCloudStorage>, String> {
         const VARIABLE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
         let mut builder = GoogleCloudStorageBuilder::new()
             .with_bucket_name(&self.bucket)
-            .with_base_url(self.endpoint.as_deref().unwrap_or("https://storage.googleapis.com"))
+            .with_base_url(self.endpoint.as_deref().unwrap_or(GOOGLE_ENDPOINT))
             .with_disable_bulk_delete(true)
             .with_retry(no_retries())
             .with_http_connector(access.transport.clone());

@@ -10,6 +10,7 @@ mod credentials;
 mod refusal;
 mod requests;
 mod session;
+mod soft_deleted;
 mod store;
 mod table;
 mod table_buckets;

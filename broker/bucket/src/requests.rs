@@ -1,5 +1,6 @@
 //! The requests behind each operation of a bucket. Each is sent again if it fails for a passing cause.
 
+use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::sync::Arc;
@@ -47,9 +48,31 @@ pub(crate) async fn put_new(session: &Session, path: &Path, payload: &PutPayload
 }
 
 pub(crate) async fn get(session: &Session, path: &Path, range: Option<Range<u64>>) -> Result<Bytes> {
-    let options = &GetOptions::new().with_range(range);
-    send(session, |client| async move { collect(client.get_opts(path, options.clone()).await?).await }).await
+    get_at_most(session, path, range, FILE_BYTES_MAX).await
 }
+
+/// Like [`get`], but fails with [`TooLarge`] only above `bytes_max`.
+pub(crate) async fn get_at_most(
+    session: &Session,
+    path: &Path,
+    range: Option<Range<u64>>,
+    bytes_max: u64,
+) -> Result<Bytes> {
+    let options = &GetOptions::new().with_range(range);
+    send(session, |client| async move { collect(client.get_opts(path, options.clone()).await?, bytes_max).await }).await
+}
+
+/// A file cannot be held in memory. The text says why.
+#[derive(Debug)]
+pub(crate) struct TooLarge(String);
+
+impl fmt::Display for TooLarge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for TooLarge {}
 
 pub(crate) async fn delete(session: &Session, path: &Path) -> Result<()> {
     send(session, |client| async move { client.delete(path).await }).await
@@ -86,7 +109,7 @@ pub(crate) async fn list_prefix(
 }
 
 /// Runs `request` until it succeeds, fails for a lasting cause, or may not be retried any more.
-async fn send<T, F: Future<Output = Result<T>>>(
+pub(crate) async fn send<T, F: Future<Output = Result<T>>>(
     session: &Session,
     request: impl Fn(Arc<dyn Client>) -> F,
 ) -> Result<T> {
@@ -116,13 +139,16 @@ fn is_refused(result: &Result<()>, cause: Cause) -> bool {
 }
 
 /// Reads a body into memory of exactly its size. A slice of the connection's buffer would keep all of that buffer.
-async fn collect(result: GetResult) -> Result<Bytes> {
+async fn collect(result: GetResult, bytes_max: u64) -> Result<Bytes> {
     let invalid = |why: String| Error::Generic { store: "bucket", source: why.into() };
     let expected = result.range.end - result.range.start;
-    if expected > FILE_BYTES_MAX {
-        return Err(invalid(format!("it has {expected} bytes, and the limit is {FILE_BYTES_MAX}")));
+    let too_large = |why: String| Error::Generic { store: "bucket", source: Box::new(TooLarge(why)) };
+    if expected > bytes_max {
+        return Err(too_large(format!("it has {expected} bytes, and the limit is {bytes_max}")));
     }
-    let (mut pieces, mut bytes) = (result.into_stream(), Vec::with_capacity(expected as usize));
+    let (mut pieces, mut bytes) = (result.into_stream(), Vec::new());
+    let reserved = bytes.try_reserve_exact(expected as usize);
+    reserved.map_err(|_| too_large(format!("it has {expected} bytes, for which this machine lacks the memory")))?;
     while let Some(piece) = pieces.try_next().await? {
         if (bytes.len() + piece.len()) as u64 > expected {
             return Err(invalid(format!("the server sent more than the {expected} bytes that it announced")));

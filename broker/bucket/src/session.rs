@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use flowstone_archive::store::retries::Retries;
 use flowstone_broker_config::ArchiveConfig;
 use object_store::aws::AwsCredentialProvider;
+use object_store::gcp::GcpCredentialProvider;
 use parking_lot::Mutex;
 
 use crate::clouds::{Access, Client, Clients, Location};
@@ -25,7 +26,7 @@ pub(crate) struct Session {
     sends_checksums: AtomicBool,
     source: Source,
     environment: Environment,
-    transport: Transport,
+    pub(crate) transport: Transport,
     /// Locked only to copy or replace fields.
     current: Mutex<Current>,
 }
@@ -84,6 +85,12 @@ impl Session {
     pub(crate) fn aws_keys(&self) -> Option<AwsCredentialProvider> {
         self.reload_if_due();
         self.current.lock().clients.aws_keys.clone()
+    }
+
+    /// Like [`Self::aws_keys`], for Google's.
+    pub(crate) fn google_keys(&self) -> Option<GcpCredentialProvider> {
+        self.reload_if_due();
+        self.current.lock().clients.google_keys.clone()
     }
 
     /// Returns the client for the next request. May read a small file.

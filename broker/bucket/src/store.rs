@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_archive::store::{Listed, Request, Store, StoreError};
+use flowstone_archive::store::{Listed, Request, SoftDeleted, Store, StoreError};
 use http::StatusCode;
 use object_store::path::Path;
 use object_store::{ListResult, PutPayload};
@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 
 use crate::cause::Cause;
 use crate::refusal::{Refusal, sources};
-use crate::requests;
 use crate::session::Session;
+use crate::{requests, soft_deleted};
 
 /// Limits of the number of threads that sign, encrypt and send requests.
 const THREADS: (usize, usize) = (2, 4);
@@ -124,6 +124,10 @@ impl Store for Bucket {
 
     fn retries(&self) -> u64 {
         self.session.retries.count()
+    }
+
+    fn soft_deleted<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<SoftDeleted>> {
+        self.run(Verb::List, prefix, |session, path| async move { soft_deleted::list(&session, &path).await })
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> Request<'a, ()> {

@@ -9,8 +9,11 @@ use object_store::path::Path;
 
 use crate::cause::Cause;
 use crate::refusal::{Refusal, sources};
-use crate::requests;
+use crate::requests::{self, TooLarge};
 use crate::session::Session;
+
+/// The most that S3 takes in one put. So what an erasure leaves of a larger file could not be written back.
+const FILE_BYTES_MAX: u64 = 5 << 30;
 
 pub(crate) struct TableFiles {
     /// The session of the whole bucket, which other tables may share.
@@ -33,6 +36,8 @@ impl TableFiles {
             Some(Cause::NoObject) => return ErrorKind::NoFile.because(format!("{}/{key} does not exist", self.url)),
             Some(Cause::WrongKeys | Cause::Expired | Cause::Permission | Cause::Policy) => ErrorKind::Denied,
             Some(Cause::NoBucket | Cause::Region | Cause::VirtualHost) => ErrorKind::Refused,
+            // Waiting does not help, and an erasure goes on with the other files.
+            _ if sources(error).any(|source| source.is::<TooLarge>()) => ErrorKind::Stopped,
             _ => ErrorKind::Unavailable,
         };
         let mut why = match refusal {
@@ -65,7 +70,8 @@ impl Files for TableFiles {
 
     fn get<'a>(&'a self, key: &'a str) -> Request<'a, Bytes> {
         Box::pin(async move {
-            requests::get(&self.session, &self.path(key)?, None).await.map_err(|error| self.failed("read", key, &error))
+            let result = requests::get_at_most(&self.session, &self.path(key)?, None, FILE_BYTES_MAX).await;
+            result.map_err(|error| self.failed("read", key, &error))
         })
     }
 

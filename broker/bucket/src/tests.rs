@@ -1,5 +1,6 @@
 //! Every request in these tests has static keys, and goes to a server on loopback that the test has started.
 
+mod clouds;
 mod connections;
 mod features;
 mod retries;

@@ -33,6 +33,11 @@ pub trait Store: Send + Sync + Debug {
     fn folders<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<String>>;
     /// Deletes a file. Succeeds if it does not exist.
     fn delete<'a>(&'a self, key: &'a str) -> Request<'a, ()>;
+    /// Returns the deleted files below `prefix` that the store can still bring back, in any order. The prefix ends with
+    /// `/`. Google's buckets keep each for a week, unless that is turned off.
+    fn soft_deleted<'a>(&'a self, _prefix: &'a str) -> Request<'a, Vec<SoftDeleted>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
     /// Returns how often this store itself has repeated a request.
     fn retries(&self) -> u64 {
         0
@@ -49,6 +54,15 @@ pub struct Listed {
     pub key: String,
     /// Size of the file.
     pub bytes: u64,
+}
+
+/// A deleted file that a [`Store`] can still bring back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SoftDeleted {
+    /// The whole key, including the prefix that was listed.
+    pub key: String,
+    /// When it is gone for good, in milliseconds since 1970.
+    pub until_ms: i64,
 }
 
 /// Why a request to a [`Store`] has failed.

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use crate::store::SoftDeleted;
 use crate::{Env, Listed, Request, Store, StoreError};
 
 /// An [`Env`] whose time jumps ahead whenever everything waits. Blocking work runs at once.
@@ -104,6 +105,7 @@ pub(crate) enum Mood {
 pub(crate) struct MemoryStore {
     env: Arc<TestEnv>,
     pub(crate) files: Mutex<BTreeMap<String, Bytes>>,
+    pub(crate) soft_deleted: Mutex<Vec<SoftDeleted>>,
     pub(crate) mood: Mutex<Mood>,
     /// A line such as `put KEY` for each request that has begun.
     pub(crate) requests: Mutex<Vec<String>>,
@@ -112,7 +114,13 @@ pub(crate) struct MemoryStore {
 impl MemoryStore {
     pub(crate) fn new(env: &Arc<TestEnv>) -> Arc<Self> {
         let mood = Mutex::new(Mood::Takes(Duration::from_millis(1)));
-        Arc::new(Self { env: Arc::clone(env), files: Mutex::default(), mood, requests: Mutex::default() })
+        Arc::new(Self {
+            env: Arc::clone(env),
+            files: Mutex::default(),
+            soft_deleted: Mutex::default(),
+            mood,
+            requests: Mutex::default(),
+        })
     }
 
     /// Returns the number of requests whose line begins with `start`.
@@ -173,6 +181,11 @@ impl Store for MemoryStore {
             folders.dedup();
             Ok(folders)
         })
+    }
+
+    fn soft_deleted<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<SoftDeleted>> {
+        let below = self.soft_deleted.lock().iter().filter(|file| file.key.starts_with(prefix)).cloned().collect();
+        Box::pin(async { Ok(below) })
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> Request<'a, ()> {

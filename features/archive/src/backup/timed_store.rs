@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::env::{Env, timeout};
-use crate::store::{FILE_BYTES_MAX, Listed, Request, Store, StoreError};
+use crate::store::{FILE_BYTES_MAX, Listed, Request, SoftDeleted, Store, StoreError};
 
 /// A put gets the time limit once more for each piece of this size.
 const PUT_PIECE_BYTES: u64 = 16 << 20;
@@ -69,6 +69,10 @@ impl Store for TimedStore {
 
     fn folders<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<String>> {
         self.timed(prefix, 1, self.store.folders(prefix))
+    }
+
+    fn soft_deleted<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<SoftDeleted>> {
+        self.timed(prefix, OBJECT_LIST_FACTOR, self.store.soft_deleted(prefix))
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> Request<'a, ()> {

@@ -45,6 +45,12 @@ impl Folder {
         self.list_below(store, topic.map(|topic| format!("{topic}/")).unwrap_or_default()).await
     }
 
+    /// Lists the deleted files of `topic` that the store can still bring back, each with the end of that time.
+    pub(crate) async fn list_soft_deleted(self, store: &dyn Store, topic: TopicId) -> Result<Vec<(File, i64)>, Error> {
+        let deleted = store.soft_deleted(&format!("{}{topic}/", self.prefix())).await?;
+        Ok(deleted.into_iter().filter_map(|file| Some((self.parse(file.key)?, file.until_ms))).collect())
+    }
+
     pub(crate) async fn list_partition(self, store: &dyn Store, tp: TopicPartition) -> Result<Vec<File>, Error> {
         self.list_below(store, format!("{tp}/")).await
     }

@@ -69,7 +69,7 @@ impl Keeper {
 /// What the archive has beside a topic's current objects.
 #[derive(Clone, Debug, Default)]
 pub struct Kept {
-    /// The topic's keepers. That of the replaced objects is the last.
+    /// The topic's keepers. Those of replaced objects are the last.
     pub keepers: Vec<Keeper>,
     /// The other deleted topics that have objects. A name is `None` if it has gone with the topic's last backup.
     pub deleted_topics: BTreeSet<Option<String>>,
@@ -192,6 +192,7 @@ impl Keepers {
                 keeper.detail = sweeps_stopped(own);
             }
         }
+        keepers.extend(search.soft_deleted().await?);
         Ok(Kept { keepers, deleted_topics })
     }
 
@@ -365,6 +366,20 @@ impl Search<'_> {
         let keeper = Keeper::new(CopyKind::ReplacedObjects, "archive".to_owned(), self.swept_after(self.now), detail);
         Ok(Keeper { steps, other_step: None, ..keeper })
     }
+
+    /// Returns the keeper of the replaced objects that a sweep has deleted, and that the bucket can still restore. A sweep
+    /// deletes a note after its objects, so the bucket keeps the note at least as long.
+    async fn soft_deleted(&self) -> Result<Option<Keeper>, Error> {
+        let notes = Folder::Replaced(self.own).list_soft_deleted(self.store, self.topic).await?;
+        let Some(until) = notes.iter().map(|(_, until_ms)| Timestamp::new(*until_ms)).max() else { return Ok(None) };
+        let mut steps = BTreeMap::<PartitionId, Step>::new();
+        for (file, _) in notes {
+            steps.entry(file.tp.partition).and_modify(|step| *step = file.step.min(*step)).or_insert(file.step);
+        }
+        let detail = "they are deleted, but the bucket can restore them until its soft deletion ends".to_owned();
+        let keeper = Keeper::new(CopyKind::ReplacedObjects, "soft-deleted".to_owned(), Some(until), detail);
+        Ok(Some(Keeper { steps, other_step: None, ..keeper }))
+    }
 }
 
 /// Returns whether one of this cluster's backups was begun by a copy of the cluster, or before a return from older disks.
@@ -390,6 +405,18 @@ mod tests {
     use super::*;
     use crate::backup::format_tests::summary;
     use crate::testing::{MemoryStore, TestEnv, metadata};
+
+    #[test]
+    fn replaced_objects_count_until_their_soft_deletion_ends() {
+        let (env, table) = (TestEnv::new(), metadata());
+        let (store, topic) = (MemoryStore::new(&env), table.topic_named("orders").unwrap());
+        let (tp, step) = (TopicPartition::new(topic.id, 0.into()), Step { history: 0, index: 7 });
+        let key = Folder::Replaced(table.cluster_id().unwrap()).key(tp, step, 1);
+        store.soft_deleted.lock().push(crate::store::SoftDeleted { key, until_ms: 9_000 });
+        let kept = env.run(Keepers::default().of(&*store, &table, topic, TestEnv::START)).unwrap();
+        let last = kept.keepers.last().unwrap();
+        assert_eq!((last.erased_to(tp.partition), last.until), (Some(step), Some(Timestamp::new(9_000))));
+    }
 
     #[test]
     fn own_backup_goes_by_itself_and_that_of_another_cluster_waits_for_an_adoption() {

@@ -168,9 +168,15 @@ impl Ledger {
         }
         let mut objects = Vec::new();
         for (cluster, tp, end) in folders {
-            let listed = self.store.list(&format!("{}{tp}/", names::objects(cluster))).await?;
-            objects.extend(listed.iter().filter_map(|file| names::parse_object(&file.key)).filter(|it| it.first < end));
+            let folder = format!("{}{tp}/", names::objects(cluster));
+            let listed = self.store.list(&folder).await?.into_iter().map(|file| file.key);
+            // Their note is deleted after them, so the store keeps it at least as long, and a status finds it.
+            let deleted = self.store.soft_deleted(&folder).await?.into_iter().map(|file| file.key);
+            objects
+                .extend(listed.chain(deleted).filter_map(|key| names::parse_object(&key)).filter(|it| it.first < end));
         }
+        objects.sort_unstable();
+        objects.dedup();
         Ok(objects)
     }
 
