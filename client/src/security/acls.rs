@@ -283,7 +283,7 @@ impl Acl {
         self
     }
 
-    fn into_pb(self) -> pb::Acl {
+    pub(crate) fn into_pb(self) -> pb::Acl {
         let Self { principal, resource, is_prefix, operation, host, denies } = self;
         let (resource_type, name) = resource.into_pb();
         pb::Acl { principal, host, operation: operation.to_pb(), resource_type, name, is_prefix, denies }

@@ -112,7 +112,7 @@ fn is_unknown_kind(error: &Error) -> bool {
     error.code() == ErrorCode::InvalidRequest && error.to_string().contains("unknown quota")
 }
 
-fn change(entity: &str, kind: QuotaKind, value: Option<u64>) -> pb::Quota {
+pub(crate) fn change(entity: &str, kind: QuotaKind, value: Option<u64>) -> pb::Quota {
     let entity = if entity.parse::<IpAddr>().is_ok() {
         format!("Ip:{entity}")
     } else if split_client_id(entity).is_some() {

@@ -89,6 +89,8 @@ pub enum Expiry {
     Nothing,
     /// Those that were replaced at least this long ago, except the newest ten.
     After(Duration),
+    /// The oldest, as far as there are more than this many.
+    Beyond(usize),
     /// All earlier snapshots.
     All,
 }

@@ -107,14 +107,22 @@ pub(crate) fn held_by<'a>(table: &'a Metadata, reference: &Reference) -> Vec<&'a
 fn expired(table: &Metadata, expiry: Expiry, now_ms: i64) -> Vec<&Snapshot> {
     let others = table.refs.iter().filter(|(name, _)| *name != MAIN);
     let mut kept: Vec<&Snapshot> = others.flat_map(|(_, reference)| held_by(table, reference)).collect();
+    let of_main = |name| table.refs.get(MAIN).and_then(|main| main.retention.get(name)?.as_i64());
+    let of_table = |name| table.properties.get(&format!("history.expire.{name}"))?.parse().ok();
+    let setting = |name: &'static str| of_main(name).or_else(|| of_table(name)).unwrap_or(0).max(0);
     match expiry {
         _ if !table.may_delete_files() => return Vec::new(),
         Expiry::Nothing => return Vec::new(),
         Expiry::All => {}
+        Expiry::Beyond(count) => {
+            let count = count.max(setting("min-snapshots-to-keep") as usize) as i64;
+            // The new snapshot is one of them.
+            kept.extend(
+                table.snapshots.iter().filter(|it| it.sequence_number > table.last_sequence_number + 1 - count),
+            );
+            kept.extend(table.current());
+        }
         Expiry::After(age) => {
-            let of_main = |name| table.refs.get(MAIN).and_then(|main| main.retention.get(name)?.as_i64());
-            let of_table = |name| table.properties.get(&format!("history.expire.{name}"))?.parse().ok();
-            let setting = |name: &'static str| of_main(name).or_else(|| of_table(name)).unwrap_or(0).max(0);
             let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX).max(setting("max-snapshot-age-ms"));
             let count = SNAPSHOTS_MIN.max(setting("min-snapshots-to-keep") as usize);
             let is_young = |snapshot: &&Snapshot| snapshot.timestamp_ms > now_ms.saturating_sub(age_ms);

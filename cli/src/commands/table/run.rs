@@ -98,7 +98,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "SPAN", default_value = "1h", value_parser = moment::parse_span_with_unit)]
     keep_snapshots: Duration,
 
-    /// Merge no files and expire no snapshots, because the catalog does
+    /// Merge no files and expire only the snapshots beyond the newest 5000, because the catalog does the rest
     #[arg(long, conflicts_with_all = ["keep", "keep_snapshots"])]
     no_upkeep: bool,
 

@@ -9,6 +9,9 @@ use crate::schema_choice::SchemaChoice;
 
 /// A merge holds its result, which has up to four times the size of a commit, one of its inputs, and buffers.
 const COMMITS_IN_MEMORY: usize = 8;
+/// Number of snapshots that stay if the catalog does the upkeep. It may keep them for days, or expire none. With up to
+/// 3 KB for each, the metadata stays below Glue's limit of 20 MB.
+const SNAPSHOTS_WITHOUT_UPKEEP: usize = 5000;
 
 /// The settings of a writer. All writers of a table should have the same.
 #[derive(Clone, Debug)]
@@ -38,7 +41,7 @@ pub struct Settings {
     pub partition_by: Option<Period>,
     /// With a limit, the writer reads only when a commit is due, and only with a share of this memory.
     pub memory: Memory,
-    /// Whether files are merged, snapshots expire, and unused files are deleted.
+    /// Whether files are merged, snapshots expire by age, and unused files are deleted.
     pub has_upkeep: bool,
     /// Age after which files are dropped, by their newest row.
     pub keep: Option<Duration>,
@@ -75,6 +78,6 @@ impl Settings {
     }
 
     pub(super) fn expiry(&self) -> Expiry {
-        if self.has_upkeep { Expiry::After(self.keep_snapshots) } else { Expiry::Nothing }
+        if self.has_upkeep { Expiry::After(self.keep_snapshots) } else { Expiry::Beyond(SNAPSHOTS_WITHOUT_UPKEEP) }
     }
 }

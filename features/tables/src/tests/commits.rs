@@ -58,6 +58,20 @@ fn expiry_keeps_tagged_and_recent_snapshots_and_times_never_go_back() {
 }
 
 #[test]
+fn expiry_by_number_keeps_the_newest_snapshots_and_the_tagged_ones() {
+    let mut lake = Lake::new();
+    let first = lake.fill(1).snapshots[0].snapshot_id;
+    lake.alter(&[point("audit", "tag", first)]);
+    for _ in 0..9 {
+        let mut change = lake.append(0);
+        change.expiry = crate::Expiry::Beyond(4);
+        lake.commit(&change).unwrap();
+    }
+    let sequences = lake.version().metadata.snapshots.into_iter().map(|snapshot| snapshot.sequence_number);
+    assert_eq!(Vec::from_iter(sequences), [1, 7, 8, 9, 10]);
+}
+
+#[test]
 fn sweep_deletes_only_own_unused_files_and_corrects_the_hint() {
     let mut lake = Lake::new();
     let abandoned = lake.append(1);
