@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
-from . import brokers, containers, objects, rendering
+from . import brokers, containers, ipv6, objects, rendering
 from .control_plane import ControlPlane
 from .workspace import REPOSITORY, Failed, Workspace
 
@@ -21,6 +21,7 @@ API_SERVER = ["helm", "kubectl", "etcd", "kube-apiserver"]
 CONTROLLERS = ["kube-controller-manager", "kube-scheduler"]
 NEEDS = {
     "rendering": ["helm"],
+    "ipv6": ["openssl"],
     "objects": [*API_SERVER, "openssl"],
     "brokers": [*API_SERVER, *CONTROLLERS, *containers.HOST_PROGRAMS, *containers.IMAGE_PROGRAMS],
 }
@@ -45,6 +46,8 @@ def obstacle(level: str, program: str, has_own_network: bool) -> str:
     """Returns why the level cannot run, or nothing."""
     if absent := missing(NEEDS[level]):
         return f"no {', '.join(absent)} on the PATH or from micromamba"
+    if level == "ipv6" and not Path("/proc/net/if_inet6").exists():
+        return "no IPv6"
     if level == "brokers" and not program:
         return "FLOWSTONE does not name the program"
     if level == "brokers" and not has_own_network:
@@ -76,6 +79,8 @@ def main() -> int:
             began = time.monotonic()
             if level == "rendering":
                 rendering.check(workspace)
+            elif level == "ipv6":
+                ipv6.check(workspace)
             else:
                 plane = plane or ControlPlane(workspace)
                 if level == "objects":

@@ -127,7 +127,7 @@ def check(workspace: Workspace) -> None:
     for values in [
         SECURE,
         SECURE | {"http": None, "archive": None, "copiers": None},
-        SECURE | dict.fromkeys(["voters", "autopilot", "affinity", "brokerLabels", "stopWaitSeconds"]),
+        SECURE | dict.fromkeys(["voters", "autopilot", "affinity", "brokerLabels", "stopWaitSeconds", "updatePartition"]),
         SECURE | {"copiers": {"a": None}},
     ]:
         rendered = workspace.run(template(values))
@@ -135,7 +135,8 @@ def check(workspace: Workspace) -> None:
         expect("FLOWSTONE_ARCHIVE__" not in rendered, "the brokers have an archive without `archive`")
         expect("Deployment" not in rendered, "a copier runs without `copiers`")
         expect("flowstone-autopilot" not in rendered, "a Job sets the autopilot's mode without `autopilot`")
-        expect_in("terminationGracePeriodSeconds: 345", rendered)
+        for part in ("terminationGracePeriodSeconds: 345", "partition: 0", "successThreshold: 3"):
+            expect_in(part, rendered)
     expect("preStop" not in workspace.run(template(SECURE | {"stopWaitSeconds": 0})), "a wait of 0 asks the cluster")
     check_broker_values(workspace.run(template(GOOD["everything"])))
     for name, value in [

@@ -30,4 +30,13 @@ fi
 if [ -n "${OUTSIDE_NODE_PORT:-}" ]; then
     FLOWSTONE_ADVERTISE__KAFKA=${FLOWSTONE_ADVERTISE__KAFKA%:*}:$((OUTSIDE_NODE_PORT + 1 + FLOWSTONE_NODE__ID))
 fi
+# The chart's Services have the same family of addresses as that of the API server. [::] also takes IPv4.
+case ${KUBERNETES_SERVICE_HOST:-} in
+*:*)
+    for name in CLIENT PEER ADMIN KAFKA HTTP; do
+        listen=$(printenv "FLOWSTONE_LISTEN__$name") || continue
+        export "FLOWSTONE_LISTEN__$name=$(echo "$listen" | sed 's/\b0\.0\.0\.0:/[::]:/g')"
+    done
+    ;;
+esac
 exec flowstone broker --config /etc/flowstone/broker.toml

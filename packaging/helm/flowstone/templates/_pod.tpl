@@ -19,21 +19,16 @@ imagePullSecrets:
 {{- end }}
 {{- end }}
 
-{{/* The image of a container, and its restrictions. */}}
-{{- define "flowstone.program" -}}
-image: {{ .Values.image | quote }}
-imagePullPolicy: {{ .Values.imagePullPolicy }}
+{{/* A container that runs the file `script` of the chart. Kubernetes would replace $$ and $(VARIABLE) in it. */}}
+{{- define "flowstone.container" -}}
+image: {{ .root.Values.image | quote }}
+imagePullPolicy: {{ .root.Values.imagePullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities:
     drop: [ALL]
-{{- end }}
-
-{{/* A container that runs the file `script` of the chart. Kubernetes would replace $$ and $(VARIABLE) in it. */}}
-{{- define "flowstone.container" -}}
-{{ include "flowstone.program" .root }}
 command:
   - sh
   - -c

@@ -52,8 +52,7 @@ spec:
               {{- include "flowstone.copierLabels" $it | nindent 14 }}
       containers:
         - name: copier
-          {{- include "flowstone.program" . | nindent 10 }}
-          command: [flowstone, mirror, run, /etc/flowstone/copier/copier.toml, --metrics, "0.0.0.0:7080"]
+          {{- include "flowstone.container" (dict "root" . "script" "copier.sh") | nindent 10 }}
           {{- with .Values.extraEnv }}
           env:
             {{- toYaml . | nindent 12 }}

@@ -17,7 +17,9 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
-  minReadySeconds: {{ int .Values.minReadySeconds }}
+    {{- /* Without a partition, a pod that is replaced during an update may come back with the old release. */}}
+    rollingUpdate:
+      partition: {{ int .Values.updatePartition }}
   selector:
     matchLabels:
       {{- include "flowstone.brokerLabels" . | nindent 6 }}
@@ -121,6 +123,8 @@ spec:
           readinessProbe:
             httpGet: {path: /readyz, port: admin, scheme: {{ $scheme }}}
             periodSeconds: 5
+            {{- /* Under the policy Parallel, many versions of Kubernetes ignore a StatefulSet's minReadySeconds. */}}
+            successThreshold: {{ add 1 (div (add (int .Values.minReadySeconds) 4) 5) }}
             timeoutSeconds: 5
           livenessProbe:
             httpGet: {path: /livez, port: admin, scheme: {{ $scheme }}}
