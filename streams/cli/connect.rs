@@ -1,6 +1,8 @@
 //! The flags and environment variables that name a cluster and a login. They are those of `flowstone`.
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -150,7 +152,10 @@ fn text(name: &str) -> Outcome<Option<String>> {
 
 /// The client reads a regular file for each login. A pipe can be read only once, which happens here.
 fn secret_in(what: &str, path: &Path) -> Outcome<Secret> {
-    match std::fs::read_to_string(path) {
+    /// More than any password or token has. A wrong path may lead to a file without an end.
+    const BYTES_MAX: usize = 1 << 20;
+    match File::open(path).and_then(|file| io::read_to_string(file.take(BYTES_MAX as u64 + 1))) {
+        Ok(text) if text.len() > BYTES_MAX => Err(usage(format!("{} is too large for a {what}", path.display()))),
         Ok(_) if path.is_file() => Ok(Secret::file(path)),
         Ok(text) => Ok(Secret::new(text.trim_matches(['\r', '\n']))),
         Err(error) => Err(usage(format!("cannot read the {what} from {}: {error}", path.display()))),

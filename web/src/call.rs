@@ -137,8 +137,7 @@ impl Call {
     /// Reads the body as a JSON object. An empty body counts as `{}`, and a byte order mark is skipped.
     pub(crate) async fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         let bytes = self.bytes().await?;
-        let text = object_text(&bytes)?;
-        serde_json::from_slice(text).map_err(|error| Failure::invalid(format!("the body is not valid: {error}")))
+        crate::document::parse(object_text(&bytes)?)
     }
 }
 

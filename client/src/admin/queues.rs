@@ -26,12 +26,12 @@ const PAUSED: &str = "flowstone.paused";
 /// Request to create a queue.
 #[derive(Clone, Debug)]
 #[must_use = "the request does nothing until it is sent"]
-pub struct NewQueue(pb::CreateQueueRequest);
+pub struct NewQueue(pub(super) pb::CreateQueueRequest);
 
 /// Request to change a queue. All its changes are applied together.
 #[derive(Clone, Debug)]
 #[must_use = "the request does nothing until it is sent"]
-pub struct AlterQueue(pb::AlterQueueRequest);
+pub struct AlterQueue(pub(super) pb::AlterQueueRequest);
 
 /// Request to continue a queue at other offsets. All its partitions are moved, or none.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use crate::security::principal;
 /// Request to create a space; by default without an owner, limits or rules.
 #[derive(Clone, Debug)]
 pub struct NewSpace {
-    pub(super) space: Space,
+    pub(crate) space: Space,
     pub(super) validate_only: bool,
 }
 
@@ -152,7 +152,7 @@ impl AlterSpace {
         self
     }
 
-    pub(super) fn into_pb(self) -> pb::AlterSpaceRequest {
+    pub(crate) fn into_pb(self) -> pb::AlterSpaceRequest {
         pb::AlterSpaceRequest { set: Some(self.set.to_pb()), ..self.request }
     }
 }

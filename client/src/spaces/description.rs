@@ -124,7 +124,7 @@ impl Space {
         }
     }
 
-    pub(super) fn to_pb(&self) -> pb::Space {
+    pub(crate) fn to_pb(&self) -> pb::Space {
         pb::Space {
             name: self.name.clone(),
             prefix: self.prefix.clone(),

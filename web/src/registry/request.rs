@@ -110,8 +110,7 @@ impl Call {
             let message = format!("the body is larger than {BODY_BYTES_MAX} bytes; a schema may have 1 MiB");
             return Err(refusal(413, message));
         }
-        let parsed = serde_json::from_slice(object_text(&bytes)?);
-        parsed.map_err(|error| Failure::invalid(format!("the body is not valid: {error}")))
+        crate::document::parse(object_text(&bytes)?)
     }
 }
 
