@@ -95,9 +95,9 @@ impl Plan {
         let changes_spaces = !diff.spaces.is_empty() || !diff.deleted_spaces.is_empty();
         let requests =
             Vec::from_iter(diff.created.iter().map(|(name, topic)| new_topic(name, topic).validate_only(true)));
-        let answers = stream::iter(requests).map(|request| admin.create_topic(request)).buffered(CHECKED_AT_ONCE);
-        for ((name, _), answer) in diff.created.iter().zip(answers.collect::<Vec<_>>().await) {
-            match answer {
+        let mut answers = stream::iter(requests).map(|request| admin.create_topic(request)).buffered(CHECKED_AT_ONCE);
+        for (name, _) in &diff.created {
+            match answers.next().await.expect("each topic has its request") {
                 Ok(new) => diff.warnings.extend(local_limit_warnings(&new)),
                 // One file may raise a limit, and add the topics that need it. The rehearsal has checked that.
                 Err(error) if changes_spaces && error.code() == ErrorCode::PolicyViolation => {}
