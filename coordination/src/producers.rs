@@ -330,8 +330,8 @@ impl Producers {
             return refuse(
                 ErrorCode::ProducerExpired,
                 format!(
-                    "producer {id} sent sequence {} before the topic was deleted, too; this batch may or may not be \
-                     stored; take a new producer id",
+                    "producer {id} sent sequence {} before the topic was deleted, restored or promoted, too; this \
+                     batch may or may not be stored; take a new producer id",
                     batch.base_sequence
                 ),
             );
@@ -350,6 +350,10 @@ impl Producers {
         }
         if first == expected {
             return Admission::Append;
+        }
+        if ahead_of(first, expected) && self.may_lack_batches_of(&known) {
+            // librdkafka would end at a gap in the sequence, but takes a new epoch after this error.
+            return self.admit_unknown(batch, false);
         }
         if ahead_of(first, expected) {
             return out_of_order(batch, &format!("{expected} is next: batches before it are missing; send them first"));
@@ -510,9 +514,15 @@ impl Producers {
         if !Self::is_copy(Some(&self.writers()))
             && let Some(said) = Self::said(entry)
         {
-            let known = || self.committed.get(said.id()).map_or_else(Producer::unknown, Cow::into_owned);
-            self.overlay.entry(said.id()).or_insert_with(known).take(&said);
+            self.propose(&said);
+        } else if let Some(copied) = ProducerChange::copied(entry) {
+            self.propose(&copied);
         }
+    }
+
+    fn propose(&mut self, said: &ProducerChange) {
+        let known = || self.committed.get(said.id()).map_or_else(Producer::unknown, Cow::into_owned);
+        self.overlay.entry(said.id()).or_insert_with(known).take(said);
     }
 
     /// Updates the partition's producer and transaction state with a log entry that has been committed.
@@ -537,10 +547,8 @@ impl Producers {
             }
             return;
         }
-        if Self::is_copy(self.committed.writers.as_deref()) {
-            return;
-        }
-        let Some(said) = Self::said(entry) else { return };
+        let is_copy = Self::is_copy(self.committed.writers.as_deref());
+        let Some(said) = (if is_copy { ProducerChange::copied(entry) } else { Self::said(entry) }) else { return };
         self.committed.take(&said);
         self.counts.publish(&self.committed.transactions);
         self.decide_accepts(&said);

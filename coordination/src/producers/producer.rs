@@ -86,14 +86,14 @@ pub(super) struct Producer {
     pub(super) continuation: Option<Continuation>,
     /// Raft index of the producer's last entry in the log.
     pub(super) last_index: RaftIndex,
-    /// Whether the producer has not written since its topic came back from a deletion.
+    /// Whether the producer has not written since its topic came back from a deletion, or was restored or promoted.
     pub(super) predates_return: bool,
 }
 
 /// Change that one log entry (a record batch or a transaction marker) makes to a producer's state.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ProducerChange {
-    Wrote { id: ProducerId, epoch: ProducerEpoch, transactional: bool, batch: Batch },
+    Wrote { id: ProducerId, epoch: ProducerEpoch, transactional: bool, batch: Batch, is_copy: bool },
     Ended { id: ProducerId, ended: Ended, number: Option<TransactionNumber> },
 }
 
@@ -113,7 +113,14 @@ impl ProducerChange {
             timestamp: header.max_timestamp,
         };
         let (id, epoch) = (header.producer_id, header.producer_epoch);
-        Some(Self::Wrote { id, epoch, transactional: header.attributes.is_transactional(), batch })
+        Some(Self::Wrote { id, epoch, transactional: header.attributes.is_transactional(), batch, is_copy: false })
+    }
+
+    /// Like [`Self::wrote`], for a mirror's batch. It keeps only the producers without transactions, which may send a
+    /// batch again after the promotion.
+    pub(super) fn copied(entry: &MachineEntry<'_>) -> Option<Self> {
+        let Self::Wrote { id, epoch, transactional: false, batch, .. } = Self::wrote(entry)? else { return None };
+        Some(Self::Wrote { id, epoch, transactional: false, batch, is_copy: true })
     }
 
     /// Returns the change that a commit or abort marker makes to a producer's state. `entry` is the log entry that
@@ -155,7 +162,7 @@ impl Producer {
     /// Updates the producer's state for one of its record batches or transaction markers. A new producer epoch clears
     /// the list of the producer's recent batches.
     pub(super) fn take(&mut self, said: &ProducerChange) {
-        self.predates_return = false;
+        self.predates_return = matches!(said, ProducerChange::Wrote { is_copy: true, .. });
         match *said {
             ProducerChange::Wrote { epoch, transactional, batch, .. } => {
                 self.enter(epoch);

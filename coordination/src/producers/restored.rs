@@ -3,30 +3,41 @@
 use flowstone_protocol::{LeaderEpoch, Marker, Offset};
 
 use super::forgotten::Forgotten;
+use super::producer::Producer;
 use super::{LoggedStart, Producers};
 
 impl Producers {
-    /// Keeps only the aborted and the open transactions of a state from a backup. The restored log has the offsets from
-    /// `log_start` to before `end`.
+    /// Adapts a state from a backup to a restored log, which has the offsets from `log_start` to before `end`.
     ///
-    /// All other producers are forgotten, because their ids may still be in use:
+    /// It keeps the aborted and the open transactions, and the producers without transactions, which may send a batch
+    /// again. Those are marked as after a deletion, because they may also begin again:
     ///
     /// 1. A producer writes sequences 0 to 9 to a topic, which is then restored under another name.
     /// 2. The producer sends its first batch, with sequence 0, to the restored topic.
-    /// 3. With the old state, that batch would be acknowledged as a duplicate and never stored.
+    /// 3. Without the mark, that batch would be acknowledged as a duplicate and never stored.
     pub fn continue_restored(&mut self, log_start: Offset, end: Offset) {
         let records_end = self.records_end(log_start);
         let known = &mut self.committed;
         known.logged_start = Some(LoggedStart { log_start, records_end });
         known.trim(log_start);
-        known.producers.retain(|_, producer| producer.open.is_some());
-        known.idle.clear();
+        known.producers.retain(|_, producer| {
+            let has_records = producer.batches.iter().all(|batch| (log_start..end).contains(&batch.base_offset));
+            producer.predates_return = !producer.transactional;
+            producer.open.is_some() || (!producer.transactional && has_records)
+        });
+        known.idle.retain(|_, id| known.producers.contains_key(id));
         known.forgotten = Forgotten::default();
         known.restored_to = end;
         known.returns = 0;
         self.counts.publish(&self.committed.transactions);
         self.restore_writers();
         self.queues.continue_restored(end);
+    }
+
+    /// Returns whether the last batch of `producer` is from a backup or a mirror's source, which may have had more.
+    pub(super) fn may_lack_batches_of(&self, producer: &Producer) -> bool {
+        let taken_to = self.committed.restored_to.max(self.writers().copied_to.unwrap_or(Offset::ZERO));
+        producer.predates_return && producer.last().is_some_and(|batch| batch.base_offset < taken_to)
     }
 
     /// Treats the open transactions that begin below `offset` like those of a backup: no coordinator ends them.

@@ -664,8 +664,19 @@ fn first_batch_to_a_restored_log_is_not_a_duplicate_of_the_backup() {
     partition.expire();
     assert_eq!(partition.send(7, 0, 0, 1), Ok(2));
     partition.restore_from_backup(0);
-    assert_eq!(partition.send(7, 0, 0, 1), Ok(3));
-    assert_eq!(partition.send(6, 0, 0, 1), Ok(4), "it had expired");
+    let later = BatchHeader { max_timestamp: Timestamp::new(2), ..header(7, 0, 0, 1) };
+    assert_eq!(partition.take(later), refused(ErrorCode::ProducerExpired));
+    assert_eq!(partition.send(6, 0, 0, 1), Ok(3), "it had expired");
+}
+
+#[test]
+fn restored_log_recognizes_a_retry_only_if_it_has_the_records() {
+    let mut partition = Partition::default();
+    assert_eq!((partition.send(6, 0, 0, 1), partition.send(7, 0, 0, 1)), (Ok(0), Ok(1)));
+    partition.restore_from_backup(1);
+    assert_eq!(partition.send(7, 0, 0, 1), Err(Ok(1)));
+    assert_eq!(partition.send(7, 0, 5, 1), refused(ErrorCode::UnknownProducer));
+    assert_eq!((partition.send(7, 0, 1, 1), partition.send(6, 0, 0, 1)), (Ok(2), Ok(3)));
 }
 
 #[test]

@@ -40,8 +40,8 @@ impl Producers {
         }
     }
 
-    /// Returns whether a batch after this entry about the writers is a copy. The ids and transactions of its producer
-    /// belong to another cluster, and the copier has left out all aborted batches. So it changes no state here.
+    /// Returns whether a batch after this entry about the writers is a copy. Its transaction belongs to another cluster,
+    /// and the copier has left out all aborted batches. So it opens none here.
     pub(super) fn is_copy(state: Option<&WritersState>) -> bool {
         state.is_some_and(|state| state.writers == Writers::Copier) && !is_injected(Bug::MirrorTracksProducers)
     }

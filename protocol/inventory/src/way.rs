@@ -63,20 +63,4 @@ impl Way {
             Way::Comparison => comparison::setting(group),
         }
     }
-
-    /// Returns the warning that the copied topics do not know their idempotent producers; `None` if this way makes no
-    /// topic with records.
-    ///
-    /// Producers are no [`Kind`]. No way carries or compares them, and no source is asked whether it has any.
-    pub fn forgotten_producers(self) -> Option<String> {
-        let switch = match self {
-            Way::ClusterRestore | Way::TopicRestore => "the restore",
-            Way::Copier | Way::Promotion | Way::Reversal => "a promotion",
-            Way::Backup | Way::Export | Way::Comparison => return None,
-        };
-        Some(format!(
-            "left out: idempotent producers (their sequence numbers); a record that is sent again after {switch} can \
-             be stored twice"
-        ))
-    }
 }

@@ -90,7 +90,7 @@ async fn restore_whose_partition_does_not_open_says_so() {
     store.heal();
     assert_eq!(values(&client, "closed").await, ["a"]);
     let warnings = restore("open").await.expect("restored").warnings;
-    assert!(warnings.iter().all(|it| it.starts_with("left out: idempotent producers")), "{warnings:?}");
+    assert!(warnings.is_empty(), "{warnings:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,8 +7,6 @@ use flowstone_client::{ErrorCode, NewQueue};
 use super::{assert_refused, restore};
 use crate::archive::support::{TestArchive, backup, client, cluster_id, configure, create};
 
-const PRODUCERS: &str = "idempotent producers (their sequence numbers)";
-
 /// Returns each warning's kind and names, without the reason.
 fn left_out(warnings: &[String]) -> Vec<&str> {
     let named = warnings.iter().filter_map(|warning| warning.strip_prefix("left out: ")?.split(';').next());
@@ -52,7 +50,7 @@ async fn dry_runs_name_each_kind_that_stays_behind() {
     };
     assert_eq!(
         left_out(&plan(RestoreTopic::new("orders")).await),
-        ["queues (`deleted`)", "progress of queues (`recreated`)", PRODUCERS]
+        ["queues (`deleted`)", "progress of queues (`recreated`)"]
     );
     let pins = "pins (`people/0`)";
     let exposed = before.archive().restore_topic(RestoreTopic::new("people").new_name("copy")).await;
@@ -60,7 +58,7 @@ async fn dry_runs_name_each_kind_that_stays_behind() {
     security.add_acls([Acl::deny("ann", Operation::Read, Resource::topic("copy"))]).await.expect("added");
     assert_eq!(
         left_out(&plan(RestoreTopic::new("people").new_name("copy")).await),
-        ["ACLs (`allow User:bob read topic people`)", pins, PRODUCERS]
+        ["ACLs (`allow User:bob read topic people`)", pins]
     );
     assert_eq!(left_out(&plan(RestoreTopic::new("unarchived").new_name("empty")).await), [""; 0]);
 
@@ -68,5 +66,5 @@ async fn dry_runs_name_each_kind_that_stays_behind() {
     client(&new).await.security().set_quotas("ann", [(QuotaKind::BytesIn, 1 << 20)]).await.expect("set");
     let planned = restore(&new, RestoreCluster::new(cluster_id(&old)).validate_only(true)).await.expect("a plan");
     let settings = "settings of the cluster (`cluster.name=prod`, `autopilot pause`)";
-    assert_eq!(left_out(&planned.warnings), ["quotas (`User:ann`)", settings, pins, PRODUCERS]);
+    assert_eq!(left_out(&planned.warnings), ["quotas (`User:ann`)", settings, pins]);
 }

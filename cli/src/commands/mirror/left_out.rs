@@ -11,7 +11,6 @@ use flowstone_mirror::omissions;
 /// Asks the source, and warns of all that `way` leaves out.
 pub(super) async fn warn(file: &MirrorFile, way: Way, common: &Common) {
     omissions::find(file, way, common.timeout).await.iter().for_each(|omission| tell(&omission.text));
-    way.forgotten_producers().iter().for_each(|text| tell(text));
 }
 
 /// Warns of what a copier has last reported. Without such a report, it warns of all that the file may leave out.
@@ -20,7 +19,6 @@ pub(super) fn warn_without_source(file: &MirrorFile, mirror: &Mirror) {
         Some(reported) => reported.iter().for_each(|omission| tell(&omission.text)),
         None => omissions::possible(file, Way::Promotion).iter().for_each(|omission| tell(&omission.text)),
     }
-    Way::Promotion.forgotten_producers().iter().for_each(|text| tell(text));
 }
 
 fn tell(text: &str) {

@@ -4,7 +4,6 @@ use super::starts::{late_start, reported_before};
 use crate::output::{self, Row, Shown};
 use crate::values::moment;
 use flowstone_client::mirror::{Mirror, MirrorPartition, MirrorTopic, Verdict};
-use flowstone_inventory::Way;
 use flowstone_mirror::{Action, MirrorVerdict, PlannedTopic, explain_verdict, is_held};
 pub(super) use flowstone_text::printable;
 use serde::Serialize;
@@ -107,7 +106,6 @@ impl Shown for Mirror {
             None if self.promoted => {}
             None => notes.push_str("left out: unknown; `flowstone mirror run FILE --dry-run` asks the source\n"),
         }
-        notes.extend(Way::Copier.forgotten_producers().filter(|_| !self.promoted).map(|text| text + "\n"));
         if let Some(Verdict { cause, only_standby, only_source, unknown, topics_ahead, found_at_ms, .. }) =
             self.verdict.clone()
         {

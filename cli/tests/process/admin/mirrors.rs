@@ -48,8 +48,7 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     edge.run(&["topic", "create", "a", "b"]).ok();
     edge.feed(&["schema", "create", "a-value", "-", "--format", "avro"], b"\"int\"").ok();
     let names_omissions = |said: &str| {
-        let omissions = ["left out: schemas (the source has some)", "left out: idempotent producers"];
-        assert!(omissions.iter().all(|omission| said.contains(omission)), "{said}");
+        assert!(said.contains("left out: schemas (the source has some)"), "{said}");
     };
     edge.feed(&["produce", "a"], b"1\n2\n").ok();
     edge.run(&["consume", "a", "-g", "g", "-n", "1"]).ok();

@@ -64,6 +64,19 @@ fn copied_batches_leave_no_producer_or_transaction_also_after_the_promotion() {
 }
 
 #[test]
+fn promoted_partition_recognizes_the_retry_of_a_copied_batch() {
+    let mut partition = Partition::mirror();
+    partition.give_to(Writers::Copier);
+    assert_eq!(partition.told(Admission::Append, header(7, 0, 30, 1), None), Ok(1));
+    partition.give_to(Writers::Clients);
+    partition.reopen();
+    assert_eq!(partition.send(7, 0, 30, 1), Err(Ok(1)));
+    let other = BatchHeader { max_timestamp: Timestamp::new(2), ..header(7, 0, 30, 1) };
+    assert_eq!(partition.take(other), refused(ErrorCode::ProducerExpired));
+    assert_eq!(partition.send(7, 0, 31, 1), Ok(3));
+}
+
+#[test]
 fn frozen_partition_answers_resent_batches_and_ends_transactions() {
     let mut partition = Partition::default();
     assert_eq!((partition.send(7, 0, 0, 1), partition.write(8, 0, 0)), (Ok(0), Ok(1)));

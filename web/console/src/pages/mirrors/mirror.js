@@ -70,9 +70,8 @@ function sides({ found_at_ms: found, only_standby: here, only_source: there, unk
 /** Lists what the source has and the mirror does not get. @param {Mirror} mirror */
 function leftOut({ left_out: list }) {
   if (!list) return 'Not known';
-  // No mirror has the producers, so the copier does not report them.
-  const producers = 'idempotent producers (their sequence numbers); a record that is sent again after a promotion can be stored twice';
-  return [...list.map(({ text }) => text.replace(/^left out: /, '')), producers].map((text) => h('div.wrap', prose(text)));
+  if (list.length === 0) return 'Nothing';
+  return list.map(({ text }) => h('div.wrap', prose(text.replace(/^left out: /, ''))));
 }
 
 /** Lists the partitions that have stopped or skipped offsets. @param {Page} page @param {Mirror} mirror */
