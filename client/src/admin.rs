@@ -92,6 +92,8 @@ pub use upgrade::{BrokerRelease, Upgrade, UpgradeState};
 #[derive(Clone, Debug)]
 pub struct Admin {
     cluster: Arc<Cluster>,
+    /// Set by [`Admin::accepting_partial_usage`].
+    pub(crate) accepts_partial_usage: bool,
 }
 
 /// Request to create a topic.
@@ -379,7 +381,7 @@ impl AlterTopic {
 
 impl Admin {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
-        Self { cluster }
+        Self { cluster, accepts_partial_usage: false }
     }
 
     pub(crate) fn cluster(&self) -> &Arc<Cluster> {

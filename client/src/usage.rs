@@ -1,7 +1,8 @@
 //! Who uses a topic, which of its bytes cross racks, and who is connected. [`Admin`] has the calls.
 //!
-//! Each answer has a [`Coverage`], which says what it may lack. A window may be up to 90 days long. Every call fails
-//! with `UNSUPPORTED` if the broker that answers has a release without it.
+//! Each answer has a [`Coverage`], which says what it may lack. A list or a sum that would lack a broker's share fails
+//! with `TIMED_OUT`; see [`Admin::accepting_partial_usage`]. A window may be up to 90 days long. Every call fails with
+//! `UNSUPPORTED` if the broker that answers has a release without it.
 //!
 //! ```no_run
 //! # async fn run(admin: flowstone_client::Admin) -> flowstone_client::Result<()> {
@@ -26,7 +27,7 @@ use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 
 use crate::admin::Admin;
-use crate::error::Result;
+use crate::error::{Error, ErrorCode, Result};
 
 pub use answers::{
     Activity, Connection, Connections, Coverage, ReaderGroup, SpaceTraffic, SpaceUsage, TopicClient, TopicClients,
@@ -35,6 +36,15 @@ pub use answers::{
 pub use racks::{DirectBytes, RackBytes, RackTraffic, TopicRackTraffic};
 
 impl Admin {
+    /// Returns an `Admin` whose lists and sums of usage leave out the brokers that are down or too old, instead of
+    /// failing. Each answer names those brokers.
+    #[must_use]
+    pub fn accepting_partial_usage(&self) -> Self {
+        let mut admin = self.clone();
+        admin.accepts_partial_usage = true;
+        admin
+    }
+
     /// Lists who has written and read `topics` within the last `window`, and the groups that read them. Needs the
     /// permission `alter` on each topic.
     ///
@@ -47,7 +57,11 @@ impl Admin {
 
     #[inline(never)]
     fn list_topic_clients_boxed(&self, request: pb::ListTopicClientsRequest) -> BoxFuture<'_, Result<TopicClients>> {
-        Box::pin(async move { self.cluster().call_admin(&request).await.map(TopicClients::from_pb) })
+        Box::pin(async move {
+            let listed = TopicClients::from_pb(self.cluster().call_admin(&request).await?);
+            check_is_whole(self, &listed.coverage.silent_brokers, &listed.coverage.old_brokers)?;
+            Ok(listed)
+        })
     }
 
     /// Says of each topic that the caller may describe whether anybody has used it within the last `window`. The copier
@@ -75,7 +89,11 @@ impl Admin {
 
     #[inline(never)]
     fn sum_space_usage_boxed(&self, request: pb::SumSpaceUsageRequest) -> BoxFuture<'_, Result<SpaceUsage>> {
-        Box::pin(async move { self.cluster().call_admin(&request).await.map(SpaceUsage::from_pb) })
+        Box::pin(async move {
+            let usage = SpaceUsage::from_pb(self.cluster().call_admin(&request).await?);
+            check_is_whole(self, &usage.coverage.silent_brokers, &usage.coverage.old_brokers)?;
+            Ok(usage)
+        })
     }
 
     /// Lists the open connections of all brokers, or only those of `principal`, such as `User:billing`. Without
@@ -90,8 +108,26 @@ impl Admin {
 
     #[inline(never)]
     fn list_connections_boxed(&self, request: pb::ListConnectionsRequest) -> BoxFuture<'_, Result<Connections>> {
-        Box::pin(async move { self.cluster().call_admin(&request).await.map(Connections::from_pb) })
+        Box::pin(async move {
+            let listed = Connections::from_pb(self.cluster().call_admin(&request).await?);
+            check_is_whole(self, &listed.silent_brokers, &listed.old_brokers)?;
+            Ok(listed)
+        })
     }
+}
+
+/// Fails if an answer lacks the share of a `silent` or an `old` broker, unless `admin` accepts that.
+fn check_is_whole(admin: &Admin, silent: &[i32], old: &[i32]) -> Result<()> {
+    let lacking: Vec<String> = silent.iter().chain(old).map(i32::to_string).collect();
+    if lacking.is_empty() || admin.accepts_partial_usage {
+        return Ok(());
+    }
+    let text = format!(
+        "the answer would be incomplete, because broker(s) {} did not give their figures; start, upgrade or \
+         decommission them",
+        lacking.join(", ")
+    );
+    Err(Error::new(ErrorCode::TimedOut, text))
 }
 
 /// Returns at least 1, because 0 would ask for the broker's default.

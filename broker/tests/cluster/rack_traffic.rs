@@ -1,5 +1,7 @@
 //! Tests that the bytes between brokers are counted by rack and cause, and that an answer says what it lacks.
 
+use std::time::Duration;
+
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::usage_client::UsageClient;
 use flowstone_test_worlds::single::{channel, get};
@@ -112,6 +114,15 @@ async fn stored_bytes_outlast_their_broker_and_their_topic_and_the_silent_broker
     counted(&world, "orders", has_all).await;
     let coverage = ask(&world, world.ids()[0]).await.coverage.expect("a coverage");
     assert!(coverage.silent_broker_ids.contains(&follower) && !coverage.doubts.is_empty(), "{coverage:?}");
+    let address = world.running[&world.ids()[0]].client_addr.to_string();
+    let (admin, day) =
+        (flowstone_client::Client::connect(&address).await.expect("connected").admin(), Duration::from_hours(24));
+    let refusals = [admin.sum_rack_traffic(day).await.err(), admin.list_topic_clients(&["orders"], day).await.err()];
+    assert!(
+        refusals.iter().all(|it| it.as_ref().is_some_and(|it| it.message().contains("incomplete"))),
+        "{refusals:?}"
+    );
+    admin.accepting_partial_usage().sum_rack_traffic(day).await.expect("a part");
 
     until("the deletion", async || match world.any().delete("orders").await {
         Err(error) if error.code != flowstone_protocol::ErrorCode::UnknownTopic => Err(error.to_string()),

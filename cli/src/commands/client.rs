@@ -58,7 +58,8 @@ impl Row for Connection {
 }
 
 pub(crate) async fn run(ClientCommand::List(args): ClientCommand, common: &Common) -> Outcome {
-    let listed = connect(common).await?.admin().list_connections(args.principal.as_deref()).await?;
+    let listed =
+        connect(common).await?.admin().accepting_partial_usage().list_connections(args.principal.as_deref()).await?;
     output::print(common.output, &List(listed.connections))?;
     if listed.is_only_own {
         say(format_args!("note: these are your own connections; those of others need `describe` on the cluster"));

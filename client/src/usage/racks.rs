@@ -97,7 +97,11 @@ impl Admin {
     #[inline(never)]
     fn sum_rack_traffic_boxed(&self, window: Duration, sum_from_ms: i64) -> BoxFuture<'_, Result<RackTraffic>> {
         let request = pb::SumRackTrafficRequest { window_ms: window_ms(window), sum_from_ms };
-        Box::pin(async move { self.cluster().call_admin(&request).await.map(RackTraffic::from_pb) })
+        Box::pin(async move {
+            let traffic = RackTraffic::from_pb(self.cluster().call_admin(&request).await?);
+            super::check_is_whole(self, &traffic.coverage.silent_brokers, &traffic.coverage.old_brokers)?;
+            Ok(traffic)
+        })
     }
 }
 

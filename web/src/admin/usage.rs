@@ -17,5 +17,6 @@ pub(super) async fn topic_clients(call: Call) -> Answer {
         return Err(Failure::invalid(format!("the parameter `days` is {days}; give a number from 1 to {DAYS_MAX}")));
     }
     let (admin, topics) = (call.admin()?, [call.name("topic")]);
+    let admin = if call.query.flag("partial")? { admin.accepting_partial_usage() } else { admin };
     ok(&read(admin.list_topic_clients(&topics, Duration::from_secs(days * 24 * 3_600))).await?)
 }

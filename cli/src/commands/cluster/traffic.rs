@@ -38,7 +38,7 @@ pub(super) async fn run(args: &TrafficArgs, common: &Common) -> Outcome {
     if args.duration.is_some_and(|duration| duration > WAIT_MAX) {
         return Err(Failure::usage("`--for` can be 90 days at most"));
     }
-    let admin = connect(common).await?.admin();
+    let admin = connect(common).await?.admin().accepting_partial_usage();
     let traffic = match args.duration {
         Some(duration) => status::during("measuring", admin.measure_rack_traffic(duration)).await?,
         None => admin.sum_rack_traffic(args.since).await?,

@@ -239,7 +239,12 @@ impl From<flowstone_client::ClusterHealth> for Health {
 
 /// Returns none for brokers of an older release, which have no parcels.
 async fn held_up_producers(admin: &Admin) -> Vec<String> {
-    let connections = admin.list_connections(None).await.map(|listed| listed.connections).unwrap_or_default();
+    let connections = admin
+        .accepting_partial_usage()
+        .list_connections(None)
+        .await
+        .map(|listed| listed.connections)
+        .unwrap_or_default();
     let held_up = connections.iter().filter(|connection| connection.is_held_up_by_parcels);
     let mut names = Vec::from_iter(held_up.map(|it| format!("client {:?} of {}", it.client_id, it.principal)));
     // The list is sorted, and a producer has a connection to each broker.

@@ -53,7 +53,8 @@ pub(super) async fn find(admin: &Admin, timeout: Duration) -> FarReaders {
 }
 
 async fn search(admin: &Admin, racks: &BTreeMap<i32, String>, found: &mut FarReaders) -> flowstone_client::Result<()> {
-    let costly = admin.sum_rack_traffic(WINDOW).await?.topics.into_iter().filter_map(|it| {
+    let traffic = admin.accepting_partial_usage().sum_rack_traffic(WINDOW).await?;
+    let costly = traffic.topics.into_iter().filter_map(|it| {
         let is_costly = it.readers.unknown_rack_bytes.max(it.readers.other_rack_bytes) >= BYTES_MIN;
         it.topic.filter(|_| is_costly).map(|topic| (topic, it.readers))
     });

@@ -49,7 +49,7 @@ impl Shown for SpaceUsage {
 }
 
 pub(super) async fn run(args: UsageArgs, common: &Common) -> Outcome {
-    let usage = connect(common).await?.admin().sum_space_usage(args.since).await?;
+    let usage = connect(common).await?.admin().accepting_partial_usage().sum_space_usage(args.since).await?;
     output::print(common.output, &usage)?;
     warn_of_doubts(&usage.coverage);
     check_has_all_brokers(&usage.coverage)

@@ -71,7 +71,7 @@ impl Shown for TopicClients {
 }
 
 pub(super) async fn list(admin: &Admin, args: &ClientsArgs, format: Format) -> Outcome {
-    let listed = admin.list_topic_clients(&[args.name.as_str()], args.since).await?;
+    let listed = admin.accepting_partial_usage().list_topic_clients(&[args.name.as_str()], args.since).await?;
     output::print(format, &listed)?;
     warn_of_doubts(&listed.coverage);
     let lacking = [&listed.coverage.silent_brokers[..], &listed.coverage.old_brokers[..]].concat();
@@ -126,7 +126,7 @@ pub(super) async fn list_unused(admin: &Admin, names: &[String], window: Duratio
 /// Names the clients and groups that would miss `topics`. If they cannot be listed, says that they are not known.
 pub(super) async fn warn_of_deletion(admin: &Admin, topics: &[&str]) {
     for topics in topics.chunks(ASKED_MAX) {
-        let listed = match admin.list_topic_clients(topics, RECENT).await {
+        let listed = match admin.accepting_partial_usage().list_topic_clients(topics, RECENT).await {
             Ok(listed) => listed,
             // COMPAT(0.4.0): It counts no clients.
             Err(error) if error.code() == ErrorCode::Unsupported => {
@@ -149,7 +149,7 @@ pub(super) async fn warn_of_deletion(admin: &Admin, topics: &[&str]) {
 pub(super) async fn name_in_passing(admin: &Admin, topics: &[&str]) {
     let naming = async {
         for topics in topics.chunks(ASKED_MAX) {
-            let Ok(listed) = admin.list_topic_clients(topics, RECENT).await else { continue };
+            let Ok(listed) = admin.accepting_partial_usage().list_topic_clients(topics, RECENT).await else { continue };
             topics.iter().for_each(|topic| warn_of_clients(topic, &listed));
         }
     };

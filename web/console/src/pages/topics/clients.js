@@ -27,7 +27,7 @@ export function clientsTab(page, topic) {
     if (described.internal) return card(null, empty('The clients of the cluster’s own topics are not listed'));
     if (refusal(described.allowed, need)) return card(null, denied(need));
     listed ??= page.poll(
-      (signal) => api.get('/topics/{topic}/clients', { path: { topic }, query: { days: DAYS }, signal }),
+      (signal) => api.get('/topics/{topic}/clients', { path: { topic }, query: { days: DAYS, partial: true }, signal }),
       { every: POLL_MS, key: () => '' },
     );
     return loaded(listed, (data) => [
