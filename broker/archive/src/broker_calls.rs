@@ -32,6 +32,8 @@ flowstone_broker_node::broker_calls! {
     RestoreSchemas(Opaque) -> (), Harmless, "RestoreSchemas";
     /// Asks the registry's coordinator whether it has stored anything.
     HasSchemas(()) -> Flag, Harmless, "HasSchemas";
+    /// Asks the registry's coordinator whether it has these schemas of a backup, with their ids.
+    HasSameSchemas(Opaque) -> Flag, Harmless, "HasSameSchemas";
     /// Has the registry's coordinator add the schemas that only the newest backup has. The response says what was
     /// added, and is empty if nothing was.
     AddLostSchemas(()) -> Text, Harmless, "AddLostSchemas";

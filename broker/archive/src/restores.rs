@@ -4,7 +4,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flowstone_archive::restore::{Controller, Cuts, Restorer, group_command, parse_cluster, schema_entries};
+use flowstone_archive::restore::{
+    Controller, Cuts, Restorer, group_command, has_same_schemas, parse_cluster, schema_entries,
+};
 use flowstone_archive::{Env, Store};
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::admin::creation::{Created, wait_for_leaders};
@@ -29,7 +31,7 @@ use flowstone_replication::Start;
 use futures::future::BoxFuture;
 
 use crate::Archive;
-use crate::broker_calls::{AddLostSchemas, Flag, HasSchemas, RestoreOffsets, RestoreSchemas, Text};
+use crate::broker_calls::{AddLostSchemas, Flag, HasSameSchemas, HasSchemas, RestoreOffsets, RestoreSchemas, Text};
 use crate::jobs::Reporter;
 use crate::{backups, enable};
 
@@ -172,6 +174,16 @@ impl Runs<HasSchemas> for Archive {
     }
 }
 
+impl Runs<HasSameSchemas> for Archive {
+    fn run<'a>(&'a self, _caller: &'a Caller, HasSameSchemas(request): HasSameSchemas) -> Running<'a, HasSameSchemas> {
+        Box::pin(async move {
+            let (entries, coordinator) = (schema_entries(request.0)?, schemas_routing::coordinator(&self.node)?);
+            coordinator.confirmed().await?;
+            Ok(Flag(coordinator.table().with(|table| has_same_schemas(table, &entries))))
+        })
+    }
+}
+
 impl Runs<AddLostSchemas> for Archive {
     fn run<'a>(&'a self, _caller: &'a Caller, _call: AddLostSchemas) -> Running<'a, AddLostSchemas> {
         Box::pin(async move {
@@ -281,6 +293,10 @@ impl Controller for OfNode {
 
     fn has_schemas(&self) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move { Ok(self.call_registry(&HasSchemas(())).await?.0) })
+    }
+
+    fn has_same_schemas(&self, request: Bytes) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move { Ok(self.call_registry(&HasSameSchemas(Opaque(request))).await?.0) })
     }
 
     fn restore_schemas(&self, request: Bytes) -> BoxFuture<'_, Result<(), Error>> {

@@ -11,7 +11,7 @@ const PINNED: &str = "
     AlterQuotas AlterTopic AppendAudit AppendDeadLetters ApplyRules AutopilotLeadersChosen AutopilotReport
     BackupStep BeginMove CancelMove ChangeMirrorSource ClusterHealth CopyAccess CopyOffsets CopyPaces
     CreateAssignedTopic CreateBackup CreateMirrorTopic CreateTopic DecommissionBroker DeleteTopic DeleteTopicById
-    DescribeArchive FurthestGroup
+    DescribeArchive FurthestGroup HasSameSchemas
     DescribeAutopilot DescribeBrokerArchive DrainBroker EnableArchive EndMirror EnsureInternalTopic FetchTokenKeys
     FinishUpgrade FreezeTopics HandOnHeartbeat HasSchemas KeyIndex KeyStrays ListBackups ListDenials ListMirrors
     ListOffsets ListOffsetsOnceNew LocalRecords MaintainBroker MetadataEnd MovePartition PauseAutopilot ProbeArchive

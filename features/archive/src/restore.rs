@@ -50,7 +50,7 @@ pub use self::cuts::Cuts;
 pub use self::lost_schemas::LostSchemas;
 pub use self::offsets::group_command;
 pub use self::partition::is_behind;
-pub use self::schemas::schema_entries;
+pub use self::schemas::{has_same_schemas, schema_entries};
 pub use self::source::hold_and_check;
 use crate::backup::{self, TimedStore, Timing};
 use crate::{Env, Store};
@@ -75,6 +75,10 @@ pub trait Controller: Send + Sync {
     /// Delivers `request` to the leader of `__schemas`. That broker catches up with the metadata, and then stores the
     /// [`schema_entries`].
     fn restore_schemas(&self, request: Bytes) -> BoxFuture<'_, Result<(), Error>>;
+    /// Asks the confirmed leader of `__schemas` whether it [`has_same_schemas`] as the [`schema_entries`] of `request`.
+    fn has_same_schemas(&self, _request: Bytes) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async { Ok(false) })
+    }
     /// Returns the highest offset that a group has committed in `tp`, as far as the running brokers know.
     fn furthest_group(&self, _tp: TopicPartition) -> BoxFuture<'_, Offset> {
         Box::pin(async { Offset::ZERO })

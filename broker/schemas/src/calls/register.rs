@@ -4,6 +4,7 @@ mod java_form;
 
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::schemas_routing::SchemasCoordinator;
+use flowstone_coordination::metadata::commands::check_gives_ids;
 use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_coordination::schemas::commands::{Basis, Import, Registration, SchemaCommand, SchemaReply};
 use flowstone_coordination::schemas::table::{GUID_BYTES, LATEST, SchemaTable, Version};
@@ -37,6 +38,12 @@ struct Call<'a> {
 impl Call<'_> {
     fn check_level(&self, what: &str) -> Result<(), Error> {
         self.schemas.node.table.with(|table| check_level(table, gates::SCHEMA_OPTIONS, what))
+    }
+
+    /// Checks that `schema` has an id already, or may get a new one.
+    fn check_gets_id(&self, schema: &SchemaValue) -> Result<(), Error> {
+        let has_id = self.coordinator.table().with(|table| table.ids_of(&schema.identity).next().is_some());
+        if has_id { Ok(()) } else { self.schemas.node.table.with(check_gives_ids) }
     }
 
     fn has_map_forms(&self) -> bool {
@@ -202,6 +209,9 @@ impl Call<'_> {
                 self.caller.check(Operation::AlterConfigs, Resource::Subject(self.subject))?;
                 warnings.push(refusal.message);
             }
+        }
+        if import.is_none() {
+            self.check_gets_id(&schema)?;
         }
         let stored = source_of(&schema);
         let registration = Registration {

@@ -83,6 +83,26 @@ async fn restore_applies_later_erasures_only_up_to_its_cut() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn purged_topic_is_not_restored_after_an_erasure_that_it_may_have_missed() {
+    let archive = TestArchive::new();
+    let (world, _) = archive.enabled(1).await;
+    let client = client(&world).await;
+    for name in ["people", "orders"] {
+        create(&world, name, 1, &INDEXED).await.expect("created");
+        put(&client, name, "ada", SECRET).await;
+    }
+    let request = RestoreTopic::new("people").backup(backup(&world).await.number);
+    delete_now(&world, "people").await;
+    let plan = async || client.archive().restore_topic(request.clone().validate_only(true)).await;
+    plan().await.expect("nothing was erased");
+
+    client.keys("orders").erase("ada").await.expect("erased");
+    let refusal = until("the archive's list", async || plan().await.err().ok_or_else(String::new)).await;
+    assert!(refusal.message().contains("no erasure reaches a purged topic"), "{refusal}");
+    client.archive().restore_topic(request.skip_lost(true)).await.expect("restored");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_leaves_out_the_reason_for_rejecting_a_job_that_was_erased_later() {
     let archive = TestArchive::new();
     let (world, _) = archive.enabled(1).await;

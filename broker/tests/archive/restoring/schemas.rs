@@ -63,6 +63,29 @@ async fn restored_cluster_has_the_schemas_of_its_backup_and_gives_no_id_out_agai
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn topic_of_another_cluster_is_restored_only_if_its_ids_mean_the_same_schemas() {
+    let archive = TestArchive::new();
+    let ((old, _), (new, _)) = tokio::join!(archive.enabled(1), archive.enabled(1));
+    let (there, here) = (old.running[&1].client_addr, new.running[&1].client_addr);
+    for (topic, theirs, ours) in [("same", "A", "A"), ("other", "B", "C")] {
+        create(&old, topic, 1, &[]).await.expect("created");
+        let subject = format!("{topic}-value");
+        assert_eq!(register(there, &subject, theirs).await, register(here, &subject, ours).await);
+    }
+    backup(&old).await;
+
+    let (client, old_id) = (client(&new).await, cluster_id(&old));
+    let request = |topic: &str| RestoreTopic::new(topic).cluster(&old_id);
+    soon("a topic", client.archive().restore_topic(request("same"))).await.expect("restored");
+    assert_refused(
+        client.archive().restore_topic(request("other")).await,
+        ErrorCode::InvalidRequest,
+        &["schema import"],
+    );
+    soon("a topic", client.archive().restore_topic(request("other").skip_lost(true))).await.expect("restored");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn topic_of_a_user_with_the_name_of_the_registry_stays_an_ordinary_one() {
     let archive = TestArchive::new();
     let (mut old, _) = archive.places(1).await;

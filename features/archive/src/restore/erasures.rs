@@ -65,18 +65,30 @@ impl Restorer {
         let from = source.loaded.manifest.summary.id.cluster;
         let is_deleted = table.cluster_id() == Some(from) && topic.is_some_and(|id| table.topic(id).is_none());
         let deleted = topic.and_then(|id| table.deleted_topics().get(id));
-        let has_missed = deleted.is_some_and(|deleted| deleted.missed_erasure_at.is_some());
+        let has_missed = match (deleted, topic) {
+            (Some(deleted), _) => deleted.missed_erasure_at.is_some(),
+            // The mark of a missed erasure has gone with the purge.
+            (None, Some(id)) if is_deleted && !skip_lost => self.has_erased_since(&source.loaded, id).await?,
+            (None, _) => false,
+        };
         // An erasure in a topic that was restored from the deleted one is in the archive's list of that one too.
-        let was_restored = deleted.is_some_and(|deleted| {
-            let is_restored = |living: &Topic| living.origins.iter().any(|origin| origin.topic == deleted.topic.id);
-            match table.topic_named(&deleted.topic.name) {
+        let old = deleted.map(|deleted| &deleted.topic).or_else(|| source.loaded.table.topic(topic?));
+        let was_restored = old.is_some_and(|old| {
+            let is_restored = |living: &Topic| living.origins.iter().any(|origin| origin.topic == old.id);
+            match table.topic_named(&old.name) {
                 Some(namesake) => is_restored(namesake),
                 None => table.topics().any(|living| is_restored(living)),
             }
         });
         if has_missed && !was_restored && !skip_lost {
-            let text = "keys were erased under this topic's name after its deletion, so erased records could come back; \
-                        `--skip-lost` accepts that, and you must then erase these keys again";
+            let missed = match deleted {
+                Some(_) => "keys were erased under this topic's name after its deletion",
+                None => "this cluster has erased keys since the backup, and no erasure reaches a purged topic",
+            };
+            let text = format!(
+                "{missed}, so erased records could come back; `--skip-lost` accepts that, and you must then erase these \
+                 keys again"
+            );
             return Err(Error::new(ErrorCode::InvalidRequest, text));
         }
         if has_missed || (is_deleted && !Folder::Erasures(from).list(&*self.store, None).await?.is_empty()) {
@@ -99,6 +111,23 @@ impl Restorer {
             source.omissions.warnings.push(format!("{restored} are back; unless it was a drill, erase them again"));
         }
         Ok(())
+    }
+
+    /// Returns whether the cluster of the backup `loaded` has erased a key since, in another topic than `topic`.
+    async fn has_erased_since(&self, loaded: &Loaded, topic: TopicId) -> Result<bool, Error> {
+        let summary = &loaded.manifest.summary;
+        let files = Folder::Erasures(summary.id.cluster).list(&*self.store, None).await?;
+        for file in files.iter().filter(|file| file.tp.topic != topic) {
+            let is_later = match read_erasures(&*self.store, &*self.env, &file.key).await {
+                // The file is damaged, or was just joined with a newer one.
+                Err(error) if error.code == ErrorCode::CorruptLog => true,
+                keys => keys?.iter().any(|erased| erased.finding.at.is_some_and(|at| at >= summary.at)),
+            };
+            if is_later {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Lists the files of `cluster` about partitions whose records are restored.

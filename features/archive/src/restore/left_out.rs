@@ -10,13 +10,14 @@ use flowstone_inventory::{Kind, Way, some_of};
 use flowstone_levels::gates;
 use flowstone_protocol::{TopicPartition, pb};
 
+use super::schemas::has_foreign_schemas;
 use crate::backup::Loaded;
 
 /// Returns the warnings for a restore of the cluster `old` into `table`, which then has `settings`.
 pub(super) fn of_cluster(table: &MetadataTable, old: &MetadataTable, settings: &ClusterConfig) -> Vec<String> {
     let topics = || old.topics().map(|topic| &**topic).filter(|topic| !topic.internal);
     let (own, access) = (table.access(), old.access());
-    warnings(Way::ClusterRestore, topics().any(|topic| old.is_archived(topic)), |kind| match kind {
+    warnings(Way::ClusterRestore, |kind| match kind {
         Kind::Users => {
             let kept = access.principals().filter(|(name, old)| {
                 own.principal(name).is_some_and(|own| own.keys != old.keys || own.disabled != old.disabled)
@@ -71,7 +72,7 @@ pub(super) fn of_cluster(table: &MetadataTable, old: &MetadataTable, settings: &
 pub(super) fn of_topic(table: &MetadataTable, loaded: &Loaded, old: &Topic, name: &str) -> Vec<String> {
     let queues = || loaded.table.queues().filter(|queue| queue.reads(&old.name));
     let reader = |queue: &str| table.queue(queue).filter(|queue| queue.reads(name));
-    warnings(Way::TopicRestore, loaded.table.is_archived(old), |kind| match kind {
+    warnings(Way::TopicRestore, |kind| match kind {
         Kind::Queues => some_of(queues().map(|queue| &queue.name).filter(|queue| reader(queue).is_none())),
         Kind::QueueProgress => {
             let restarted = queues().filter(|then| {
@@ -87,9 +88,7 @@ pub(super) fn of_topic(table: &MetadataTable, loaded: &Loaded, old: &Topic, name
         }
         Kind::Schemas => {
             let from = loaded.manifest.summary.id.cluster;
-            // A cluster that was restored from that one has its schemas.
-            let related = [table.cluster_id(), table.archive().restore().map(|it| it.hold.backup.cluster)];
-            (loaded.schemas.is_some() && !related.contains(&Some(from))).then(|| {
+            has_foreign_schemas(table, loaded).then(|| {
                 format!("those of cluster {from}, with their settings; the same ids may mean other schemas here")
             })
         }
@@ -117,10 +116,8 @@ pub(super) fn of_topic(table: &MetadataTable, loaded: &Loaded, old: &Topic, name
     })
 }
 
-/// Producers are named only if the restore `brings_records`, since no record can be stored twice otherwise.
-fn warnings(way: Way, brings_records: bool, lacking: impl Fn(Kind) -> Option<String>) -> Vec<String> {
-    let kinds = Kind::ALL.iter().filter_map(|&kind| Some(way.answer(kind).warning(kind, &lacking(kind)?)));
-    kinds.chain(way.forgotten_producers().filter(|_| brings_records)).collect()
+fn warnings(way: Way, lacking: impl Fn(Kind) -> Option<String>) -> Vec<String> {
+    Kind::ALL.iter().filter_map(|&kind| Some(way.answer(kind).warning(kind, &lacking(kind)?))).collect()
 }
 
 /// Below feature level 5, the archive knows no later erasures. This then names the topics that can have some.

@@ -52,7 +52,7 @@ fn decoded(checkpoint: Bytes) -> Result<SchemasCheckpoint, Error> {
     SchemasCheckpoint::decode(checkpoint).map_err(malformed)
 }
 
-fn key_of(entry: &SchemaEntry) -> Option<Key> {
+pub(super) fn key_of(entry: &SchemaEntry) -> Option<Key> {
     SchemaKey::decode(entry.key.clone()).ok()?.key
 }
 

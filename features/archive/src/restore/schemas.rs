@@ -8,10 +8,14 @@ use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::archive::HoldId;
 use flowstone_coordination::metadata::commands::{RestoreCommand, RestoreSchemas, RestoredRegistry};
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::internal::{SchemaCounterValue, SchemaEntry, SchemaKey, SchemasCheckpoint, schema_key};
+use flowstone_coordination::schemas::table::SchemaTable;
+use flowstone_protocol::internal::{
+    SchemaCounterValue, SchemaEntry, SchemaKey, SchemaValue, SchemaVersionValue, SchemasCheckpoint, schema_key,
+};
 use flowstone_protocol::{Error, ErrorCode, TopicId};
 use prost::Message;
 
+use super::lost_schemas::key_of;
 use super::{Restorer, own_cluster};
 use crate::backup::{self, Loaded, reading};
 
@@ -68,7 +72,59 @@ pub(super) fn requests(entries: Vec<SchemaEntry>) -> Vec<Bytes> {
     all
 }
 
+/// Returns whether the backup has the schemas of a registry that is not that of the cluster `table`.
+pub(super) fn has_foreign_schemas(table: &MetadataTable, loaded: &Loaded) -> bool {
+    // A cluster that was restored from the backup's one has its schemas.
+    let related = [table.cluster_id(), table.archive().restore().map(|it| it.hold.backup.cluster)];
+    loaded.schemas.is_some() && !related.contains(&Some(loaded.manifest.summary.id.cluster))
+}
+
+/// Returns the schemas among `entries` that are versions of the subjects of `topic`.
+fn schemas_of(topic: &str, mut entries: Vec<SchemaEntry>) -> Vec<SchemaEntry> {
+    let is_own = |subject: &str| subject.strip_prefix(topic).is_some_and(|rest| ["-key", "-value"].contains(&rest));
+    let id_in = |entry: &SchemaEntry| match key_of(entry)? {
+        schema_key::Key::Version(key) if is_own(&key.subject) => {
+            SchemaVersionValue::decode(entry.value.clone()).ok().map(|version| version.id)
+        }
+        _ => None,
+    };
+    let ids: BTreeSet<i32> = entries.iter().filter_map(id_in).collect();
+    entries.retain(|entry| matches!(key_of(entry), Some(schema_key::Key::Schema(id)) if ids.contains(&id)));
+    entries
+}
+
+/// Returns whether `registry` has each schema among `entries`, with the same id.
+pub fn has_same_schemas(registry: &SchemaTable, entries: &[SchemaEntry]) -> bool {
+    entries.iter().all(|entry| match (key_of(entry), SchemaValue::decode(entry.value.clone())) {
+        (Some(schema_key::Key::Schema(id)), Ok(saved)) => {
+            registry.schema(id).is_ok_and(|own| own.identity == saved.identity)
+        }
+        _ => false,
+    })
+}
+
 impl Restorer {
+    /// Refuses the restore of `topic` if its records name ids that mean other schemas here, or may come to do so.
+    pub(super) async fn check_has_schemas_of(&self, loaded: &Loaded, topic: &str) -> Result<(), Error> {
+        let table = self.controller.table();
+        if !has_foreign_schemas(&table, loaded) {
+            return Ok(());
+        }
+        let has_registry = table.internal_topic(InternalTopic::Schemas).is_some();
+        for request in requests(schemas_of(topic, schema_entries(loaded.schemas.clone().unwrap_or_default())?)) {
+            if !has_registry || !self.retried(|| self.controller.has_same_schemas(request.clone())).await? {
+                let text = format!(
+                    "the records of `{topic}` name schemas of cluster {}, which this registry lacks under those ids, so \
+                     they could be decoded with others; bring those with `flowstone schema import`, or restore into a \
+                     new cluster; `--skip-lost` restores the records without their schemas",
+                    loaded.manifest.summary.id.cluster
+                );
+                return Err(Error::new(ErrorCode::InvalidRequest, text));
+            }
+        }
+        Ok(())
+    }
+
     /// Refuses a restore that would replace a registry with anything in it. Its ids would get other schemas.
     pub(super) async fn check_registry_is_unused(&self, loaded: &Loaded, hold: HoldId) -> Result<(), Error> {
         if registry(loaded, hold) == RestoredRegistry::Kept

@@ -91,6 +91,9 @@ impl Restorer {
         let mut source = self.load(cluster, number, progress).await?;
         let old = target.old(&source)?;
         check_keeps_denials(table, &old.name, name)?;
+        if !request.skip_lost && source.loaded.table.is_archived(&old) {
+            self.check_has_schemas_of(&source.loaded, &old.name).await?;
+        }
         source.omissions.warnings = [self.doubts(&source.loaded, Some(old.id)).await, skipped].concat();
         let id = HoldId { backup: source.loaded.manifest.summary.id, random: self.hold_random(&request.request_id) };
         let beyond_limits = request.beyond_limits;
