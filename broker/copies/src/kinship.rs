@@ -1,9 +1,11 @@
 //! Says which other topics have copies of a topic's records.
 
+use std::collections::BTreeSet;
+
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::TopicId;
-use flowstone_protocol::pb::KnownMirror;
+use flowstone_protocol::pb::{KnownMirror, SuccessorTopic};
 
 /// A topic of another cluster that has copied a topic of this one.
 #[derive(Clone, Copy)]
@@ -49,6 +51,27 @@ pub(crate) fn mirrors_of_gone<'a>(table: &'a MetadataTable, name: &str) -> Vec<M
 /// Returns the mirrors of all deleted topics.
 pub(crate) fn orphans(table: &MetadataTable) -> impl Iterator<Item = MirrorCopy<'_>> {
     table.orphaned_mirrors().map(|(topic, mirror)| MirrorCopy { topic, mirror, is_orphaned: true })
+}
+
+/// Returns the living topics that were restored from a topic of another name, or undeleted under another name.
+pub(crate) fn successors(table: &MetadataTable, may_describe: impl Fn(&str) -> bool) -> Vec<SuccessorTopic> {
+    let mut successors = Vec::new();
+    for topic in table.topics() {
+        let mut names: BTreeSet<&String> = topic.former_names.iter().collect();
+        for origin in topic.origins.iter() {
+            let deleted = || table.deleted_topics().get(origin.topic).map(|deleted| &deleted.topic);
+            if let Some(original) = table.topic(origin.topic).or_else(deleted) {
+                names.insert(&original.name);
+                names.extend(original.former_names.iter());
+            }
+        }
+
+        for of in names.into_iter().filter(|of| **of != topic.name && may_describe(of)) {
+            let name = if may_describe(&topic.name) { topic.name.clone() } else { String::new() };
+            successors.push(SuccessorTopic { name, of: of.clone() });
+        }
+    }
+    successors
 }
 
 /// Returns a topic's `name`, unless `caller` may not know it.

@@ -16,7 +16,7 @@ use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicId, TopicName, pb};
 use flowstone_storage::{ErasureChange, KeyHash};
 
 use crate::broker_calls::PlaceOrder;
-use crate::kinship::{MirrorCopy, mirrors_of_gone, orphans};
+use crate::kinship::{MirrorCopy, mirrors_of_gone, orphans, successors};
 use crate::{Answer, Copies, id_bytes, invalid, unknown_topic};
 
 /// Maximum number of prefixes in one `ListGoneTopics`.
@@ -56,7 +56,8 @@ pub fn list_gone<'a>(
             .into_iter()
             .map(|(name, sources)| pb::GoneTopic { name: name.to_owned(), dead_letters_of: Vec::from_iter(sources) });
         let hiding_prefixes = hiding_prefixes(&table, request.prefixes, may_describe);
-        Ok(pb::ListGoneTopicsResponse { topics: topics.collect(), hiding_prefixes })
+        let successors = successors(&table, may_describe);
+        Ok(pb::ListGoneTopicsResponse { topics: topics.collect(), hiding_prefixes, successors })
     })
 }
 

@@ -1,7 +1,7 @@
 //! The calls to brokers. A broker of release 0.3 gets its own calls, which take one key and need the key index.
 
 use bytes::Bytes;
-use flowstone_client::{Error, ErrorCode, Keys, Result};
+use flowstone_client::{Client, Error, ErrorCode, Keys, Result};
 use flowstone_protocol::{ErrorCode as Code, pb};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
@@ -42,6 +42,11 @@ pub(crate) async fn metadata(topic: &Keys) -> Result<pb::TopicMetadata> {
         }
         other => other,
     }
+}
+
+/// Returns whether no living topic has the name `name`.
+pub(crate) async fn is_free(client: &Client, name: &str) -> bool {
+    client.keys(name).metadata().await.is_err_and(|error| error.code() == ErrorCode::UnknownTopic)
 }
 
 /// Returns one page of a search.

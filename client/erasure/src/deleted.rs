@@ -74,18 +74,11 @@ impl Deleted {
         places
     }
 
-    /// Names the deleted topics, and the renamed ones that `scope` lacks.
-    pub(crate) fn warnings(&self, scope: &Scope) -> Vec<String> {
+    /// Names the deleted topics.
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for place in self.places().iter().filter(|place| place.kind == DELETED_TOPIC) {
             warnings.push(sentence(place.until_ms, &place.detail));
-        }
-
-        for (name, answer) in &self.0 {
-            let Ok(copies) = answer else { continue };
-            for renamed in copies.related_topics.iter().filter(|renamed| !scope.has(renamed)) {
-                warnings.push(format!("{renamed} was called {name} before it was undeleted; name both topics"));
-            }
         }
         warnings
     }

@@ -22,6 +22,7 @@ use crate::calls::error;
 use crate::evidence::{Ends, Evidence};
 use crate::key::Key;
 use crate::key_file::Account;
+use crate::places;
 use crate::receipt::Receipt;
 use crate::report::Report;
 use crate::request::Request;
@@ -88,8 +89,8 @@ impl Eraser {
         Box::pin(self.run(false))
     }
 
-    /// Waits without a limit until every replica and the archive have removed the erased records. `show` is told what
-    /// is awaited.
+    /// Waits without a limit until every replica and the archive have removed the erased records, and so has each
+    /// table whose writer runs. `show` is told what is awaited.
     pub async fn wait(&self, mut show: impl FnMut(&str) + Send) {
         for Topic { name, .. } in &self.scope.topics {
             let was_refused = self.failed.contains_key(name) && !self.begun.contains_key(name);
@@ -99,7 +100,7 @@ impl Eraser {
 
             loop {
                 let asked_at = Instant::now();
-                match self.evidence(name).await.map(|evidence| evidence.awaited()) {
+                match self.awaited(name).await {
                     Ok(Some(awaited)) => show(&format!("{name}: {awaited}")),
                     Err(error) if error.is_retriable() && !error.is_not_found() => show("the cluster"),
                     _ => break,
@@ -107,6 +108,15 @@ impl Eraser {
                 // Brokers that answer slowly are asked less often.
                 sleep(LOOK_EVERY.max(asked_at.elapsed())).await;
             }
+        }
+    }
+
+    /// Says what is still removing the records of `topic`.
+    async fn awaited(&self, topic: &str) -> Result<Option<String>> {
+        let evidence = self.evidence(topic).await?;
+        match evidence.awaited() {
+            None => Ok(places::tables_of(&self.client, topic, &evidence).await.awaited),
+            awaited => Ok(awaited),
         }
     }
 

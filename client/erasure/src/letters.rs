@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flowstone_client::{Client, Error, ErrorCode};
 use flowstone_protocol::{ErrorCode as Code, pb};
 
-use crate::calls::error;
+use crate::calls::{error, is_free};
 
 /// Number of other topics that a message names.
 const NAMED_MAX: usize = 10;
@@ -91,7 +91,7 @@ impl Origins {
             return false;
         }
 
-        let is_free = client.keys(name).metadata().await.is_err_and(|error| error.code() == ErrorCode::UnknownTopic);
+        let is_free = is_free(client, name).await;
         let are_all_own = namesakes.related_topics.iter().all(|renamed| self.is_own(renamed));
         let has_deleted_namesake = !namesakes.places.is_empty();
         if !is_free || !are_all_own || has_deleted_namesake {

@@ -24,6 +24,7 @@ mod report;
 mod request;
 mod scope;
 mod search;
+mod table_mark;
 mod under_way;
 
 pub use eraser::Eraser;
@@ -33,4 +34,5 @@ pub use matcher::Matcher;
 pub use receipt::{KeyReceipt, Place, Receipt, Replica, TopicReceipt};
 pub use report::{Found, Outcome, Report, TopicReport};
 pub use request::Request;
+pub use table_mark::TableMark;
 pub use under_way::{OpenErasure, UnderWay};

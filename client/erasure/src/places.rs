@@ -7,10 +7,12 @@ use flowstone_client::copies::{self, Copies, ErasedPartition, PlaceKind, PlaceSt
 use flowstone_client::keys::ErasureState::{self, Done, Pending, Unknown};
 use flowstone_client::{Client, Result};
 use flowstone_protocol::pb;
+use flowstone_protocol::shell::quoted;
 
 use crate::evidence::Evidence;
-use crate::receipt::{Place, Receipt};
+use crate::receipt::{Place, RELATED_TOPIC, Receipt, TABLE};
 use crate::scope::Scope;
+use crate::table_mark::TableMark;
 
 /// The writers of a table are the consumer group that has this before the table's name.
 const TABLE_GROUP: &str = "tables.";
@@ -52,7 +54,7 @@ pub(crate) fn add_copies(scope: &Scope, topic: &str, copies: Result<Copies>, rec
         let detail = format!(
             "it shares records with {topic} through a restore, or had that name before it was undeleted; name both topics"
         );
-        receipt.places.push(Place::new(topic, "topic", related, Pending, detail));
+        receipt.places.push(Place::new(topic, RELATED_TOPIC, related, Pending, detail));
     }
     receipt.out_of_reach.extend(copies.out_of_reach);
     receipt.is_ordered |= copies.is_ordered;
@@ -95,22 +97,61 @@ pub(crate) async fn unsearched(client: &Client, topic: &str, keys: &[Bytes], dry
     places.iter().map(|place| format!("the search does not cover {place}")).collect()
 }
 
-/// Adds the tables that are filled from `topic`.
-pub(crate) async fn add_tables(client: &Client, topic: &str, receipt: &mut Receipt) {
-    let (groups, missing) = match client.admin().survey_groups(Some(topic)).await {
-        Ok(survey) => (survey.items, survey.missing),
-        Err(error) => (Vec::new(), vec![error.message().to_owned()]),
-    };
+/// The tables that are filled from one topic.
+#[derive(Default)]
+pub(crate) struct Tables {
+    pub(crate) places: Vec<Place>,
+    /// What is known to finish by itself, for a message.
+    pub(crate) awaited: Option<String>,
+}
 
+/// Asks how far the tables of `topic` have repeated the erasures in `evidence`.
+pub(crate) async fn tables_of(client: &Client, topic: &str, evidence: &Evidence) -> Tables {
+    let mut tables = Tables::default();
+    if evidence.erasures.is_empty() {
+        return tables;
+    }
+    let (groups, missing, may_pass) = match client.admin().survey_groups(Some(topic)).await {
+        Ok(survey) => (survey.items, survey.missing, true),
+        Err(error) => (Vec::new(), vec![error.message().to_owned()], error.is_retriable()),
+    };
     for why in missing {
-        receipt.warnings.push(format!("tables of {topic} may be missing from the list: {why}"));
+        tables.places.push(Place::new(topic, TABLE, "?", Unknown, format!("not all tables can be listed: {why}")));
+        tables.awaited = may_pass.then(|| "the list of its tables".to_owned());
     }
-    for table in groups.iter().filter_map(|listed| listed.group.strip_prefix(TABLE_GROUP)) {
-        receipt.out_of_reach.push(format!(
-            "the table {table} of {topic}; erase there with `flowstone table erase {} KEY... --in LAKE`",
-            flowstone_protocol::shell::quoted(table)
-        ));
+
+    for group in &groups {
+        let Some(name) = group.group.strip_prefix(TABLE_GROUP) else { continue };
+        let marks: BTreeMap<i32, Option<TableMark>> =
+            group.offsets.iter().map(|offset| (offset.partition, TableMark::parse(&offset.metadata))).collect();
+        let mut behind = Vec::new();
+        for ((partition, _), erasure) in &evidence.erasures {
+            // A writer that has just started has yet to commit.
+            let mark = marks.get(partition).copied().unwrap_or(Some(TableMark::default()));
+            if !mark.is_some_and(|mark| mark.covers(erasure)) {
+                // An erasure has no time below feature level 5, where no writer can read it.
+                behind.push(erasure.begun_at.and(mark));
+            }
+        }
+
+        let (state, detail) = if behind.is_empty() {
+            (Done, "its writer has erased the rows".to_owned())
+        } else if group.members == 0 || behind.contains(&None) {
+            let (name, group) = (quoted(name), quoted(&group.group));
+            let remedy = format!(
+                "run its writer, which erases the rows; if the table is given up, run `flowstone table erase {name} KEY \
+                 --in LAKE` and `flowstone group delete {group}`"
+            );
+            (Pending, remedy)
+        } else if behind.iter().flatten().any(|mark| mark.is_stuck) {
+            (Pending, "its writer cannot erase all rows, and its log says why".to_owned())
+        } else {
+            tables.awaited = Some(format!("the table {name}"));
+            (Pending, "its writer has yet to erase the rows".to_owned())
+        };
+        tables.places.push(Place::new(topic, TABLE, name, state, detail));
     }
+    tables
 }
 
 /// Adds what no erasure of these topics reaches.

@@ -12,6 +12,9 @@ use crate::report::code_and_message;
 
 /// The kind of a deleted topic's place.
 pub(crate) const DELETED_TOPIC: &str = "deleted_topic";
+/// The kinds of a table's place, and of a topic that shares records and is not erased.
+pub(crate) const TABLE: &str = "table";
+pub(crate) const RELATED_TOPIC: &str = "topic";
 
 /// How far the latest erasures of some keys have got. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, Serialize)]
@@ -23,7 +26,8 @@ pub struct Receipt {
     pub checked_at_ms: i64,
     /// Whether an erasure has found records. If not, `done` below does not mean that any were erased.
     pub had_records: bool,
-    /// Whether the records are gone from all replicas, and from the objects that later backups use.
+    /// Whether the records are gone from all replicas, from the objects that later backups use, from the tables, and
+    /// from this cluster's topics that share them. Backups and mirrors count only for `all_copies`.
     pub records: ErasureState,
     /// Whether the tombstones are gone from there too. They have the keys' own bytes.
     pub tombstone: ErasureState,
@@ -39,8 +43,8 @@ pub struct Receipt {
     pub topics: Vec<TopicReceipt>,
     /// The replicas of each partition that has an erasure. Each has the worst state of all keys, and the highest end.
     pub replicas: Vec<Replica>,
-    /// The backups and holds that still have something, the mirrors, the deleted topics that can come back, and topics
-    /// that share records or have had the same name.
+    /// The backups and holds that still have something, the mirrors, the tables, the deleted topics that can come back,
+    /// and topics that share records or have had the same name.
     pub places: Vec<Place>,
     /// Sentences that name the copies which the cluster can neither erase nor check.
     pub out_of_reach: Vec<String>,
@@ -102,8 +106,8 @@ pub struct Replica {
 pub struct Place {
     /// The topic whose records it has.
     pub topic: String,
-    /// `backup`, `hold`, `replaced_objects`, `mirror`, `topic`, `deleted_topic`, or `unknown` for copies that could not
-    /// be checked.
+    /// `backup`, `hold`, `replaced_objects`, `mirror`, `table`, `topic`, `deleted_topic`, or `unknown` for copies that
+    /// could not be checked.
     pub kind: &'static str,
     /// Its name or number.
     pub name: String,
@@ -132,6 +136,11 @@ impl Receipt {
     pub fn deleted_topics(&self) -> impl Iterator<Item = String> {
         let places = self.places.iter().filter(|place| place.kind == DELETED_TOPIC);
         places.map(|place| sentence(place.until_ms, &place.detail))
+    }
+
+    /// Returns the tables and the other topics that keep `records` from being done.
+    pub fn serving(&self) -> impl Iterator<Item = &Place> {
+        self.places.iter().filter(|place| [TABLE, RELATED_TOPIC].contains(&place.kind) && place.records != Done)
     }
 
     /// Leaves the keys' own bytes out. Their hashes stay.
@@ -178,6 +187,7 @@ impl Receipt {
             self.records = self.records.max(replica.state.records());
             self.tombstone = self.tombstone.max(replica.state.tombstone);
         }
+        self.records = self.serving().map(|place| place.records).fold(self.records, Ord::max);
 
         let in_cluster = self.records.max(self.tombstone);
         self.all_copies = self.places.iter().map(|place| place.all).fold(in_cluster, Ord::max);
@@ -234,6 +244,7 @@ mod tests {
             (vec![place(Pending, Some(9)), place(Pending, None)], 0, false, (Done, Pending, None)),
             (vec![place(Unknown, None)], 0, false, (Done, Unknown, None)),
             (vec![place(Pending, Some(9))], 1, false, (Pending, Pending, None)),
+            (vec![Place { kind: RELATED_TOPIC, ..place(Pending, None) }], 0, false, (Pending, Pending, None)),
             (vec![], 0, true, (Unknown, Unknown, None)),
         ] {
             let error = has_failed.then(|| Error::other("refused"));

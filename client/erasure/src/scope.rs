@@ -1,4 +1,4 @@
-//! Turns names and patterns into topics, and adds the dead-letter topics of their queues.
+//! Turns names and patterns into topics, and adds their restored or renamed copies and the dead-letter topics of their queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use flowstone_client::{Client, Error, ErrorCode, Result};
 use flowstone_notation::name_pattern;
 use flowstone_protocol::{ErrorCode as Code, pb};
 
-use crate::calls::error;
+use crate::calls::{error, is_free};
 use crate::letters::Origins;
 use crate::request::Request;
 
@@ -16,9 +16,11 @@ use crate::request::Request;
 pub(crate) struct Scope {
     /// A dead-letter topic follows its sources.
     pub(crate) topics: Vec<Topic>,
-    /// The patterns that match no topic, or may match one that the user may not describe, each with that error.
+    /// The patterns that match no topic, and the arguments that may lead to one that the user may not describe, each
+    /// with that error.
     pub(crate) failed_patterns: Vec<(String, Error)>,
-    /// The names of deleted topics that a pattern matches, and that no living topic has.
+    /// The names that no living topic has, and that count nevertheless: those of deleted topics that a pattern matches,
+    /// and those whose records another topic has now.
     pub(crate) deleted: BTreeSet<String>,
     /// The topics that the request names or matches, and that only a mirror still has. They are not among `topics`.
     pub(crate) gone: BTreeSet<String>,
@@ -57,14 +59,14 @@ impl Scope {
         let prefixes = patterns.map(|pattern| name_pattern::literal_prefix(pattern)).collect();
         let unlisted = client.mirrors().erasing().unlisted_topics(prefixes).await?;
         let named = scope.resolve_names(client, &request.topics, &unlisted).await?;
+        scope.deleted.retain(|name| !named.contains(name));
         let routes = visible_routes(client).await;
-        let sources = scope.follow_dead_letters(client, &named, &routes).await?;
+        let sources = scope.follow_dead_letters(client, &named, &routes, &unlisted.successors).await?;
 
         scope.origins = origins(&named, &sources, &routes);
-        scope.deleted.retain(|name| !sources.contains_key(name));
         scope.add_gone(unlisted.topics, &named, &sources);
         for (name, sources) in sources {
-            if !scope.gone.contains(&name) && !scope.gone_letters.contains(&name) {
+            if [&scope.deleted, &scope.gone, &scope.gone_letters].iter().all(|absent| !absent.contains(&name)) {
                 scope.topics.push(Topic { is_named: named.contains(&name), name, sources: Vec::from_iter(sources) });
             }
         }
@@ -84,7 +86,7 @@ impl Scope {
         matches!(sources[..], [only] if only.name == topic.name)
     }
 
-    /// Returns the living and the gone topics that `arguments` name or match.
+    /// Returns the living and the gone topics that `arguments` name or match, and their successors.
     async fn resolve_names(
         &mut self,
         client: &Client,
@@ -95,7 +97,14 @@ impl Scope {
         for argument in arguments {
             let pattern = name_pattern::parse(argument).map_err(|why| error(Code::InvalidPattern, why))?;
             let Some(pattern) = pattern else {
-                named.insert(argument.clone());
+                let successors = self.successors(argument, unlisted, |name| name == argument);
+                let is_gone = unlisted.topics.iter().any(|gone| gone.name == *argument);
+                if successors.is_empty() || is_gone || !is_free(client, argument).await {
+                    named.insert(argument.clone());
+                } else {
+                    self.deleted.insert(argument.clone());
+                }
+                named.extend(successors);
                 continue;
             };
 
@@ -103,6 +112,7 @@ impl Scope {
             let mut matches: Vec<String> = living.into_iter().map(|topic| topic.name).collect();
             matches.extend(unlisted.topics.iter().map(|topic| topic.name.clone()));
             matches.retain(|name| pattern.is_match(name));
+            matches.extend(self.successors(argument, unlisted, |name| pattern.is_match(name)));
             if unlisted.hiding_prefixes.contains(&name_pattern::literal_prefix(argument)) {
                 self.failed_patterns.push((argument.clone(), may_match_hidden()));
             } else if matches.is_empty() {
@@ -118,6 +128,27 @@ impl Scope {
             self.warnings.push(format!("any tables whose consumer groups {principal} may not describe are left out"));
         }
         Ok(named)
+    }
+
+    /// Returns the other topics that have the records of the names which `argument` `selects`.
+    ///
+    /// Nothing leads from a restored topic to its original: an erasure in a drill's copy must not cost that its records.
+    fn successors(
+        &mut self,
+        argument: &str,
+        unlisted: &pb::ListGoneTopicsResponse,
+        selects: impl Fn(&str) -> bool,
+    ) -> Vec<String> {
+        let mut names = Vec::new();
+        for pb::SuccessorTopic { name, of } in unlisted.successors.iter().filter(|successor| selects(&successor.of)) {
+            if name.is_empty() {
+                self.failed_patterns.push((argument.to_owned(), hidden_successor(of)));
+            } else if !selects(name) {
+                self.warnings.push(format!("{name} was restored from {of}, or had that name, so it is included"));
+                names.push(name.clone());
+            }
+        }
+        names
     }
 
     /// Picks those of the cluster's `gone` topics that concern the request.
@@ -147,14 +178,24 @@ impl Scope {
         client: &Client,
         named: &BTreeSet<String>,
         routes: &BTreeSet<Route>,
+        successors: &[pb::SuccessorTopic],
     ) -> Result<Sources> {
-        let mut sources: Sources = named.iter().map(|name| (name.clone(), BTreeSet::new())).collect();
-        let mut unvisited = named.clone();
+        // A deleted topic's letters are still there.
+        let mut unvisited: BTreeSet<String> = named.union(&self.deleted).cloned().collect();
+        let mut sources: Sources = unvisited.iter().map(|name| (name.clone(), BTreeSet::new())).collect();
         while let Some(topic) = unvisited.pop_first() {
             let mut passed_on = sources[&topic].clone();
             passed_on.insert(topic.clone());
 
-            for letters in dead_letter_topics(client, &topic, routes).await? {
+            let mut targets = dead_letter_topics(client, &topic, routes).await?;
+            // A queue keeps the name of its dead-letter topic, although that has come back under another one.
+            let is_route = |name: &String| routes.iter().any(|route| route.topic == topic && route.letters == *name);
+            let copies =
+                successors.iter().filter(|it| !it.name.is_empty() && (targets.contains(&it.of) || is_route(&it.of)));
+            let copies: Vec<String> = copies.map(|successor| successor.name.clone()).collect();
+            targets.extend(copies);
+
+            for letters in targets {
                 if !self.has_dead_letters && !named.contains(&letters) {
                     self.left_out.insert(letters);
                     continue;
@@ -241,6 +282,14 @@ fn may_match_hidden() -> Error {
     let message = "this pattern may also match topics that this user may not describe, which keep their records; name \
                    the topics, begin the pattern with a prefix that the user is granted (with `\\.` for a dot), or \
                    erase as an administrator";
+    error(Code::PermissionDenied, message)
+}
+
+fn hidden_successor(of: &str) -> Error {
+    let message = format!(
+        "a topic that this user may not describe was restored from {of}, or had that name, and keeps its records; erase \
+         as an administrator"
+    );
     error(Code::PermissionDenied, message)
 }
 

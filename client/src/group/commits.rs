@@ -38,6 +38,8 @@ pub(super) type ReplySender = oneshot::Sender<Result<()>>;
 pub(super) struct Commits {
     queue: VecDeque<Commit>,
     last_request: u64,
+    /// The metadata that each later commit of a partition carries.
+    pub(super) metadata: BTreeMap<Part, String>,
 }
 
 /// An offset commit that is queued or awaiting the coordinator's response.
@@ -168,7 +170,7 @@ impl Commits {
         for commit in self.queue.iter_mut().filter(|commit| commit.is_waiting()).take(most) {
             self.last_request += 1;
             commit.attempt = Attempt::Sent { request_id: self.last_request, epoch };
-            let offsets = commit.offsets.iter().map(|(part, at)| to_pb(part, *at)).collect();
+            let offsets = commit.offsets.iter().map(|(part, at)| to_pb(part, *at, self.metadata.get(part))).collect();
             let request = pb::SessionCommit { request_id: self.last_request, member_epoch: epoch, offsets };
             let request = pb::session_request::Request::Commit(request);
             requests.push(pb::SessionRequest { request: Some(request) });
@@ -297,12 +299,12 @@ impl Commits {
     }
 }
 
-fn to_pb(part: &Part, at: LogPosition) -> pb::CommitOffset {
+fn to_pb(part: &Part, at: LogPosition, metadata: Option<&String>) -> pb::CommitOffset {
     pb::CommitOffset {
         topic_id: part.0.clone(),
         partition: part.1,
         offset: at.offset,
         leader_epoch: at.epoch,
-        metadata: String::new(),
+        metadata: metadata.cloned().unwrap_or_default(),
     }
 }

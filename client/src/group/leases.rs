@@ -169,6 +169,12 @@ impl Lease {
         async { answered.await.unwrap_or_else(|_| Err(Error::closed("group's member"))) }
     }
 
+    /// Sets the metadata of this member's later commits of the partition. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub fn set_metadata(&self, metadata: String) {
+        self.0.shared.state().commits.metadata.insert(self.0.part.clone(), metadata);
+    }
+
     pub(crate) fn owner(&self) -> (&Member, &Part) {
         (&self.0.member, &self.0.part)
     }

@@ -6,13 +6,14 @@
 //! 4. A commit expires all earlier snapshots, and the sweep deletes their files.
 //! 5. What is left of older files is searched too, and so are other data files in the table's folders.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 use flowstone_client::{Client, Isolation};
 use flowstone_erasure::{Key, Matcher};
 use flowstone_registry::{Registry, SchemaId};
-use flowstone_table_columns::{self as columns, Rewriter, scan};
+use flowstone_storage::KeyHash;
+use flowstone_table_columns::{self as columns, Rewriter, RowHead, scan};
 use flowstone_tables::{
     Change, DataFile, Edit, Error, ErrorKind, Expiry, Refusal, Result, Table, Version, is_manifest,
 };
@@ -22,6 +23,9 @@ use crate::data::{self, columns_of, of_columns};
 use crate::patience::Patience;
 use crate::schemas::{self, Schemas};
 use crate::topic::{self, Topic};
+
+const MANAGED: &str = "the table's store lets only the catalog delete files; delete the keys' rows with an engine, and have \
+                       the catalog compact the table, expire its snapshots and remove unused files";
 
 /// What an erasure has found.
 #[derive(Debug, Default, Serialize)]
@@ -42,6 +46,8 @@ pub struct Eraser {
     table: Table,
     patience: Patience,
     matcher: Matcher,
+    /// If set, these erasures select the rows, and `matcher` has no key.
+    listed: Option<Listed>,
     /// `None` if keys are compared without their schemas.
     schemas: Option<Schemas>,
     /// Schemas that stored keys name, and that the registry was not asked for yet.
@@ -49,6 +55,17 @@ pub struct Eraser {
     /// Paths of the files that do not have the keys, or are listed as unreached.
     clean: BTreeSet<String>,
     erased: Erased,
+}
+
+/// Erasures of the topic: for a partition and the hash of a key, the offset below which that key has lost its records.
+#[derive(Default)]
+pub(crate) struct Listed(pub(crate) BTreeMap<(i32, KeyHash), i64>);
+
+impl Listed {
+    fn covers(&self, row: &RowHead<'_>) -> bool {
+        let end = row.key.and_then(|key| self.0.get(&(row.partition, KeyHash::of(key))));
+        end.is_some_and(|end| row.offset < *end)
+    }
 }
 
 /// The stored keys that were found, by their bytes.
@@ -66,7 +83,28 @@ impl Eraser {
         let matcher = Matcher::new(keys);
         let schemas = registry.map(Schemas::new);
         let erased = Erased { rows: vec![0; keys.len()], ..Erased::default() };
-        Self { table, patience, matcher, schemas, unloaded: BTreeSet::new(), clean: BTreeSet::new(), erased }
+        Self {
+            table,
+            patience,
+            matcher,
+            listed: None,
+            schemas,
+            unloaded: BTreeSet::new(),
+            clean: BTreeSet::new(),
+            erased,
+        }
+    }
+
+    /// Erases the rows whose records the topic has erased. Newer rows of the same keys stay. The result counts all rows
+    /// as those of one key.
+    pub(crate) async fn repeat(table: Table, listed: Listed, patience: Patience) -> Result<Erased> {
+        let erased = Erased { rows: vec![0], ..Erased::default() };
+        let eraser = Self { listed: Some(listed), erased, ..Self::new(table, &[], None, patience) };
+        if !eraser.table.is_managed() {
+            return eraser.erase().await;
+        }
+        let counted = eraser.count().await?;
+        if counted.files == 0 { Ok(counted) } else { Err(ErrorKind::Stopped.because(MANAGED)) }
     }
 
     /// Notes records of the keys that writers have yet to add. Call it before [`Self::erase`].
@@ -144,10 +182,7 @@ impl Eraser {
     /// Fails before anything is changed, if the erasure could not be completed.
     async fn check_table(&self) -> Result<()> {
         if self.table.is_managed() {
-            return Err(ErrorKind::Stopped.because(
-                "the table's store lets only the catalog delete files; delete the keys' rows with an engine, and have \
-                 the catalog compact the table, expire its snapshots and remove unused files",
-            ));
+            return Err(ErrorKind::Stopped.because(MANAGED));
         }
         let version = self.table.load().await?;
         if !version.metadata.may_delete_files() {
@@ -245,7 +280,10 @@ impl Eraser {
 
     async fn rewrite(&mut self, file: DataFile, bytes: Bytes, found: &Found) -> Result<()> {
         let mut rewriter = Rewriter::new(&columns_of(&self.table.load().await?)?).expecting(bytes.len());
-        let appended = rewriter.append(bytes, &mut |row| row.key.is_none_or(|key| !found.contains_key(key)));
+        let appended = rewriter.append(bytes, &mut |row| match &self.listed {
+            Some(listed) => !listed.covers(row),
+            None => row.key.is_none_or(|key| !found.contains_key(key)),
+        });
         let dropped = appended.map_err(|why| Error::damaged(&file.path, why))?;
         let rest = rewriter.finish().map_err(of_columns)?;
         if (dropped + rest.as_ref().map_or(0, |rest| rest.rows)) as i64 != file.rows {
@@ -300,7 +338,7 @@ impl Eraser {
         let bytes = self.table.read(version, path).await?;
         loop {
             let mut found = Found::new();
-            let scanned = scan(&columns, bytes.clone(), &mut |row| self.compare(row.key, &mut found));
+            let scanned = scan(&columns, bytes.clone(), &mut |row| self.compare_row(row, &mut found));
             scanned.map_err(|why| invalid(path, why))?;
             if !self.load_schemas().await? {
                 if found.is_empty() {
@@ -308,6 +346,15 @@ impl Eraser {
                 }
                 return Ok((bytes, found));
             }
+        }
+    }
+
+    fn compare_row(&mut self, row: &RowHead<'_>, found: &mut Found) {
+        let Some(listed) = &self.listed else { return self.compare(row.key, found) };
+        if let Some(stored) = row.key
+            && listed.covers(row)
+        {
+            found.entry(stored.to_vec()).or_insert(Matched { key: 0, rows: 0 }).rows += 1;
         }
     }
 

@@ -4,6 +4,7 @@
 //! table's positions, and starts again from those whenever anything is not as it expects.
 
 mod denied;
+mod erasures;
 mod group;
 mod many;
 mod memory;
@@ -25,6 +26,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use self::erasures::Erasures;
 use self::group::Group;
 pub use self::many::run_many;
 pub use self::memory::Memory;
@@ -91,7 +93,11 @@ pub async fn run(
     tasks.spawn(Upkeep::new(table.clone(), settings.clone(), monitor.clone()).run(turns));
     let goals = topic.offsets.iter().map(|offsets| (offsets.partition, offsets.last_stable_offset)).collect();
     let starts = topic.offsets.iter().map(|offsets| (offsets.partition, offsets.log_start)).collect();
+    let topic_id = topic.description.topic_id.clone();
     drop(topic);
+    let erasures = Erasures::new(client.clone(), table.clone(), settings.clone(), monitor.clone(), topic_id);
+    let (erasing, partitions) = watch::channel(Vec::new());
+    let (is_stuck, erased) = (group.is_stuck.clone(), group.is_stuck.subscribe());
     let mut writer = Writer {
         client,
         registry,
@@ -103,10 +109,20 @@ pub async fn run(
         goals,
         starts,
         upkeep,
+        erasing,
+        erased,
         warned: Default::default(),
         stop,
     };
-    let ended = writer.run().await;
+    let ended = if settings.is_once {
+        match writer.run().await {
+            Ok(()) if !*writer.stop.borrow() => writer.erase_once(erasures).await,
+            ended => ended,
+        }
+    } else {
+        tasks.spawn(erasures.run(partitions, is_stuck));
+        writer.run().await
+    };
     let Writer { group, upkeep, mut stop, .. } = writer;
     group.leave().await;
     drop(upkeep);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::injected_bugs::{Bug, is_injected};
 use crate::manifest::DataFile;
-use crate::progress::{Jump, Position, Progress};
+use crate::progress::{ErasedTo, Jump, Position, Progress};
 use crate::version::{Schema, Version};
 use crate::{names, partition};
 
@@ -29,6 +29,8 @@ pub struct Change {
     pub missed_deletions: BTreeMap<i32, i64>,
     /// New entries of [`Progress::clean_to`].
     pub clean_to: BTreeMap<i32, i64>,
+    /// New entries of [`Progress::erased_to`].
+    pub erased_to: BTreeMap<i32, ErasedTo>,
 }
 
 /// The purpose of a [`Change`].
@@ -102,7 +104,7 @@ pub enum Expiry {
 pub enum Refusal {
     #[error("another commit has moved the position of partition {0}")]
     Moved(i32),
-    #[error("`table erase` or `table resume` has changed the table")]
+    #[error("an erasure, `table erase` or `table resume` has changed the table")]
     Fenced,
     #[error("another commit has changed the columns")]
     SchemaChanged,
@@ -129,6 +131,7 @@ impl Change {
             expiry,
             missed_deletions: BTreeMap::new(),
             clean_to: BTreeMap::new(),
+            erased_to: BTreeMap::new(),
         }
     }
 
@@ -175,6 +178,7 @@ impl Change {
         next.positions.extend(self.advances().iter().map(|advance| (advance.partition, advance.to)));
         next.missed_deletions.extend(&self.missed_deletions);
         next.clean_to.extend(&self.clean_to);
+        next.erased_to.extend(&self.erased_to);
         // An entry of `clean_to` is needed only until the position has passed it.
         let positions = &next.positions;
         next.clean_to.retain(|partition, end| positions.get(partition).is_some_and(|position| position.offset < *end));
@@ -182,6 +186,8 @@ impl Change {
             Edit::Append { bad_records, .. } => next.bad_records += bad_records,
             Edit::DropBefore(time_ms) => next.dropped_before_ms = next.dropped_before_ms.max(Some(*time_ms)),
             Edit::Resume { topic, topic_id, advances } => {
+                // Another topic has another list of erasures.
+                next.erased_to.retain(|_, _| base.progress.topic_id == *topic_id);
                 next.topic = topic.clone();
                 next.topic_id = topic_id.clone();
                 let jump = |advance: &Advance| Jump {

@@ -40,7 +40,7 @@ pub use new_table::NewTable;
 pub use partition::Partition;
 pub use period::Period;
 pub use places::OpenFolder;
-pub use progress::{Jump, Position, Progress};
+pub use progress::{ErasedTo, Jump, Position, Progress};
 pub use store::{BucketAdvice, BucketKeys, Buckets, Catalog, Files, Request, Unsigned};
 pub use table::{Contents, Table};
 pub use version::{Schema, Version};

@@ -26,6 +26,17 @@ pub struct Jump {
     pub at_ms: i64,
 }
 
+/// The last of a partition's erasures that the table has repeated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct ErasedTo {
+    /// Number of the partition's recoveries. Each begins another series of indexes.
+    pub history: u64,
+    /// The erasure's Raft index.
+    pub index: u64,
+    /// When the newest of the repeated erasures began.
+    pub at_ms: i64,
+}
+
 /// What a table has of its topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[non_exhaustive]
@@ -53,6 +64,9 @@ pub struct Progress {
     /// before that copy began. It had then removed their keys' records too, so the table has missed nothing there.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub clean_to: BTreeMap<i32, i64>,
+    /// For a partition that has erased keys: how far the table has done the same.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub erased_to: BTreeMap<i32, ErasedTo>,
 }
 
 impl Position {

@@ -15,8 +15,8 @@ use std::path::PathBuf;
 
 const EXAMPLES: &str = "\
 Examples:
-  flowstone key erase accounts ada --wait           First in the topic
-  flowstone table erase accounts ada --in ./lake    Then in its table";
+  flowstone key erase accounts ada --wait           In the topic; a running writer repeats that in its table
+  flowstone table erase accounts ada --in ./lake    In a table without a writer";
 
 /// Erase all rows of some keys for good, after they were erased in the topic
 ///

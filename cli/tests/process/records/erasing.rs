@@ -18,6 +18,7 @@ fn erasure_of_many_topics_removes_what_it_can_and_names_what_stays() {
     encoded_keys_are_found_and_a_missed_one_is_not_called_done(&broker);
     dead_letters_of_other_topics_stay_and_are_named(&broker);
     deleted_topics_are_marked_and_named_until_their_purge(&broker);
+    pattern_reaches_the_dead_letters_of_a_deleted_topic(&broker);
     file_of_keys_accounts_for_its_lines_and_a_flag_reports_a_miss(&broker);
 }
 
@@ -80,8 +81,39 @@ fn deleted_topics_are_marked_and_named_until_their_purge(broker: &Daemon) {
     for topic in ["crm-gone", "letters"] {
         broker.run(&["topic", "purge", topic, "--yes"]).ok();
     }
-    assert_eq!(listed(), 0);
-    erase("crm-again", &["--dry-run"]).fails(0, &["sibling was called crm-again"]);
+    erase("crm-.*", &["--status"]).fails(1, &["sibling has 1 record"]);
+    erase("crm-.*", &["--yes", "--wait"]).fails(0, &["sibling was restored from crm-again, or had that name"]);
+    assert_eq!((listed(), values(broker, "sibling").as_str()), (0, ""));
+}
+
+fn pattern_reaches_the_dead_letters_of_a_deleted_topic(broker: &Daemon) {
+    broker.run(&["topic", "create", "web-orders", "web-carts"]).ok();
+    broker.run(&["queue", "create", "pack", "--topic", "web-orders", "--dead-letters", "unpacked"]).ok();
+    broker.feed(&["produce", "web-orders", "-k", ":"], b"ann:secret\n").ok();
+    flowstone(&["queue", "work", "pack", "--server", &broker.server, "-n", "1", "--", "sh", "-c", "exit 65"]).ok();
+    until("the dead letter", || (values(broker, "unpacked") == "secret").then_some(()));
+    broker.run(&["topic", "delete", "web-orders", "--yes"]).ok();
+    broker.run(&["key", "erase", "web-.*", "ann", "--yes", "--wait"]).ok();
+    assert_eq!(values(broker, "unpacked"), "");
+}
+
+#[test]
+fn erasure_reaches_a_restored_copy_and_one_of_the_copy_alone_is_not_done() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let archive = folder.path().join("archive");
+    std::fs::create_dir(&archive).expect("created");
+    let broker = Setup::new(&folder.path().join("data")).set(&format!("archive.url={}", archive.display())).start();
+    broker.run(&["archive", "enable"]).ok();
+    broker.run(&["topic", "create", "people", "-p", "1"]).ok();
+    broker.feed(&["produce", "people", "-k", ":"], b"ann:a\nbob:b\n").ok();
+    until("a complete backup", || broker.run(&["backup", "create"]).status.success());
+    broker.run(&["topic", "restore", "people", "--as", "drill"]).ok();
+    let both = || ["people", "drill"].map(|topic| values(&broker, topic));
+
+    broker.run(&["key", "erase", "people", "ann", "--yes", "--wait"]).ok();
+    assert_eq!(both(), ["b", "b"]);
+    broker.run(&["key", "erase", "drill", "bob", "--yes", "--wait"]).fails(1, &["topic people", "name both topics"]);
+    assert_eq!(both(), ["b", ""]);
 }
 
 fn dead_letters_of_other_topics_stay_and_are_named(broker: &Daemon) {
@@ -135,14 +167,16 @@ fn frozen_topic_is_named_and_the_rest_is_erased(broker: &Daemon) {
     erase(&["--status", "--wait"]).fails(1, &["shop-frozen has 1 record of the keys that no erasure covers"]);
 
     broker.run(&["topic", "unfreeze", "shop-frozen"]).ok();
-    erase(&["--yes", "--wait"]).ok();
+    erase(&["--yes", "--wait"]).fails(1, &["table sales", "flowstone table erase sales"]);
+    broker.run(&["group", "delete", "tables.sales"]).ok();
+    erase(&["--status", "--wait"]).ok();
     broker.feed(&["produce", "shop-frozen", "-k", ":"], b"zoe:new\n").ok();
     let receipt = erase(&["--status", "--omit-keys", "-o", "json"]).json();
     assert_eq!((&receipt["records"], &receipt["all_copies"]), (&json!("done"), &json!("pending")));
     assert_eq!((&receipt["keys"][0]["erased_records"], &receipt["keys"][1]["had_records"]), (&json!(5), &json!(false)));
     assert_eq!(receipt["topics"][0]["newer_records"], 1);
     let text = receipt.to_string();
-    assert!(text.contains("flowstone table erase sales") && !text.contains("zoe"), "{text}");
+    assert!(!text.contains("zoe"), "{text}");
 }
 
 fn encoded_keys_are_found_and_a_missed_one_is_not_called_done(broker: &Daemon) {

@@ -21,7 +21,9 @@ fn erased_key_leaves_all_files_and_a_late_writer_does_not_bring_it_back() {
     site.run("table erase t k1").fails(2, &["--yes"]);
     site.run("table erase t k1 typo --dry-run").fails(1, &["would erase 1 row", "key `typo`", "writers will add"]);
 
-    site.run("key erase t k1 --yes --wait").ok();
+    // A running writer would erase the row itself.
+    writer.signal(Signal::STOP).expect("sent");
+    site.run("key erase t k1 --yes --wait").fails(1, &["table t: run its writer"]);
     site.run("table verify t").fails(1, &["first at offset 1"]);
     site.edit_metadata(|it| it["refs"]["audit"] = json!({ "type": "tag", "snapshot-id": it["current-snapshot-id"] }));
     site.run("table erase t k1 --yes").fails(1, &["erased 1 row", "the tag `audit`", "spark.parquet has the keys"]);
@@ -31,6 +33,7 @@ fn erased_key_leaves_all_files_and_a_late_writer_does_not_bring_it_back() {
     site.run("table erase t k1 --yes").ok();
 
     writer.signal(Signal::TERM).expect("sent");
+    writer.signal(Signal::CONT).expect("sent");
     Ended::of(writer).fails(0, &["`table erase`"]);
     assert!(!old.exists() && site.data_files().len() == 1);
     // Neither the erased record nor the erasure's tombstone is among these.
@@ -45,6 +48,32 @@ fn erased_key_leaves_all_files_and_a_late_writer_does_not_bring_it_back() {
     std::fs::remove_file(lost).expect("removed");
     site.run("table erase t bob --dry-run").fails(1, &["would erase 1 row", "restore the file"]);
     site.run("table erase t bob --yes").fails(1, &["erased 1 row", "restore the file"]);
+}
+
+#[test]
+fn writer_repeats_the_erasures_of_its_topic_also_of_trimmed_keys_and_keeps_newer_rows() {
+    let site = Site::new("-p 1");
+    site.produce(4);
+    site.copy();
+    let old = site.data_files().remove(0);
+
+    // `k0` has no record left, and so gets no tombstone.
+    site.run("topic trim t 0 1 --yes").ok();
+    site.run("key erase t k0 --yes --wait").fails(1, &["table t: run its writer"]);
+    site.run("key erase t k1 --yes").ok();
+    site.feed("produce t -k =", "k1=again\n").ok();
+    site.copy();
+    let rows =
+        |key: &str| site.run(&format!("table erase t {key} --dry-run --offline -o json")).json()["rows"][0].take();
+    assert_eq!([rows("k0"), rows("k1"), rows("k2")], [0, 1, 1]);
+    assert!(!old.exists());
+    site.run("key erase t k0 --status").ok();
+
+    let mut writer = site.writer("--commit-every 1s");
+    site.feed("produce t -k =", "k4=v\n").ok();
+    until_logged(&mut writer, "committed 1 row");
+    site.run("key erase t k2 --yes --wait").ok();
+    assert_eq!([rows("k2"), rows("k3")], [0, 1]);
 }
 
 #[test]

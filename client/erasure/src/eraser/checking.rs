@@ -64,7 +64,7 @@ impl Eraser {
 
         let copies = places::copies_of(&self.client, topic, evidence, keys).await;
         places::add_copies(&self.scope, topic, copies, receipt);
-        places::add_tables(&self.client, topic, receipt).await;
+        receipt.places.extend(places::tables_of(&self.client, topic, evidence).await.places);
     }
 
     /// Searches a topic for the records that the keys still have.

@@ -26,7 +26,7 @@ impl Eraser {
 
         // Deleted topics come first. After a crash in between, none can come back with a key that counts as erased.
         let deleted = Deleted::mark(&self.client, &self.scope, dry_run).await;
-        report.warnings.extend(deleted.warnings(&self.scope));
+        report.warnings.extend(deleted.warnings());
 
         for topic in self.scope.topics.clone() {
             self.run_topic(&topic, &deleted, &mut report).await;

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flowstone_client::{Client, ClientBuilder, ErrorCode, Lease, LeaseHolder, LeaseState};
+use flowstone_erasure::TableMark;
 use flowstone_tables::{ErrorKind, Progress, Result};
 use futures::future::try_join_all;
+use tokio::sync::watch;
 
 use super::settings::Settings;
 use crate::topic::{cursor, of_cluster};
@@ -22,6 +24,8 @@ pub(super) struct Group {
     /// `None` before joining, and after the membership has ended.
     holder: Option<LeaseHolder>,
     leases: BTreeMap<i32, Lease>,
+    /// Whether the table's last erasure needs a person's help.
+    pub(super) is_stuck: watch::Sender<bool>,
 }
 
 impl Group {
@@ -30,7 +34,15 @@ impl Group {
         let client = client.client_id(&client_id).connect_lazy().map_err(of_cluster)?;
         let name = format!("tables.{}", settings.table);
         let topic = settings.topic.clone();
-        Ok(Self { client, client_id, name, topic, holder: None, leases: BTreeMap::new() })
+        Ok(Self {
+            client,
+            client_id,
+            name,
+            topic,
+            holder: None,
+            leases: BTreeMap::new(),
+            is_stuck: watch::Sender::new(false),
+        })
     }
 
     /// Joins unless this writer is a member. Returns its partitions, after giving up those that the group wants back.
@@ -57,8 +69,14 @@ impl Group {
         Ok(())
     }
 
-    /// Commits the table's positions to the group. No writer reads them, and the next call makes up for a failure.
+    /// Commits the table's positions to the group, with how far it has erased. No writer reads them, and the next call
+    /// makes up for a failure.
     pub(super) async fn show(&self, progress: &Progress) {
+        for (partition, lease) in &self.leases {
+            let (to, is_stuck) =
+                (progress.erased_to.get(partition).copied().unwrap_or_default(), *self.is_stuck.borrow());
+            lease.set_metadata(TableMark { index: to.index, at_ms: to.at_ms, is_stuck }.to_string());
+        }
         let commits = self.leases.iter().map(|(partition, lease)| lease.commit(cursor(progress.position(*partition))));
         drop(tokio::time::timeout(ANSWER_TIMEOUT, try_join_all(commits)).await);
     }

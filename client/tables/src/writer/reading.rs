@@ -10,6 +10,7 @@ use flowstone_registry::Registry;
 use flowstone_tables::{Change, Error, ErrorKind, Refusal, Result, Table, Version};
 use tokio::sync::watch;
 
+use super::erasures::Erasures;
 use super::group::Group;
 use super::pending::Pending;
 use super::settings::Settings;
@@ -22,6 +23,8 @@ use crate::topic::{self, Topic, cursor, of_cluster};
 const PREFETCH_BYTES: usize = 1 << 20;
 /// Interval at which a writer with `is_once` looks whether other writers have finished.
 pub(super) const FINISH_INTERVAL: Duration = Duration::from_secs(1);
+/// Time in which the group gives a new member its partitions, if it has any for it.
+pub(super) const ASSIGNMENT_MAX: Duration = Duration::from_secs(10);
 /// Time without a record after which a writer that has some to read counts as stalled.
 const STALL_MIN: Duration = Duration::from_secs(10);
 
@@ -39,6 +42,10 @@ pub(super) struct Writer<'a> {
     pub(super) starts: BTreeMap<i32, i64>,
     /// Starts a round of upkeep.
     pub(super) upkeep: watch::Sender<()>,
+    /// The partitions whose erasures this writer repeats.
+    pub(super) erasing: watch::Sender<Vec<i32>>,
+    /// Changes after each attempt to repeat erasures, whose result the group must show.
+    pub(super) erased: watch::Receiver<bool>,
     /// The warnings about columns and losses that were given.
     pub(super) warned: BTreeSet<String>,
     pub(super) stop: watch::Receiver<bool>,
@@ -141,6 +148,27 @@ impl Writer<'_> {
         }
     }
 
+    /// Repeats the erasures of all partitions, after a writer with `is_once` has copied the records.
+    pub(super) async fn erase_once(&mut self, mut erasures: Erasures) -> Result<()> {
+        let partitions = Vec::from_iter(self.goals.keys().copied());
+        let mut outage = self.patience.clone();
+        let has_erased = loop {
+            match erasures.catch_up(&partitions).await {
+                Ok(has_erased) => break has_erased,
+                Err(error) => outage.wait(error).await?,
+            }
+        };
+        if has_erased {
+            // Only a member with partitions can show that. If other writers have them all, those do so.
+            if self.group.join().await?.is_empty() {
+                tokio::time::timeout(ASSIGNMENT_MAX, self.group.changed()).await.unwrap_or(Ok(()))?;
+            }
+            let version = self.table.load().await?;
+            self.group.show(&version.progress).await;
+        }
+        Ok(())
+    }
+
     pub(super) fn is_done(&self, version: &Version) -> bool {
         let is_reached = |(partition, goal): (&i32, &i64)| version.progress.position(*partition).offset >= *goal;
         self.settings.is_once && self.goals.iter().all(is_reached)
@@ -166,6 +194,9 @@ impl Writer<'_> {
         ends: &mut BTreeMap<i32, i64>,
     ) -> Result<bool> {
         self.group.show(&version.progress).await;
+        if *self.erasing.borrow() != partitions {
+            self.erasing.send_replace(partitions.to_vec());
+        }
         // A writer that is done may end before the group has given it any partition.
         let is_done = self.is_done(version);
         let is_own = |partition| is_done || partitions.contains(&partition);
@@ -214,6 +245,7 @@ impl Writer<'_> {
                 Ok(_) = self.stop.wait_for(|is_asked| *is_asked) => return Ok(Pause::Stop),
                 changed = self.group.changed() => return Ok(Pause::Restart(changed)),
                 () = &mut due => return Ok(Pause::Due),
+                Ok(()) = self.erased.changed() => return Ok(Pause::Due),
                 fetched = reader.next(), if !is_finished => fetched,
             };
             let added = match fetched {

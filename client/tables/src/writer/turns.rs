@@ -13,7 +13,7 @@ use flowstone_tables::{Refusal, Result, Version};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::pending::Pending;
-use super::reading::{FINISH_INTERVAL, Pause, Writer, stalled};
+use super::reading::{ASSIGNMENT_MAX, FINISH_INTERVAL, Pause, Writer, stalled};
 use crate::patience::Patience;
 use crate::topic::of_cluster;
 
@@ -25,8 +25,6 @@ const READING_MAX: Duration = Duration::from_secs(30);
 const BLIND_READING_MAX: Duration = Duration::from_secs(1);
 /// Time after which a turn gives up waiting for records, the registry or the lake.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// Time in which the group gives a new member its partitions, if it has any for it.
-const ASSIGNMENT_MAX: Duration = Duration::from_secs(10);
 
 /// How a turn has ended.
 struct Turn {
@@ -94,6 +92,7 @@ impl Writer<'_> {
             Ok(_) = self.stop.wait_for(|is_asked| *is_asked) => Pause::Stop,
             changed = self.group.changed() => Pause::Restart(changed),
             () = sleep(interval) => Pause::Due,
+            Ok(()) = self.erased.changed() => Pause::Due,
         }
     }
 

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 const EXAMPLES: &str = "\
 Examples:
   flowstone key erase 'shop-.*,accounts' ada --dry-run     Where ada is, and how many records
-  flowstone key erase 'shop-.*,accounts' ada --wait        Until every replica and the archive have removed them
+  flowstone key erase 'shop-.*,accounts' ada --wait        Until the replicas, the archive and the tables have removed them
   flowstone key erase accounts --keys-from requests.csv --column email --fail-if-not-found
   flowstone key erase accounts ada --status                What still has the records, and until when
   flowstone key erase accounts ada --status --omit-keys -o json > receipt.json";

@@ -208,6 +208,11 @@ impl Run {
             let missed = missed.join(", ");
             return Err(Failure::failed(format!("{missed} of {keys} that no erasure covers; erase again")));
         }
+        let serving: String =
+            receipt.serving().map(|place| format!("\n  {} {}: {}", place.kind, place.name, place.detail)).collect();
+        if !serving.is_empty() {
+            return Err(Failure::failed(format!("records of {keys} may still be read elsewhere:{serving}")));
+        }
         if receipt.records != ErasureState::Done {
             let state = receipt.records.as_str();
             return Err(Failure::failed(format!("the erasure of {keys} is {state}; --status --wait waits for it")));

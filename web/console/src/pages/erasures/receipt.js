@@ -63,11 +63,12 @@ export function receiptView(receipt) {
   ];
 }
 
-/** The receipt's `records` covers only the named topics, while a restored topic or a mirror serves its own copy. @param {Receipt} receipt */
+/** Names what still serves the records. The receipt's `records` does not count the mirrors. @param {Receipt} receipt */
 function recordsState({ records, had_records: hadRecords, places }) {
-  if (records !== 'done') return state(records);
-  const serving = places.filter((it) => ['topic', 'mirror'].includes(it.kind) && it.records !== 'done').map((it) => `${it.kind} ${shown(it.name)}`);
-  if (serving.length > 0) return flag('warn', `may still be read in ${[...new Set(serving)].join(', ')}`);
+  const serving = places.filter((it) => ['topic', 'table', 'mirror'].includes(it.kind) && it.records !== 'done').map((it) => `${it.kind} ${shown(it.name)}`);
+  const elsewhere = serving.length > 0 && `may still be read in ${[...new Set(serving)].join(', ')}`;
+  if (records !== 'done') return elsewhere ? flag('warn', `${records}; ${elsewhere}`) : state(records);
+  if (elsewhere) return flag('warn', elsewhere);
   return hadRecords ? 'gone' : 'none found';
 }
 
