@@ -5,6 +5,7 @@ use super::view::{printable, time_and_age};
 use super::{PromoteArgs, describe, read_file, selection, starts};
 use crate::command_line::args::Common;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::output::shell::quoted;
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Done, List, counted};
 use flowstone_client::Client;
@@ -58,7 +59,7 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
             say(format_args!(
                 "warning: the source has come back with another history, and may take records too; `flowstone mirror \
                  choose {} --keep standby` freezes it first",
-                args.file.display()
+                quoted(&args.file.to_string_lossy())
             ));
         }
         super::left_out::warn_without_source(&file, &mirror);
@@ -129,7 +130,7 @@ async fn force_together(
     Err(Failure::failed(format!(
         "left out {}, because {risk}; to accept that, run `flowstone mirror promote {} --force{flags}`",
         counted(left.len() as u64, "topic"),
-        args.file.display()
+        quoted(&args.file.to_string_lossy())
     )))
 }
 
