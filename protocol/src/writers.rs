@@ -35,6 +35,8 @@ pub struct WritersState {
     pub skipped_to: Offset,
     /// End of the log at its promotion: the records below it are copies. `None` if no promotion has stored it.
     pub copied_to: Option<Offset>,
+    /// Lowest offset of a new record after the promotion. The source is known to have used those below it.
+    pub continues_at: Offset,
 }
 
 impl Default for WritersState {
@@ -46,6 +48,7 @@ impl Default for WritersState {
             skipped_offsets: 0,
             skipped_to: Offset::ZERO,
             copied_to: None,
+            continues_at: Offset::ZERO,
         }
     }
 }
@@ -64,9 +67,9 @@ impl WritersState {
 }
 
 impl From<WritersState> for WritersEntry {
-    fn from(
-        WritersState { writers, version, source_epoch, skipped_offsets, skipped_to, copied_to }: WritersState,
-    ) -> Self {
+    fn from(state: WritersState) -> Self {
+        let WritersState { writers, version, source_epoch, skipped_offsets, skipped_to, copied_to, continues_at } =
+            state;
         let who = match writers {
             Writers::Clients => writers_entry::Who::Clients,
             Writers::Copier => writers_entry::Who::Copier,
@@ -79,12 +82,14 @@ impl From<WritersState> for WritersEntry {
             skipped_offsets,
             skipped_to: skipped_to.get(),
             copied_to: copied_to.map(Offset::get),
+            continues_at: continues_at.get(),
         }
     }
 }
 
 impl From<WritersEntry> for WritersState {
-    fn from(WritersEntry { who, version, source_epoch, skipped_offsets, skipped_to, copied_to }: WritersEntry) -> Self {
+    fn from(entry: WritersEntry) -> Self {
+        let WritersEntry { who, version, source_epoch, skipped_offsets, skipped_to, copied_to, continues_at } = entry;
         let writers = match writers_entry::Who::try_from(who) {
             Ok(writers_entry::Who::Clients) => Writers::Clients,
             Ok(writers_entry::Who::Copier) => Writers::Copier,
@@ -98,6 +103,7 @@ impl From<WritersEntry> for WritersState {
             skipped_offsets,
             skipped_to: Offset::new(skipped_to),
             copied_to: copied_to.map(Offset::new),
+            continues_at: Offset::new(continues_at),
         }
     }
 }

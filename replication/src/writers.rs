@@ -14,8 +14,9 @@ pub enum WritersRequest {
         writers: Writers,
         /// Number of this change in the cluster's metadata.
         version: u64,
-        /// Whether a promotion stores the log's end in [`WritersState::copied_to`]. Needs feature level 6.
-        stores_end: bool,
+        /// The source's last known end, if a promotion is to store the log's end in [`WritersState::copied_to`]. New
+        /// records begin no lower. Needs feature level 6, and 7 if it is above 0.
+        source_end: Option<Offset>,
     },
 }
 

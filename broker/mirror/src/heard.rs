@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::internal::CopyOmission;
-use flowstone_protocol::{Term, Timestamp, TopicId};
+use flowstone_protocol::{Offset, Term, Timestamp, TopicId, TopicPartition};
 
 /// Time for which a reported lag is shown. A copier reports every few seconds, and leaves out what it does not know.
 const LAG_AGE_MAX: Duration = Duration::from_secs(30);
@@ -37,6 +37,8 @@ pub(crate) struct HeardPartition {
     pub(crate) at: Timestamp,
     pub(crate) lag_offsets: i64,
     pub(crate) offsets_before_start: Option<u64>,
+    /// The highest in any report.
+    pub(crate) source_end: Offset,
 }
 
 #[derive(Debug)]
@@ -63,6 +65,12 @@ impl Heard {
         }
     }
 
+    /// Returns the highest end of a partition's source that was reported.
+    pub(crate) fn source_end(&self, tp: TopicPartition) -> Offset {
+        let heard = self.topics.get(&tp.topic).and_then(|topic| *topic.partitions.get(tp.partition.get() as usize)?);
+        heard.map_or(Offset::ZERO, |heard| heard.source_end)
+    }
+
     /// Forgets the reports about topics and mirrors that no longer exist.
     pub(crate) fn prune(&mut self, table: &MetadataTable) {
         let mut copiers = HashMap::new();
@@ -86,7 +94,8 @@ mod tests {
 
     #[test]
     fn lag_is_unknown_if_it_is_old_or_later_reports_leave_it_out() {
-        let heard = HeardPartition { at: Timestamp::new(1_000), lag_offsets: 0, offsets_before_start: None };
+        let (at, source_end) = (Timestamp::new(1_000), Offset::ZERO);
+        let heard = HeardPartition { at, lag_offsets: 0, offsets_before_start: None, source_end };
         for (reported_at, now, lag) in
             [(1_000, 31_000, 0), (1_000, 31_001, -1), (7_000, 12_000, 0), (11_000, 12_000, -1)]
         {

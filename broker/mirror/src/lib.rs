@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`topics`] | creates mirror topics, promotes them, and freezes topics |
 //! | `writers` | brings a promotion or a freeze from the metadata into the logs of the partitions |
+//! | `source_ends` | keeps how far a source has come, for the offsets that a promotion skips |
 //! | [`offsets`] | passes copied offsets to their groups' coordinators |
 //! | [`reports`], [`status`], `metrics` | take copiers' reports at the controller, and show them |
 //! | `broker_calls` | the calls between brokers |
@@ -20,6 +21,7 @@ mod metrics;
 pub mod offsets;
 mod omissions;
 pub mod reports;
+mod source_ends;
 pub mod status;
 pub mod topics;
 mod writers;

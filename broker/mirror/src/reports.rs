@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_coordination::metadata::commands::MirrorCommand;
 use flowstone_coordination::metadata::mirror::{MirrorProgress, Trouble, if_ever};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::internal::CopyOmission;
-use flowstone_protocol::{Error, PartitionId, Timestamp, TopicId, pb};
+use flowstone_protocol::{Error, Offset, PartitionId, Timestamp, TopicId, pb};
 use futures::future::BoxFuture;
 
 use crate::broker_calls::ReportMirror;
 use crate::heard::{Heard, HeardCopier, HeardPartition, still_true};
 use crate::omissions::keeper;
-use crate::{Mirrors, check_copier, invalid, look_up};
+use crate::{Mirrors, check_copier, invalid, look_up, source_ends};
 
 const PROBLEMS_MAX: usize = 20;
 const OMISSIONS_MAX: usize = 40;
@@ -37,6 +37,8 @@ pub fn report<'a>(
                 request.topics.push(report);
             }
         }
+        // Otherwise anybody who may create a topic could keep the registry from taking schemas.
+        request.imports_schemas.take_if(|_| !caller.may(Operation::Alter, Resource::Cluster));
         mirrors.at_controller(&ReportMirror(request)).await
     })
 }
@@ -53,7 +55,10 @@ impl Runs<ReportMirror> for Mirrors {
             let _reporting = self.reporting.read().await;
             let table = &self.node.table;
             let at = now();
-            let reports = table.with(|table| to_store(table, &request, at));
+            let reports = {
+                let heard = self.heard();
+                table.with(|table| to_store(table, &heard, &request, at))
+            };
             if let Some(history) = request.history.clone() {
                 if reports.is_empty() {
                     return Err(invalid("a report with a history must name a topic of the mirror; list it again"));
@@ -72,13 +77,17 @@ impl Runs<ReportMirror> for Mirrors {
 /// Returns what the metadata is to store of `request`, by topic. It is empty if no topic of the mirror is named.
 fn to_store(
     table: &MetadataTable,
+    heard: &Heard,
     request: &pb::ReportMirrorRequest,
     now: Timestamp,
 ) -> Vec<(TopicId, MirrorProgress)> {
     let mut reports = Vec::new();
     for report in &request.topics {
         if let Some(topic) = named(table, &request.mirror, report) {
-            reports.push((topic.id, progress(table, topic.id, report, now)));
+            let source_ends = source_ends::of_backlogs(heard, topic.id, report);
+            let imports_schemas = request.imports_schemas;
+            let progress = MirrorProgress { source_ends, imports_schemas, ..progress(table, topic.id, report, now) };
+            reports.push((topic.id, progress));
         }
     }
 
@@ -126,11 +135,19 @@ fn remember(heard: &mut Heard, table: &MetadataTable, request: pb::ReportMirrorR
         kept.caught_up_at = kept.caught_up_at.max(caught_up_at);
         kept.synced_alone_at = kept.synced_alone_at.max(synced_alone_at);
         kept.partitions.resize(topic.partitions.len(), None);
-        for &pb::MirrorPartition { partition, lag_offsets, offsets_before_start, .. } in &report.partitions {
+        for &pb::MirrorPartition { partition, lag_offsets, offsets_before_start, source_end_offset, .. } in
+            &report.partitions
+        {
             if let Some(kept) = usize::try_from(partition).ok().and_then(|number| kept.partitions.get_mut(number)) {
                 // A copier that has lost its source no longer knows the number, which a forced promotion needs.
                 let offsets_before_start = offsets_before_start.or(kept.and_then(|old| old.offsets_before_start));
-                *kept = Some(HeardPartition { at: now, lag_offsets: lag_offsets.max(-1), offsets_before_start });
+                let source_end = kept.map_or(Offset::ZERO, |old| old.source_end).max(Offset::new(source_end_offset));
+                *kept = Some(HeardPartition {
+                    at: now,
+                    lag_offsets: lag_offsets.max(-1),
+                    offsets_before_start,
+                    source_end,
+                });
             }
         }
     }

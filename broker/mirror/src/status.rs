@@ -137,6 +137,7 @@ pub(crate) fn of_topic(
             stopped_for_good: trouble.stopped_for_good,
             skipped_offsets: trouble.skipped_offsets,
             lost: topic.lost(tp.partition).to_pb(),
+            source_end_offset: 0,
         }
     });
     let partitions: Vec<_> = partitions.collect();

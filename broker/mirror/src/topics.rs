@@ -16,7 +16,7 @@ use flowstone_protocol::{Error, ErrorCode, pb};
 use futures::future::BoxFuture;
 
 use crate::broker_calls::{ChangeMirrorSource, CreateMirrorTopic, EndMirror, FreezeTopics};
-use crate::{COPIER, Mirrors, check_copier, invalid, look_up, parse_id, status, writers};
+use crate::{COPIER, Mirrors, check_copier, invalid, look_up, parse_id, source_ends, status, writers};
 
 /// Maximum number of topics that one call promotes or freezes.
 const TOPICS_MAX: usize = 1_000;
@@ -174,6 +174,9 @@ impl Runs<EndMirror> for Mirrors {
     fn run<'a>(&'a self, _caller: &'a Caller, EndMirror(request): EndMirror) -> Running<'a, EndMirror> {
         Box::pin(async move {
             let pb::EndMirrorRequest { mirror, topics, validate_only } = request;
+            if !validate_only {
+                source_ends::store(self, &mirror, &topics).await?;
+            }
             self.decide(MirrorCommand::End { mirror, topics, validate_only }).await?;
             Ok(pb::EndMirrorResponse {})
         })

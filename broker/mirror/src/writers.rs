@@ -17,6 +17,7 @@ use flowstone_broker_node::partitions::open::{LocalReplica, OpenPartition, pause
 use flowstone_broker_node::records::copied::set_writers;
 use flowstone_coordination::metadata::commands::{MirrorCommand, PromotedEnd};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
+use flowstone_coordination::producers::SKIPPED_OFFSETS_MAX;
 use flowstone_protocol::{
     BrokerId, Error, ErrorCode, Offset, ReplicaId, Term, TopicId, TopicPartition, WritersState, pb,
 };
@@ -47,8 +48,11 @@ type Led = (Arc<Topic>, Arc<OpenPartition>);
 /// Returns the state of the log once it has committed the latest change of writers of its `topic`, or a later one.
 async fn write(node: &Node, topic: &Topic, partition: &OpenPartition) -> Option<WritersState> {
     let Some((writers, version)) = topic.wanted_writers() else { return Some(WritersState::default()) };
-    let stores_end = node.table.with(MetadataTable::stores_copied_ends);
-    timeout(node.control.prolonged(WRITE_MAX), set_writers(partition, writers, version, stores_end)).await.ok()?.ok()
+    let known = topic.mirror.as_ref().map_or(Offset::ZERO, |mirror| mirror.progress.source_end(partition.tp.partition));
+    // A copier or a group may name any number, and each 2^31 offsets take a segment.
+    let source_end = known.min(partition.replica.status().high_watermark.plus(SKIPPED_OFFSETS_MAX));
+    let source_end = node.table.with(MetadataTable::stores_copied_ends).then_some(source_end);
+    timeout(node.control.prolonged(WRITE_MAX), set_writers(partition, writers, version, source_end)).await.ok()?.ok()
 }
 
 /// Writes the change of writers into each log, and stores the ends of promoted partitions in the metadata. Returns the

@@ -252,6 +252,7 @@ impl History {
             problems: problems(cx),
             omissions: None,
             history: Some(history.clone()),
+            imports_schemas: None,
         };
         self.send(cx, HistoryStep::Store(Box::new(history), accepted), Request::Report(request));
     }

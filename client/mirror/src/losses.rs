@@ -71,7 +71,9 @@ impl Losses {
         let mut carried = Vec::new();
         for range in self.source.iter().filter(|_| !is_injected(Bug::MirrorIgnoresLosses)) {
             let copy = match range.cause {
-                LossCause::Restore | LossCause::Recovery => LostRange { cause: LossCause::Source, ..range },
+                LossCause::Restore | LossCause::Recovery | LossCause::Promotion => {
+                    LostRange { cause: LossCause::Source, ..range }
+                }
                 _ => range,
             };
             let earlier = copy.within(Offset::ZERO..offsets.start).filter(|_| !may_be_copied(range));

@@ -148,6 +148,7 @@ fn of_topic(cx: &Context, id: TopicId, topic: &MirrorTopic) -> pb::MirrorTopicRe
                 .unwrap_or_default(),
             skipped_offsets: copy.skipped(),
             lost: Vec::new(),
+            source_end_offset: lag.zip(copy.committed()).map_or(0, |(lag, end)| end.get().saturating_add(lag)),
             offsets_before_start: copy.offsets_before_start().filter(|_| is_copied),
         })
     });

@@ -211,6 +211,7 @@ impl Task {
                         if let Request::Report(report) = &mut request {
                             report.problems.extend(deleted_groups.problem().into_iter().chain(erasures.problem()));
                             report.omissions = surveys.latest(&schemas.left_out());
+                            report.imports_schemas = schemas.has_registry();
                         }
                         let destination = destination.clone();
                         let request = access.with_problems(request);

@@ -17,8 +17,8 @@ pub struct LostRange {
     /// Offset after the last lost one. `None` if the number of records is unknown: after a lost end, new records take
     /// the offsets from `first_offset` on.
     pub end_offset: Option<i64>,
-    /// `restore`, `recovery`, `aborted` (transactions, by a recovery), `skip` (by a copier), `source` (of a mirror), or
-    /// `merged` (several losses, with records between them). Later releases may add causes.
+    /// `restore`, `recovery`, `aborted` (transactions, by a recovery), `promotion`, `skip` (by a copier), `source` (of a
+    /// mirror), or `merged` (several losses, with records between them). Later releases may add causes.
     pub cause: String,
     /// When the loss was stored, in milliseconds since 1970.
     pub at_ms: i64,

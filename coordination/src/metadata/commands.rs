@@ -66,7 +66,7 @@ pub use protection::check_may_trim;
 pub use queues::{check_queue_level, planned_queue, unknown_deleted_queue, unknown_queue};
 pub use replica_count::{REPLICATION_FACTOR_DEFAULT, automatic_replicas, default_replicas};
 pub use restore::{LostMajority, RestoreCommand, RestorePartition, RestoreTopic, RestoredWriters};
-pub use schemas::{RestoreSchemas, RestoredRegistry, check_registry};
+pub use schemas::{RestoreSchemas, RestoredRegistry, check_gives_ids, check_registry};
 pub use spaces::{SpaceCommand, altered_space, copied_spaces, created_space, deleted_space};
 
 /// A requested change of the cluster metadata. A command draws no random numbers itself: the caller passes either the

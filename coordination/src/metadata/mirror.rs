@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flowstone_protocol::internal::{CopiedTopic, CopyOmission, CopyOmissions, CopyProgress, CopyTrouble, MirrorState};
+use flowstone_protocol::internal::{
+    CopiedEnd, CopiedTopic, CopyOmission, CopyOmissions, CopyProgress, CopyTrouble, MirrorState,
+};
 use flowstone_protocol::{Offset, PartitionId, Timestamp, TopicId, pb};
 
 /// Time by which a report must be ahead of the stored one to be stored, if no partition has changed. Reports come every
@@ -55,6 +57,10 @@ pub struct MirrorProgress {
     pub partitions: BTreeMap<PartitionId, Trouble>,
     /// What the whole mirror leaves out. Only one of its topics has the list.
     pub omissions: Option<Vec<CopyOmission>>,
+    /// Offsets that the source's partitions are known to have reached. After a promotion, new records begin no lower.
+    pub source_ends: BTreeMap<PartitionId, Offset>,
+    /// Whether the copier imports the source's schemas; `None` if it has not said so.
+    pub imports_schemas: Option<bool>,
 }
 
 /// What went wrong while a partition was copied.
@@ -138,6 +144,11 @@ impl MirrorProgress {
         self.partitions.values().filter(|trouble| !trouble.stopped.is_empty()).count()
     }
 
+    /// Returns the highest offset that the source's partition is known to have reached.
+    pub fn source_end(&self, partition: PartitionId) -> Offset {
+        self.source_ends.get(&partition).copied().unwrap_or(Offset::ZERO)
+    }
+
     /// Forgets the times of syncs. They do not hold for a topic that has lost records.
     pub fn forget_times(&mut self) {
         (self.synced_at, self.synced_alone_at, self.caught_up_at) = (None, None, None);
@@ -159,6 +170,8 @@ impl MirrorProgress {
         report.synced_alone_at = report.synced_alone_at.filter(|at| Some(*at) > self.synced_alone_at);
         report.passed_at = report.passed_at.filter(|at| Some(*at) > self.passed_at);
         report.omissions.take_if(|new| Some(&*new) == self.omissions.as_ref());
+        report.source_ends.retain(|partition, end| *end > self.source_end(*partition));
+        report.imports_schemas.take_if(|new| *new == self.imports_schemas.unwrap_or(false));
         report
     }
 
@@ -168,6 +181,8 @@ impl MirrorProgress {
         !news.partitions.is_empty()
             || news.passed_at.is_some()
             || news.omissions.is_some()
+            || !news.source_ends.is_empty()
+            || news.imports_schemas.is_some()
             || (self.passed_at > self.caught_up_at && news.caught_up_at >= self.passed_at)
             || is_far(self.synced_alone_at, news.synced_alone_at)
             || is_far(self.synced_at, news.synced_at)
@@ -180,6 +195,8 @@ impl MirrorProgress {
         self.synced_alone_at = self.synced_alone_at.max(news.synced_alone_at);
         self.passed_at = self.passed_at.max(news.passed_at);
         self.omissions = news.omissions.or(self.omissions.take());
+        self.source_ends.extend(news.source_ends);
+        self.imports_schemas = news.imports_schemas.or(self.imports_schemas);
         self.partitions.extend(news.partitions);
         self.partitions.retain(|_, trouble| *trouble != Trouble::default());
     }
@@ -191,7 +208,11 @@ impl MirrorProgress {
             skipped_offsets: trouble.skipped_offsets,
             stopped_for_good: trouble.stopped_for_good,
         });
+        let source_ends =
+            self.source_ends.iter().map(|(partition, end)| CopiedEnd { partition: partition.get(), offset: end.get() });
         CopyProgress {
+            source_ends: source_ends.collect(),
+            imports_schemas: self.imports_schemas,
             synced_at: self.synced_at.map_or(0, Timestamp::get),
             caught_up_at: self.caught_up_at.map_or(0, Timestamp::get),
             synced_alone_at: self.synced_alone_at.map_or(0, Timestamp::get),
@@ -202,8 +223,16 @@ impl MirrorProgress {
     }
 
     pub(super) fn parse(shown: Option<CopyProgress>) -> Self {
-        let CopyProgress { synced_at, caught_up_at, synced_alone_at, passed_at, partitions, omissions } =
-            shown.unwrap_or_default();
+        let CopyProgress {
+            synced_at,
+            caught_up_at,
+            synced_alone_at,
+            passed_at,
+            partitions,
+            omissions,
+            source_ends,
+            imports_schemas,
+        } = shown.unwrap_or_default();
         let partitions =
             partitions.into_iter().map(|CopyTrouble { partition, stopped, skipped_offsets, stopped_for_good }| {
                 (PartitionId::new(partition), Trouble { stopped, stopped_for_good, skipped_offsets })
@@ -214,6 +243,11 @@ impl MirrorProgress {
             synced_alone_at: if_ever(synced_alone_at),
             passed_at: if_ever(passed_at),
             omissions: omissions.map(|list| list.items),
+            source_ends: source_ends
+                .iter()
+                .map(|end| (PartitionId::new(end.partition), Offset::new(end.offset)))
+                .collect(),
+            imports_schemas,
             partitions: partitions.collect(),
         }
     }

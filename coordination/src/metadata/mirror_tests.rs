@@ -287,6 +287,8 @@ fn history_takes_only_its_next_revision_survives_a_checkpoint_and_ends_with_its_
     assert_eq!(restored.mirror_history("m"), cluster.table().mirror_history("m"));
 
     cluster.promote("m", &["a"]).unwrap();
+    let deletion = cluster.run(MetadataCommand::DeleteTopic { name: "b".to_owned() });
+    assert_eq!(code(deletion), Some(ErrorCode::InvalidRequest), "the verdict would go with it");
     assert!(cluster.table().mirror_history("m").is_some());
     cluster.promote("m", &["b"]).unwrap();
     assert_eq!(cluster.table().mirror_history("m"), None);

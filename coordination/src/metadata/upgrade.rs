@@ -43,6 +43,7 @@ const FEATURES: &[(FeatureGate, &str)] = &[
     (gates::PARCELS, "replication through a bucket"),
     (gates::UNPROVEN_REPLICAS, "brokers that may come back from an older copy of their disk"),
     (gates::SKIPPED_OFFSETS, "recoveries and restores that skip the offsets of lost records"),
+    (gates::SOURCE_NUMBERS, "mirrors that keep their sources' offsets and schema ids free"),
     (gates::ENDED_SESSIONS, "logouts that end a login on all brokers"),
     (gates::SAFE_DEFAULTS, "the safe defaults of a new cluster"),
 ];

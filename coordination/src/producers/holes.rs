@@ -17,13 +17,17 @@ impl Producers {
         self.lost = lost;
     }
 
-    /// Returns the offset of the next record of a log that ends at `end`: behind all holes. A mirror skips nothing,
-    /// because its copier brings the same records again.
+    /// Returns the offset of the next record of a log that ends at `end`: behind all holes, and behind its former source's
+    /// end. A mirror skips nothing, because its copier brings the same records again.
     pub fn continues_at(&self, end: Offset) -> Offset {
-        if self.writers().writers == Writers::Copier {
+        let state = self.writers();
+        if state.writers == Writers::Copier {
             return end;
         }
-        self.holes().map(|hole| hole.end).fold(end, Offset::max).min(end.plus(SKIPPED_OFFSETS_MAX))
+        self.holes()
+            .map(|hole| hole.end)
+            .fold(end.max(state.continues_at), Offset::max)
+            .min(end.plus(SKIPPED_OFFSETS_MAX))
     }
 
     /// Returns where the holes begin that reach up to `offset`, or else `offset`. A reader in between goes on at
@@ -43,6 +47,8 @@ impl Producers {
 
 #[cfg(test)]
 mod tests {
+    use flowstone_protocol::WritersState;
+
     use super::*;
 
     fn having_lost(ranges: &str) -> Producers {
@@ -67,6 +73,13 @@ mod tests {
             producers.begin_as_mirror();
             assert_eq!(producers.continues_at(end.into()).get(), end, "{lost}");
         }
+    }
+
+    #[test]
+    fn next_leader_finishes_the_gap_of_a_promotion() {
+        let mut producers = Producers::default();
+        producers.set_writers(WritersState { continues_at: Offset::new(9), ..WritersState::default() });
+        assert_eq!([4, 12].map(|end| producers.continues_at(Offset::new(end)).get()), [9, 12]);
     }
 
     #[test]

@@ -268,6 +268,10 @@ pub const WHOLE_RETURNS: FeatureGate = FeatureGate::at(7);
 /// delete those replicas.
 pub const SKIPPED_OFFSETS: FeatureGate = FeatureGate::at(7);
 
+/// From this level on, a mirror stores how far its source has come, and whether its copier imports schemas. An older
+/// broker would give the source's offsets to new records after a promotion, and its ids to new schemas.
+pub const SOURCE_NUMBERS: FeatureGate = FeatureGate::at(7);
+
 /// From this level on, the metadata keeps the name of a deleted user revoked. Older brokers would list it as a disabled
 /// user.
 pub const REVOKED_NAMES: FeatureGate = FeatureGate::at(7);

@@ -15,6 +15,8 @@ pub enum LossCause {
     /// `partition recover` has aborted the transactions that were open at this point, although they may have been
     /// committed. Their records lie anywhere before it.
     Aborted,
+    /// A mirror was promoted before it had copied the records.
+    Promotion,
     /// A mirror's source has deleted the records before they were copied.
     Skip,
     /// A mirror's source has lost the records before they were copied.
@@ -24,7 +26,8 @@ pub enum LossCause {
 }
 
 impl LossCause {
-    const ALL: [Self; 6] = [Self::Restore, Self::Recovery, Self::Aborted, Self::Skip, Self::Source, Self::Merged];
+    const ALL: [Self; 7] =
+        [Self::Restore, Self::Recovery, Self::Aborted, Self::Promotion, Self::Skip, Self::Source, Self::Merged];
 
     /// Returns the name in messages.
     pub fn as_str(self) -> &'static str {
@@ -32,6 +35,7 @@ impl LossCause {
             Self::Restore => "restore",
             Self::Recovery => "recovery",
             Self::Aborted => "aborted",
+            Self::Promotion => "promotion",
             Self::Skip => "skip",
             Self::Source => "source",
             Self::Merged => "merged",

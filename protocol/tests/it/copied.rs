@@ -141,9 +141,11 @@ fn entry_about_writers_keeps_its_encoding() {
         skipped_offsets: 4,
         skipped_to,
         copied_to: None,
+        continues_at: Offset::ZERO,
     };
     assert_eq!(state.encode()[..], [8, 1, 16, 2, 24, 3, 32, 4, 40, 5]);
-    let promoted = WritersState { writers: Writers::Clients, copied_to: Some(Offset::ZERO), ..state };
+    let promoted =
+        WritersState { writers: Writers::Clients, copied_to: Some(Offset::ZERO), continues_at: skipped_to, ..state };
     for state in [state, promoted, WritersState::default(), WritersState { writers: Writers::Nobody, ..state }] {
         assert_eq!(WritersState::decode(&state.encode()), Ok(state));
     }

@@ -233,14 +233,23 @@ impl<M: Machine> Replica<M> {
     fn skip_lost_offsets(&mut self) -> Result<bool, Ended> {
         let end = self.leadership.next_offset();
         let next = self.machine.continues_at(end);
-        while self.leadership.next_offset() < next {
-            let first = self.leadership.next_offset();
-            let batch = empty_batch(first, next.min(first.plus(i32::MAX.into())), LeaderEpoch::NONE);
-            let header = BatchHeader::parse(&batch).expect("created above");
+        for (header, batch) in self.gap_to(next) {
             self.raft.log_mut().reserve_privileged(batch.len())?;
             self.queue_proposal(batch, &header);
         }
         Ok(end < next)
+    }
+
+    /// Returns the empty batches that fill the offsets from the log's end up to `next`.
+    pub(super) fn gap_to(&self, next: Offset) -> Vec<(BatchHeader, Bytes)> {
+        let (mut first, mut batches) = (self.leadership.next_offset(), Vec::new());
+        while first < next {
+            let batch = empty_batch(first, next.min(first.plus(i32::MAX.into())), LeaderEpoch::NONE);
+            let header = BatchHeader::parse(&batch).expect("created above");
+            first = header.next_offset();
+            batches.push((header, batch));
+        }
+        batches
     }
 
     /// Marks the producers from before the topic's deletion. Returns whether it queued an entry. If the disk has no space
@@ -366,7 +375,7 @@ impl<M: Machine> Replica<M> {
     /// Reserves disk space for a control batch or a transaction marker. These writes may use the emergency disk
     /// reserve. A full disk must not stop them: control batches delete records to free space, and markers unblock
     /// `read_committed` consumers.
-    fn reserve_cure(&mut self, bytes: usize) -> Result<(), Error> {
+    pub(super) fn reserve_cure(&mut self, bytes: usize) -> Result<(), Error> {
         self.raft.log_mut().reserve_privileged(bytes).map_err(|error| {
             let code = if error.is_disk_full() { ErrorCode::DiskFull } else { ErrorCode::StorageFailed };
             Error::new(code, error.to_string()).with_partition(self.config.tp.partition)

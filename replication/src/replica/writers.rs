@@ -46,7 +46,7 @@ impl<M: Machine> Replica<M> {
         let is_appended = match request {
             WritersRequest::Copy(copied) => self.append_copied(copied, &mut state)?,
             WritersRequest::Set { version, .. } if version <= state.version => false,
-            WritersRequest::Set { writers, version, stores_end } => {
+            WritersRequest::Set { writers, version, source_end } => {
                 if writers == Writers::Copier && state.writers != writers {
                     // A mirror takes no marker, so the transaction would stay open for ever.
                     if self.last_stable_offset() < self.leadership.next_offset() {
@@ -55,12 +55,22 @@ impl<M: Machine> Replica<M> {
                     }
                     state.source_epoch = LeaderEpoch::NONE;
                     state.copied_to = None;
+                    state.continues_at = Offset::ZERO;
                 }
-                if stores_end && state.writers == Writers::Copier && writers != Writers::Copier {
+                let is_promotion = state.writers == Writers::Copier && writers != Writers::Copier;
+                if is_promotion && let Some(source_end) = source_end {
                     state.copied_to = Some(self.leadership.next_offset());
+                    state.continues_at = source_end;
                 }
                 state = WritersState { writers, version, ..state };
+                let gap = if is_promotion { self.gap_to(state.continues_at) } else { Vec::new() };
+                // Nothing may fail between the entry and the gap, or a producer could write into the gap. If only the
+                // entry is committed, the next leader fills the gap before it serves.
+                self.reserve_cure(gap.iter().map(|(_, batch)| batch.len()).sum())?;
                 self.accept_writers(state)?;
+                for (header, batch) in gap {
+                    self.queue_proposal(batch, &header);
+                }
                 true
             }
         };

@@ -164,14 +164,17 @@ fn copy_after_the_promotion_is_refused_and_older_versions_change_nothing() {
     let mut shell = leader(&created(ControlFormat::WithoutOffset));
     copy(&mut shell, copied(0, 2, (-1, 4))).unwrap();
     shell.holds_flushes = true;
-    let promoted =
-        unanswered(send(&mut shell, WritersRequest::Set { writers: Writers::Clients, version: 5, stores_end: true }));
+    let promoted = unanswered(send(
+        &mut shell,
+        WritersRequest::Set { writers: Writers::Clients, version: 5, source_end: Some(Offset::ZERO) },
+    ));
     assert_eq!(copy(&mut shell, copied(2, 3, (4, 4))), Err(ErrorCode::NotAMirror), "even before its commit");
     shell.holds_flushes = false;
     shell.work();
     assert_eq!(outcome(promoted), Ok((true, 2, 4)));
     let mut set = |writers, version| {
-        let answer = answered(send(&mut shell, WritersRequest::Set { writers, version, stores_end: true }));
+        let answer =
+            answered(send(&mut shell, WritersRequest::Set { writers, version, source_end: Some(Offset::ZERO) }));
         answer.map(|answer| (answer.state.writers, answer.state.copied_to.map(Offset::get))).map_err(|error| error.code)
     };
     assert_eq!(set(Writers::Nobody, 5), Ok((Writers::Clients, Some(2))));

@@ -65,7 +65,8 @@ pub fn append_copied<'a>(
 }
 
 /// Changes who may append to a partition that this broker leads. Returns once its log has committed `version` or a
-/// higher one, with the state that the log then has. With `stores_end`, a promotion stores the log's end.
+/// higher one, with the state that the log then has. With a `source_end`, a promotion stores the log's end, and skips
+/// the offsets up to that one.
 ///
 /// # Errors
 /// Retriable errors if this broker does not lead the partition.
@@ -73,11 +74,11 @@ pub async fn set_writers(
     partition: &OpenPartition,
     writers: Writers,
     version: u64,
-    stores_end: bool,
+    source_end: Option<Offset>,
 ) -> Result<WritersState, Error> {
     let (sender, receiver) = oneshot::channel();
-    if stores_end {
-        partition.replica.set_writers_with_end(writers, version, Reply::from(sender));
+    if let Some(source_end) = source_end {
+        partition.replica.set_writers_with_end(writers, version, source_end, Reply::from(sender));
     } else {
         partition.replica.set_writers(writers, version, Reply::from(sender));
     }

@@ -128,6 +128,24 @@ fn older_disk_that_lacks_only_a_revocation_is_followed_once_it_is_chosen() {
 }
 
 #[test]
+fn last_topic_of_a_standby_with_a_verdict_goes_only_with_a_choice() {
+    let sites = Sites::new();
+    let primary = sites.keep_older_disk(sites.first_primary());
+    revoke(&primary);
+    primary.feed(&["produce", "orders"], b"3\n").ok();
+    sites.sync(false);
+    primary.kill();
+    let _older = sites.primary("older");
+    assert_eq!(sites.verdict()["topics_ahead"], json!(["orders"]));
+
+    sites.standby.run(&["topic", "delete", "quiet"]).ok();
+    sites.standby.run(&["topic", "delete", "orders"]).fails(1, &["revoked rights would return"]);
+    flowstone(&["mirror", "choose", &sites.file, "--keep", "source"]).ok();
+    sites.sync(true);
+    assert_eq!(sites.standby.run(&["consume", "orders", "-e"]).text(), "1\n2\n");
+}
+
+#[test]
 fn chosen_source_does_not_use_the_id_of_a_schema_that_it_has_lost_again() {
     let sites = Sites::new();
     let primary = sites.keep_older_disk(sites.first_primary());

@@ -113,17 +113,26 @@ pub async fn follow_source(file: &MirrorFile, standby: &Client, ahead: &[String]
     let cluster = source.cluster(&|name| file.topics.matches(name)).await?;
     let followed = source.lineage(&cluster).await?.map(|lineage| point_of(&cluster.id, &lineage));
 
-    for name in ahead {
+    // The standby refuses to delete the mirror's last topic while it has a verdict.
+    let topics = listed(file, standby).await?.map(|mirror| mirror.topics).unwrap_or_default();
+    let last = ahead.last().filter(|_| topics.iter().all(|topic| ahead.contains(&topic.name)));
+    for name in ahead.iter().filter(|name| Some(*name) != last) {
         standby.admin().delete_topic(name).await.map_err(|error| format!("cannot delete topic {name}: {error}"))?;
     }
     for topic in listed(file, standby).await?.map(|mirror| mirror.topics).unwrap_or_default() {
-        move_to_cluster(topic, (&source, &cluster), standby).await?;
+        if Some(&topic.name) != last {
+            move_to_cluster(topic, (&source, &cluster), standby).await?;
+        }
     }
 
     // The verdict goes last, so that an interrupted choice leaves the mirror held.
     let mut repeats = 0;
     loop {
-        match end_verdict(file, standby, followed.clone()).await {
+        let mut ended = end_verdict(file, standby, followed.clone()).await;
+        if let (true, Some(name)) = (ended.is_ok(), last) {
+            ended = standby.admin().delete_topic(name).await.map(drop);
+        }
+        match ended {
             Err(error) if error.code() == ErrorCode::InvalidRequest && repeats < REPEATS_MAX => repeats += 1,
             result => return Ok(result?),
         }
@@ -184,6 +193,7 @@ async fn end_verdict(
         problems,
         omissions: None,
         history: Some(pb::MirrorHistory { revision: stored.revision + 1, followed, verdict: None }),
+        imports_schemas: None,
     };
     standby.mirrors().copying().report(request).await.map(drop)
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `continuation` | whether a promoted partition continues the former source's, by reading the `logs` |
 //! | `erasures` | which erasures the promoted topic has missed; it also repeats them |
+//! | `letters` | which dead letters those erasures have missed; it also erases them |
 //! | `schemas` | which schemas the promoted cluster has missed |
 //! | `orphans` | which queues and groups go with a dropped topic |
 //! | `findings` | what follows from all that |
@@ -11,6 +12,7 @@
 mod continuation;
 mod erasures;
 mod findings;
+mod letters;
 mod logs;
 mod orphans;
 mod schemas;

@@ -31,6 +31,8 @@ pub(super) struct SchemaCalls {
     state: Mutex<State>,
     /// What the last import with settings has left out.
     left_out: watch::Sender<Vec<String>>,
+    /// Whether the file leads to a registry; `None` until the source has told that.
+    has_registry: watch::Sender<Option<bool>>,
 }
 
 #[derive(Debug)]
@@ -53,7 +55,16 @@ impl SchemaCalls {
             interval: settings.follow_interval * 6,
             state: Mutex::new(State { registries: Registries::new(file, timeout), last: None, compared: None }),
             left_out: watch::Sender::default(),
+            has_registry: watch::Sender::new(match file.registry {
+                None if file.everything => None,
+                ref url => Some(url.is_some()),
+            }),
         }
+    }
+
+    /// Returns whether the copier imports schemas, if that is known.
+    pub(super) fn has_registry(&self) -> Option<bool> {
+        *self.has_registry.borrow()
     }
 
     /// Returns the sentences about what the import leaves out on purpose, such as contexts.
@@ -90,7 +101,9 @@ impl SchemaCalls {
     async fn catch_up(&self, destination: &DestinationCalls, state: &mut State) -> Result<Report, String> {
         let last = state.last.take();
         let to = destination.client().await.map_err(|error| error.to_string())?;
-        let Some(importer) = state.registries.importer(to).await? else { return Ok(Report::default()) };
+        let importer = state.registries.importer(to).await?;
+        self.has_registry.send_replace(Some(importer.is_some()));
+        let Some(importer) = importer else { return Ok(Report::default()) };
         let is_due = state.compared.as_ref().is_none_or(|(at, _)| at.elapsed() >= self.interval);
         let told = last.as_ref().map(|report| report.notes.clone()).unwrap_or_default();
         if let Some(last) = last.filter(|_| !is_due)

@@ -8,15 +8,18 @@ use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{
     CopiedEnd, CopiedEndsStored, MirrorBegan, MirrorEnded, MirrorReported, MirrorSourceChanged, TopicFrozen,
 };
+use flowstone_protocol::lost::{LossCause, LostRange};
 use flowstone_protocol::pb::{ErasureOrder, KnownMirror, MirrorHistory};
 use flowstone_protocol::{ControlFormat, Error, ErrorCode, Offset, Timestamp, TopicId, TopicName, TopicPartition};
 
 use super::super::mirror::{Mirror, MirrorProgress, MirrorSource};
 use super::super::records::{show_created, show_topic};
+use super::super::skipped;
 use super::super::table::{MetadataTable, Topic};
 use super::super::upgrade::check_level;
 use super::super::usage::Usage;
 use super::known_mirrors::{forget, order, register};
+use super::lost_ranges;
 use super::schemas::is_promotion_a_loss;
 use super::topics::{alter, planned, user_topic};
 use super::{AlterTopic, CreateTopic, Decided, MetadataReply, unknown_partition, unknown_topic_id};
@@ -293,6 +296,10 @@ fn report(table: &MetadataTable, reports: Vec<(TopicId, MirrorProgress)>) -> Vec
             (report.synced_alone_at, report.passed_at) = (None, None);
         }
         report.omissions.take_if(|_| !gates::MIRROR_OMISSIONS.is_open_at(table.feature_level()));
+        if !gates::SOURCE_NUMBERS.is_open_at(table.feature_level()) {
+            (report.source_ends, report.imports_schemas) = (BTreeMap::new(), None);
+        }
+        report.source_ends.retain(|partition, _| topic.partition(*partition).is_some());
         let news = mirror.progress.news_in(report);
         if news != MirrorProgress::default() {
             is_due |= mirror.progress.is_due(&news);
@@ -329,16 +336,44 @@ fn end(table: &MetadataTable, name: &str, topics: Vec<String>, now: Timestamp) -
 fn store_ends(table: &MetadataTable, ends: &[PromotedEnd]) -> Result<Vec<Kind>, Error> {
     check_level(table, gates::COPIED_ENDS, "storing the ends of a promoted topic")?;
     let mut by_topic = BTreeMap::<TopicId, Vec<CopiedEnd>>::new();
+    let mut records = Vec::new();
     for end in ends {
         let Some(topic) = table.topic(end.tp.topic) else { continue };
         // A late report may be about an earlier promotion of a topic that was reversed since.
         if topic.lacks_copied_end(end.tp.partition) && end.writers_version >= topic.writers_version {
             let shown = CopiedEnd { partition: end.tp.partition.get(), offset: end.offset.get() };
             by_topic.entry(topic.id).or_default().push(shown);
+            let hole = topic.mirror.as_deref().and_then(|mirror| uncopied(mirror, end));
+            records.extend(hole.and_then(|hole| lost_ranges::recovered(table, topic, end.tp.partition, &[hole])));
         }
     }
     let record = |(id, ends)| Kind::CopiedEndsStored(CopiedEndsStored { topic_id: show_topic(id), ends });
-    Ok(by_topic.into_iter().map(record).collect())
+    records.extend(by_topic.into_iter().map(record));
+    Ok(records)
+}
+
+/// Returns the offsets that a promoted partition has skipped. The operator has accepted their loss with the promotion.
+fn uncopied(mirror: &Mirror, end: &PromotedEnd) -> Option<LostRange> {
+    let next = skipped::continues_at(end.offset, mirror.progress.source_end(end.tp.partition));
+    let hole = LostRange::hole(end.offset..next, LossCause::Promotion, mirror.end?.at)?;
+    Some(LostRange { is_acknowledged: true, ..hole })
+}
+
+/// Checks that the deletion of `topic` does not end the verdict of its mirror, which goes with the last topic. The
+/// standby would then follow the source in everything, and get its revoked rights back.
+pub(super) fn check_keeps_verdict(table: &MetadataTable, topic: &Topic) -> Result<(), Error> {
+    let Some(Mirror { name, .. }) = topic.live_mirror() else { return Ok(()) };
+    let has_verdict = table.mirror_history(name).is_some_and(|history| history.verdict.is_some());
+    let mut parts = table.topics().filter(|other| other.live_mirror().is_some_and(|mirror| mirror.name == *name));
+    if !has_verdict || parts.any(|other| other.id != topic.id) {
+        return Ok(());
+    }
+    let text = format!(
+        "topic `{}` is the last of mirror `{name}`, whose source has another history; without it, revoked rights \
+         would return; first choose a side with `flowstone mirror choose`, or promote the topic with `--force`",
+        topic.name
+    );
+    Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(topic.name.as_str()))
 }
 
 /// Promotes a mirror topic that is undeleted as `name`, unless that is its own name. No copier looks for it under another

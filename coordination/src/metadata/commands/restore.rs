@@ -243,6 +243,8 @@ fn create(table: &MetadataTable, usage: &Usage, restore: RestoreTopic, now: Time
         restore_copied_ends(table, mirror, backup_ends, promotes);
     }
     if let Some(mirror) = mirror.as_mut().filter(|mirror| promotes && mirror.end.is_none()) {
+        // Under another name it is another topic, in which nobody has a position.
+        mirror.progress.source_ends.clear();
         mirror.end = Some(MirrorEnd { at: now, partitions: topic.partitions.len() as u32 });
         topic.writers_version = topic.next_writers_version(now);
     }

@@ -1,5 +1,7 @@
 //! The metadata's part in the schema registry: when its topic may be used, and what a restore does with that topic.
 
+use std::collections::BTreeSet;
+
 use flowstone_levels::gates;
 use flowstone_protocol::internal::TopicDeleted;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
@@ -51,6 +53,26 @@ pub fn check_registry(table: &MetadataTable) -> Result<(), Error> {
         return Err(Error::new(ErrorCode::Unsupported, text));
     }
     Ok(())
+}
+
+/// Checks that the registry may give a new schema an id. The source of a mirror that imports its schemas would give the
+/// same id to another one.
+///
+/// # Errors
+/// `SCHEMA_CHANGE_REFUSED`, until a topic of that mirror is promoted. The registry then skips the source's next ids.
+pub fn check_gives_ids(table: &MetadataTable) -> Result<(), Error> {
+    let mirrors = || table.topics().filter_map(|topic| topic.mirror.as_deref());
+    let importing = mirrors().filter(|mirror| mirror.end.is_none() && mirror.progress.imports_schemas == Some(true));
+    let mut names: BTreeSet<&str> = importing.map(|mirror| mirror.name.as_str()).collect();
+    for promoted in mirrors().filter(|mirror| mirror.end.is_some()) {
+        names.remove(promoted.name.as_str());
+    }
+    if names.is_empty() {
+        return Ok(());
+    }
+    let text = "a mirror imports its source's schemas into this registry, so the id of a new one could come to mean two \
+                schemas; register it at the source, or promote the mirror first";
+    Err(Error::new(ErrorCode::SchemaChangeRefused, text))
 }
 
 /// Refuses new ACLs on subjects while a broker may be unable to read them.

@@ -360,6 +360,7 @@ pub(super) fn delete_by_id(table: &MetadataTable, id: TopicId) -> Result<Decided
 pub(super) fn delete(table: &MetadataTable, name: &str) -> Result<Decided, Error> {
     let topic = user_topic(table, name)?;
     check_may_delete(table, topic)?;
+    super::mirrors::check_keeps_verdict(table, topic)?;
     let record = TopicDeleted { topic_id: show_topic(topic.id) };
     Ok((vec![Kind::TopicDeleted(record)], MetadataReply::Deleted(topic.id)))
 }

@@ -91,6 +91,7 @@ impl Host {
                 skipped_offsets,
                 offsets_before_start: None,
                 lost: topic.lost(tp.partition).to_pb(),
+                source_end_offset: 0,
             }
         });
         Some(pb::MirrorTopic {
@@ -286,8 +287,8 @@ pub(super) async fn report(
                     caught_up_at,
                     synced_alone_at,
                     passed_at,
-                    omissions: None,
                     partitions: partitions.collect(),
+                    ..MirrorProgress::default()
                 },
             )
         };

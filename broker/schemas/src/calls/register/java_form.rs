@@ -67,6 +67,7 @@ impl Call<'_> {
 
     async fn store_unlisted(&self, form: &SchemaValue, basis: &Basis) -> Result<pb::SchemaVersion, Error> {
         self.coordinator.table().with(|table| table.check_takes_versions(self.subject, false))?;
+        self.check_gets_id(form)?;
         let registration = Registration {
             subject: self.subject.to_owned(),
             schema: SchemaValue { has_maps_as_sent: true, ..form.clone() },

@@ -14,6 +14,7 @@ use std::ops::Range;
 
 use flowstone_client::Client;
 use flowstone_client::admin::PartitionDescription;
+use flowstone_protocol::lost::{LossCause, LostRange};
 use flowstone_protocol::{Offset, Timestamp};
 
 use super::erasures::Sides;
@@ -74,9 +75,9 @@ pub(super) async fn examine(logs: &mut Logs<'_>, expected: &Expectations<'_>) ->
     }
 
     let losses = losses_of(logs, expected.settings);
-    let has_holes = losses.source().iter().any(|hole| overlap(&hole.offsets(), &logs.own));
+    let has_holes = losses.source().iter().any(|hole| !is_uncopied(hole) && overlap(&hole.offsets(), &logs.own));
     let begins_earlier = !logs.own.is_empty() && logs.own.start < logs.promoted.start;
-    let has_history = logs.has_own_record_below(logs.promoted.start).await?;
+    let has_history = logs.first_own_record(Offset::ZERO..logs.promoted.start).await?.is_some();
     let has_earlier_records = has_holes || has_history;
     let trimmed_to = (has_history && expected.follows_log_start).then_some(logs.promoted.start);
 
@@ -119,6 +120,11 @@ fn losses_of(logs: &Logs<'_>, settings: &[Setting]) -> Losses {
     let mut losses = Losses::default();
     losses.learn(ranges, logs.partition.leader_epoch);
     losses
+}
+
+/// Returns whether a promotion has skipped these offsets. The former source's records there belong to its own end.
+fn is_uncopied(hole: LostRange) -> bool {
+    hole.cause == LossCause::Promotion
 }
 
 fn overlap(first: &Range<Offset>, second: &Range<Offset>) -> bool {
@@ -173,6 +179,13 @@ async fn first_difference(
             logs.partition.index, logs.own.end, logs.promoted.end
         );
         return Ok(Some(Difference { why, at: logs.promoted.end }));
+    }
+    // The copier takes such records for ones that its source has lost, and would go on behind them.
+    let uncopied = Vec::from_iter(losses.source().iter().filter(|hole| is_uncopied(*hole)).map(LostRange::offsets));
+    for offsets in uncopied {
+        if let Some(at) = logs.first_own_record(offsets).await? {
+            return Ok(Some(Difference::at(logs, at)));
+        }
     }
     if let Some(at) = first_record_passed_over(logs, last_shared, expected).await? {
         return Ok(Some(Difference::at(logs, at)));

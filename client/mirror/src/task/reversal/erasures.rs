@@ -12,7 +12,7 @@ use flowstone_protocol::{Offset, TopicId, pb};
 use flowstone_storage::{ErasureChange, KeyHash};
 
 use super::findings::{MissedErasures, MissedInPartition};
-use super::logs;
+use super::{letters, logs};
 use crate::source::Topic;
 use crate::task::erasure_lists::{id_bytes, read_list};
 
@@ -96,6 +96,20 @@ impl Sides<'_> {
 
     /// Begins the `missed` erasures in the promoted topic.
     pub(super) async fn repeat(self, missed: &MissedErasures) -> Result<(), String> {
+        if missed.partitions.is_empty() {
+            return Ok(());
+        }
+        let (client, topic) = (self.promoted?, &*self.promoted_topic.name);
+        let mut bounds = letters::Bounds::new();
+        for missed in &missed.partitions {
+            for erasure in &missed.erasures {
+                let bound = if is_after(erasure, missed.promoted_at_ms) { i64::MAX } else { erasure.end };
+                bounds.insert((missed.partition, erasure.hash.clone()), bound);
+            }
+        }
+        // The letters come first: once the topic has an erasure, a repeated command no longer finds it missing.
+        letters::erase(client, topic, bounds.clone()).await?;
+
         for missed in &missed.partitions {
             let (mut found, end) = self.search(missed).await?;
 
@@ -113,10 +127,11 @@ impl Sides<'_> {
             }
             bounded.retain(|erasure| erasure.end > 0);
 
-            self.erase_keys(missed.partition, &whole).await?;
+            letters::erase_keys(client, (topic, &id_bytes(self.promoted_topic.id)), missed.partition, &whole).await?;
             self.erase_below(missed.partition, &bounded).await?;
         }
-        Ok(())
+        // A queue may have written a letter meanwhile.
+        letters::erase(client, topic, bounds).await
     }
 
     /// Reads the promoted partition. Returns the keys of the missed erasures by their hashes, and how far it has read.
@@ -145,21 +160,6 @@ impl Sides<'_> {
             }
         }
         Ok((found, offsets.end))
-    }
-
-    async fn erase_keys(self, partition: i32, keys: &[pb::KeyToErase]) -> Result<(), String> {
-        let admin = self.promoted?.admin();
-        for keys in keys.chunks(ErasureChange::KEYS_MAX) {
-            let topic_id = id_bytes(self.promoted_topic.id);
-            let request = pb::EraseKeysRequest { topic_id, partition, keys: keys.to_vec(), ..Default::default() };
-            let answer = admin.call_leader(&self.promoted_topic.name, partition, &request).await;
-
-            let results = answer.map_err(|error| error.to_string())?.keys;
-            if let Some(error) = results.into_iter().find_map(|result| result.error) {
-                return Err(error.message);
-            }
-        }
-        Ok(())
     }
 
     async fn erase_below(self, partition: i32, erasures: &[pb::ErasedHash]) -> Result<(), String> {

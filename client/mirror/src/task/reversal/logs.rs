@@ -84,17 +84,17 @@ impl<'a> Logs<'a> {
         read(self.former, self.former_topic, self.partition.index.get(), offsets).await
     }
 
-    /// Returns whether the former source has a committed record below `end`.
-    pub(super) async fn has_own_record_below(&self, end: Offset) -> Result<bool, String> {
-        let mut offsets = self.own.start..self.own.end.min(end);
+    /// Returns the offset of the former source's first committed record among `offsets`.
+    pub(super) async fn first_own_record(&self, offsets: Range<Offset>) -> Result<Option<Offset>, String> {
+        let mut offsets = self.own.start.max(offsets.start)..self.own.end.min(offsets.end);
         while !offsets.is_empty() {
             let part = self.read_own(offsets.clone()).await?;
-            if !part.records.is_empty() {
-                return Ok(true);
+            if let Some(first) = part.records.first() {
+                return Ok(Some(first.offset));
             }
             offsets.start = part.offsets.end;
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// Counts the former source's committed records from `from` on.

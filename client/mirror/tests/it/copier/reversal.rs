@@ -1,10 +1,11 @@
 //! Reversals after a promotion that has missed the former source's last writes.
 
-use flowstone_client::{Client, NewTopic, Record};
+use flowstone_client::admin::ChangeJob;
+use flowstone_client::{Client, NewQueue, NewTopic, Record};
 use flowstone_mirror::Outcome;
 use flowstone_mirror::task::{Consent, Method, Reversal, reversals};
 
-use super::{all, file, finish, quick, run, sync};
+use super::{all, described, file, finish, quick, run, sync};
 use crate::support::{client, cluster, records, send};
 use crate::world::{World, until};
 
@@ -99,6 +100,44 @@ async fn aborted_end_is_dropped_by_itself_and_the_copier_then_has_every_record()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn records_in_the_gap_of_a_forced_promotion_are_an_end_and_the_new_copy_has_that_gap() {
+    let (first, second) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
+    let (old, new) = (client(&first).await, client(&second).await);
+    old.admin().create_topic(NewTopic::new("t").partitions(1)).await.unwrap();
+    send(&old, "t", 0, &["copied"]).await.unwrap();
+    let mut copier = run(&file(&first, &second, ""));
+    sync(&new).await;
+
+    // The open transaction keeps the copier from both records.
+    let mut producer = old.producer().transactional_id("job").build().await.unwrap();
+    let open = producer.begin().await.unwrap();
+    open.send(Record::to("t").value("aborted")).await.unwrap().await.unwrap();
+    send(&old, "t", 0, &["uncopied"]).await.unwrap();
+    described(&new, "the lag", |mirror| mirror.lag_offsets == Some(2)).await;
+    copier.shutdown().await;
+    open.abort().await.unwrap();
+
+    let names = ["t".to_owned()];
+    new.mirrors().end("m", &names, false).await.unwrap();
+    send(&new, "t", 0, &["new"]).await.unwrap();
+    let all = [(0, "copied".to_owned()), (3, "new".to_owned())];
+    assert_eq!(records(&new, "t", 0).await, all);
+
+    old.mirrors().freeze(&names, false).await.unwrap();
+    let reversal = settled_reversals(&second, &first).await.remove(0);
+    let why = reversal.check(&old).await.unwrap_err();
+    assert!(why.contains("1 committed record"), "{why}");
+    let consent = Consent { drops_ends: true, ..Consent::default() };
+    assert_eq!(reversal.examine(&old).await.unwrap().method(consent), Ok(Method::Drop));
+    reversal.drop_topic(&old).await.unwrap();
+
+    let _copier = run(&file(&second, &first, ""));
+    let old = client(&first).await;
+    sync(&old).await;
+    assert_eq!(records(&old, "t", 0).await, all);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn end_inside_a_batch_of_the_promoted_topic_is_found() {
     let (first, second) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let old = client(&first).await;
@@ -174,6 +213,17 @@ async fn missed_erasures_are_repeated_once_and_spare_a_key_that_is_in_use_again(
     put(&new, "t", "returns", "signed up again").await;
     put(&new, "t", "late", "before the order").await;
     old.keys("t").erase("late").await.unwrap();
+    new.admin().create_topic(NewTopic::new("dead").partitions(1)).await.unwrap();
+    let queue = NewQueue::new("mail").topic("t").config("errors.deadletterqueue.topic.name", "dead");
+    new.admin().create_queue(queue).await.unwrap();
+    for offset in [0, 1] {
+        new.admin().change_job(ChangeJob::reject("mail", 0, offset, "no")).await.unwrap();
+    }
+    let letters = async || {
+        let values = records(&new, "dead", 0).await.into_iter().map(|(_, value)| value);
+        Vec::from_iter(values.filter(|value| !value.is_empty()))
+    };
+    until("the dead letters", async || (letters().await.len() == 2).then_some(()).ok_or_else(String::new)).await;
     old.mirrors().freeze(&["t".to_owned()], false).await.unwrap();
 
     let reversal = settled_reversals(&second, &first).await.remove(0);
@@ -186,6 +236,7 @@ async fn missed_erasures_are_repeated_once_and_spare_a_key_that_is_in_use_again(
     let mut left = records(&new, "t", 0).await;
     left.retain(|(_, value)| !value.is_empty());
     assert_eq!(left, [(0, "stays".to_owned()), (4, "signed up again".to_owned())]);
+    assert_eq!(letters().await, ["stays"]);
     assert_eq!(reversal.examine(&old).await.unwrap().missed_erasures(), 0);
 }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use flowstone_client::NewTopic;
 use flowstone_client::schemas::{Compatibility, DeleteVersions, Format, GetSchema, Mode, RegisterSchema, Source};
+use flowstone_client::{ErrorCode, NewTopic};
 use flowstone_registry::Remote;
 use flowstone_registry::import::{Importer, Item};
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::{described, file, run, sync};
-use crate::support::{client, cluster, records, send};
+use crate::support::{assert_refused, client, cluster, records, send};
 use crate::world::until;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -223,6 +223,9 @@ async fn copier_is_synced_only_with_the_schemas_and_a_conflict_stops_no_record()
     model.lock().unwrap().add(("t-value", 2), 9, "\"long\"", false);
     sync(&to).await;
     assert_eq!(to.schemas().get(GetSchema::by_id(9)).await.unwrap().source.text, "\"long\"");
+
+    let own = to.schemas().register(RegisterSchema::new("new", Source::new(Format::Avro, "\"float\""))).await;
+    assert_refused(own, ErrorCode::SchemaChangeRefused, "register it at the source");
 
     drop(server);
     described(&to, "the lost registry", |mirror| has(&mirror.problems, "cannot be reached")).await;

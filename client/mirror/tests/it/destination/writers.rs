@@ -7,7 +7,7 @@ use flowstone_protocol::pb::mirrors_client::MirrorsClient;
 use flowstone_protocol::{ErrorCode as Code, pb};
 use flowstone_test_channels::lazy_channel;
 
-use super::{MIRROR, names, target};
+use super::{MIRROR, copy_offset, names, report, target};
 use crate::support::{Target, assert_refused, client, cluster, places, records, send};
 use crate::world::{error_of, soon, until};
 
@@ -46,6 +46,39 @@ async fn promotion_lets_clients_in_and_shuts_copiers_out() {
     assert_eq!(origin.copied_ends, [Some(2), Some(0), Some(0)]);
     let listed = admin.list_topics().await.expect("listed").into_iter().map(|topic| topic.mirror);
     assert_eq!(listed.collect::<Vec<_>>(), [None, Some(MIRROR.to_owned()), None]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_skips_the_offsets_that_a_report_or_a_group_knows() {
+    let mut world = cluster(1, &[]).await;
+    let client = client(&world).await;
+    let all = names(&["backlog", "heard", "level", "read"]);
+    let mut topics = Vec::new();
+    for name in &all {
+        let topic = target(&client, name, 1).await;
+        assert_eq!(topic.copy(0, 0, &["copied"]).await, Ok(1));
+        topics.push(topic);
+    }
+    let ends_at =
+        |end| vec![pb::MirrorPartition { lag_offsets: end - 1, source_end_offset: end, ..Default::default() }];
+    for end in [4, 5] {
+        report(&topics[0], 0, ends_at(end)).await;
+    }
+    world.kill(1).await;
+    world.start(1).await;
+    report(&topics[1], 0, ends_at(7)).await;
+    report(&topics[2], 0, ends_at(1)).await;
+    assert_eq!(copy_offset(&topics[3], "g", 9).await, Ok(0));
+
+    client.mirrors().end(MIRROR, &all, false).await.expect("promoted");
+    for (name, next) in all.iter().zip([5, 7, 1, 9]) {
+        send(&client, name, 0, &["own"]).await.expect("stored");
+        assert_eq!(records(&client, name, 0).await, [(0, "copied".to_owned()), (next, "own".to_owned())], "{name}");
+        let described = client.admin().describe_topic(name).await.expect("described");
+        let lost = Vec::from_iter(described.partitions[0].lost.iter().map(|lost| (lost.first_offset, lost.end_offset)));
+        assert_eq!(lost, Vec::from_iter((next > 1).then_some((1, Some(next)))), "{name}");
+        assert_eq!(described.mirror.expect("it was a mirror").copied_ends, [Some(1)]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

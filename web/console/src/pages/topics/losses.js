@@ -21,6 +21,7 @@ const CAUSES = {
   restore: 'A restore',
   recovery: 'A recovery',
   aborted: 'A recovery',
+  promotion: 'A forced promotion',
   skip: 'Deleted before they were copied',
   source: 'Lost by the source',
   merged: 'Several losses',
