@@ -206,7 +206,7 @@ pub(crate) struct MemberState {
     pub(crate) outgoing: VecDeque<pb::SessionRequest>,
     /// Queue of newly assigned partitions for which the offset to start reading at must be looked up.
     pub(crate) to_begin: Vec<StartLookup>,
-    commits: Commits,
+    pub(super) commits: Commits,
     /// Error that is stored when this member loses a partition before committing all records that the application
     /// received from it. The next explicit commit returns the error.
     forfeited: Option<Error>,

@@ -6,20 +6,20 @@ use std::sync::Arc;
 use flowstone_levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{
-    CopiedEnd, CopiedEndsStored, MirrorBegan, MirrorEnded, MirrorReported, MirrorSourceChanged, TopicFrozen,
+    CopiedEnd, CopiedEndsStored, LostRangesChanged, MirrorBegan, MirrorEnded, MirrorReported, MirrorSourceChanged,
+    TopicFrozen,
 };
 use flowstone_protocol::lost::{LossCause, LostRange};
 use flowstone_protocol::pb::{ErasureOrder, KnownMirror, MirrorHistory};
 use flowstone_protocol::{ControlFormat, Error, ErrorCode, Offset, Timestamp, TopicId, TopicName, TopicPartition};
 
 use super::super::mirror::{Mirror, MirrorProgress, MirrorSource};
-use super::super::records::{show_created, show_topic};
+use super::super::records::{show_created, show_lost, show_topic};
 use super::super::skipped;
 use super::super::table::{MetadataTable, Topic};
 use super::super::upgrade::check_level;
 use super::super::usage::Usage;
 use super::known_mirrors::{forget, order, register};
-use super::lost_ranges;
 use super::schemas::is_promotion_a_loss;
 use super::topics::{alter, planned, user_topic};
 use super::{AlterTopic, CreateTopic, Decided, MetadataReply, unknown_partition, unknown_topic_id};
@@ -343,8 +343,10 @@ fn store_ends(table: &MetadataTable, ends: &[PromotedEnd]) -> Result<Vec<Kind>, 
         if topic.lacks_copied_end(end.tp.partition) && end.writers_version >= topic.writers_version {
             let shown = CopiedEnd { partition: end.tp.partition.get(), offset: end.offset.get() };
             by_topic.entry(topic.id).or_default().push(shown);
-            let hole = topic.mirror.as_deref().and_then(|mirror| uncopied(mirror, end));
-            records.extend(hole.and_then(|hole| lost_ranges::recovered(table, topic, end.tp.partition, &[hole])));
+            if let Some(hole) = topic.mirror.as_deref().and_then(|mirror| uncopied(mirror, end)) {
+                let lost = Some(show_lost((&end.tp.partition, &table.lost(end.tp).with([hole]))));
+                records.push(Kind::LostRangesChanged(LostRangesChanged { topic_id: show_topic(topic.id), lost }));
+            }
         }
     }
     let record = |(id, ends)| Kind::CopiedEndsStored(CopiedEndsStored { topic_id: show_topic(id), ends });

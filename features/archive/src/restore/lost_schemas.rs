@@ -11,7 +11,7 @@ use flowstone_protocol::internal::{SchemaEntry, SchemaKey, SchemaVersionValue, S
 use flowstone_protocol::{Error, ErrorCode};
 use prost::Message;
 
-use super::schemas::requests;
+use super::schemas::{key_of, requests};
 use super::{Restorer, own_cluster};
 use crate::backup;
 
@@ -50,10 +50,6 @@ impl Restorer {
 fn decoded(checkpoint: Bytes) -> Result<SchemasCheckpoint, Error> {
     let malformed = |error| Error::new(ErrorCode::CorruptLog, format!("the saved schemas are malformed: {error}"));
     SchemasCheckpoint::decode(checkpoint).map_err(malformed)
-}
-
-pub(super) fn key_of(entry: &SchemaEntry) -> Option<Key> {
-    SchemaKey::decode(entry.key.clone()).ok()?.key
 }
 
 /// Returns the schemas and versions of `saved` that `own` has never had.

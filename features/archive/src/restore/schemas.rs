@@ -15,7 +15,6 @@ use flowstone_protocol::internal::{
 use flowstone_protocol::{Error, ErrorCode, TopicId};
 use prost::Message;
 
-use super::lost_schemas::key_of;
 use super::{Restorer, own_cluster};
 use crate::backup::{self, Loaded, reading};
 
@@ -30,6 +29,10 @@ const REQUEST_BYTES: usize = 1 << 20;
 pub fn schema_entries(encoded: Bytes) -> Result<Vec<SchemaEntry>, Error> {
     let malformed = |error| Error::new(ErrorCode::CorruptLog, format!("the backup's schemas are malformed: {error}"));
     Ok(SchemasCheckpoint::decode(encoded).map_err(malformed)?.entries)
+}
+
+pub(super) fn key_of(entry: &SchemaEntry) -> Option<schema_key::Key> {
+    SchemaKey::decode(entry.key.clone()).ok()?.key
 }
 
 /// Returns the command that prepares the registry of the cluster `table`; `None` if neither it nor the backup can have
