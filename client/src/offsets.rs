@@ -144,6 +144,16 @@ pub(crate) async fn query_with_timestamps(
     look_up(cluster, queries, pb::ListOffsetsRequest { with_first_timestamps: true, ..Default::default() }).await
 }
 
+/// Like [`list_offsets`], but a query by time also finds the records that arrived since then. Retention counts their
+/// age in that way.
+pub(crate) async fn list_offsets_by_arrival(
+    cluster: &Arc<Cluster>,
+    queries: &[(&str, i32, OffsetSpec)],
+) -> Result<Vec<OffsetInfo>> {
+    let queries: Vec<_> = queries.iter().map(|(topic, partition, at)| (*topic, *partition, at.to_pb())).collect();
+    look_up(cluster, &queries, pb::ListOffsetsRequest { by_arrival: true, ..Default::default() }).await
+}
+
 /// Looks up the offsets for `queries` at the partitions' leaders, with retries. Each `ListOffsets` request is a copy of
 /// `call` with the queries filled in.
 #[inline(never)]

@@ -229,6 +229,8 @@ pub enum OffsetQuery {
     End,
     /// Finds the offset of the first record whose timestamp is at or after this time.
     Timestamp(Timestamp),
+    /// The first record with an older timestamp that arrived at or after this time. Its age counts from its arrival.
+    ArrivedSince(Timestamp),
     /// The first record with the highest timestamp.
     MaxTimestamp,
     /// The offset at which the given leader epoch ends. If the log does not contain that epoch, the closest earlier

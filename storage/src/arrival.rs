@@ -17,6 +17,7 @@ use bytes::{BufMut, BytesMut};
 use flowstone_protocol::{BatchHeader, Offset, Timestamp};
 
 use crate::disk::small_file::{Fields, FrameError};
+use crate::testing::injected_bugs::{Bug, is_injected};
 
 /// Time after its timestamp within which a record arrives on time. A log with only such records stores nothing.
 const ON_TIME_WITHIN: Duration = Duration::from_secs(1);
@@ -68,6 +69,8 @@ struct Held {
     /// Time for which the log has seen the range unchanged; `None` before its first look. The records are at least
     /// this old, even if the clock that noted their arrival was ahead.
     seen_for: Option<Duration>,
+    /// Time at which the first of the records arrived; `None` if that was before the log was opened.
+    began: Option<Timestamp>,
 }
 
 /// The late arrivals of an open log, in the order in which they were noted.
@@ -76,7 +79,7 @@ pub(crate) struct Arrivals(Vec<Held>);
 
 impl Arrivals {
     pub(crate) fn of(stored: &[Arrival]) -> Self {
-        Self(stored.iter().cloned().map(|arrival| Held { arrival, seen_for: None }).collect())
+        Self(stored.iter().cloned().map(|arrival| Held { arrival, seen_for: None, began: None }).collect())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -87,7 +90,7 @@ impl Arrivals {
     /// so one range is enough for it.
     pub(crate) fn note(&mut self, segment: Offset, offsets: Range<Offset>, at: Timestamp) {
         let is_in_segment = self.0.last().is_some_and(|last| last.arrival.offsets.start >= segment);
-        self.0.push(Held { arrival: Arrival { offsets, at }, seen_for: None });
+        self.0.push(Held { arrival: Arrival { offsets, at }, seen_for: None, began: Some(at) });
         if is_in_segment {
             self.merge_with_next(self.0.len() - 2);
         } else if self.0.len() > RANGES_MAX {
@@ -101,10 +104,11 @@ impl Arrivals {
 
     fn merge_with_next(&mut self, first: usize) {
         let next = self.0.remove(first + 1);
-        let Held { arrival: Arrival { offsets, at }, seen_for } = &mut self.0[first];
+        let Held { arrival: Arrival { offsets, at }, seen_for, began } = &mut self.0[first];
         *offsets = offsets.start.min(next.arrival.offsets.start)..offsets.end.max(next.arrival.offsets.end);
         *at = (*at).max(next.arrival.at);
         *seen_for = (*seen_for).min(next.seen_for);
+        *began = (*began).min(next.began);
     }
 
     /// Forgets the ranges of deleted records.
@@ -126,6 +130,9 @@ impl Arrivals {
 
     /// Returns how long ago the last late record among `offsets` arrived; [`Duration::MAX`] if there is none.
     pub(crate) fn age(&self, offsets: Range<Offset>, now: Timestamp) -> Duration {
+        if is_injected(Bug::AgeByTimestamp) {
+            return Duration::MAX;
+        }
         let overlaps =
             |held: &&Held| held.arrival.offsets.start < offsets.end && offsets.start < held.arrival.offsets.end;
         let age = |held: &Held| {
@@ -133,6 +140,17 @@ impl Arrivals {
             Duration::from_millis(millis).max(held.seen_for.unwrap_or_default())
         };
         self.0.iter().filter(overlaps).map(age).min().unwrap_or(Duration::MAX)
+    }
+
+    /// Forgets when the ranges began, because their times are only upper bounds.
+    pub(crate) fn forget_beginnings(&mut self) {
+        self.0.iter_mut().for_each(|held| held.began = None);
+    }
+
+    /// Returns the lowest offset of the ranges that are known to have begun at `time` or later. The time of a range's
+    /// last record would not do: two late records would vouch for a week of others between them.
+    pub(crate) fn first_since(&self, time: Timestamp) -> Option<Offset> {
+        self.0.iter().filter(|held| held.began >= Some(time)).map(|held| held.arrival.offsets.start).min()
     }
 
     /// Returns the arrivals for a checkpoint of the offsets below `end`.
@@ -144,6 +162,17 @@ impl Arrivals {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn range_has_arrived_since_a_time_only_if_its_first_record_has() {
+        let (at, time) = (Offset::new, Timestamp::new);
+        let mut arrivals = Arrivals::default();
+        arrivals.note(at(0), at(0)..at(1), time(100));
+        arrivals.note(at(0), at(8)..at(9), time(300));
+        arrivals.note(at(10), at(10)..at(20), time(400));
+        let since = [100, 200, 401].map(|since| arrivals.first_since(time(since)));
+        assert_eq!(since, [Some(at(0)), Some(at(10)), None]);
+    }
 
     #[test]
     fn merged_ranges_make_no_record_older_and_few_much_younger() {

@@ -63,13 +63,13 @@ test('the matches of a search return to their topic once, also if the answer is 
 
 test('the preview of a shorter retention counts the lost records', async ({ cluster, open }) => {
   const topic = unique('aged');
-  await cluster.api('POST', 'topics', { name: topic, partitions: 1, configs: { 'retention.ms': '-1' } });
-  await cluster.api('POST', `topics/${topic}/records`, { records: [{ value: 'old', timestamp: 1_700_000_000_000 }, { value: 'new' }] });
+  await cluster.api('POST', 'topics', { name: topic, partitions: 1, configs: { 'cleanup.policy': 'compact', 'retention.ms': '6m' } });
+  await cluster.api('POST', `topics/${topic}/records`, { records: [{ key: 'a', value: 'one' }, { key: 'b', value: 'two' }] });
   const page = await open(href(['topics', topic, 'settings']));
-  await press(page, 'Reset retention.ms');
-  await page.getByText(`Topic ${topic} would lose about 1 of its 2 records.`).waitFor();
+  await press(page, 'Reset cleanup.policy');
+  await page.getByText(`Topic ${topic} would lose about 2 of its 2 records.`).waitFor();
   await audit(page);
   await press(page.getByRole('dialog'), 'Reset setting');
-  await page.getByText('retention.ms was changed').first().waitFor();
+  await page.getByText('cleanup.policy was changed').first().waitFor();
   await page.close();
 });

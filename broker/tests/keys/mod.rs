@@ -9,7 +9,7 @@ mod erasure;
 mod placement;
 mod protection;
 mod restarts;
-mod support;
+pub(crate) mod support;
 mod transactions;
 mod undeleted;
 mod writers;

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::{Admin, ConfigSource, ConfigValue, TopicDescription};
 use crate::archive::{Archive, ListBackups};
 use crate::error::Result;
-use crate::offsets::OffsetSpec;
+use crate::offsets::{OffsetSpec, list_offsets_by_arrival};
 use crate::record::unix_millis;
 
 /// Records that would reach the new age limit within this time count as lost. Otherwise a retention of minutes would
@@ -206,7 +206,7 @@ impl Admin {
         };
         let queries: Vec<_> =
             topic.partitions.iter().map(|it| (topic.name.as_str(), it.partition, first_kept)).collect();
-        let found = self.list_offsets(&queries).await.map_err(|error| error.to_string())?;
+        let found = list_offsets_by_arrival(&self.cluster, &queries).await.map_err(|error| error.to_string())?;
         let lost = topic.partitions.iter().zip(found).map(|(partition, found)| {
             let from_start = |offset: i64| u64::try_from(offset - found.log_start).unwrap_or(0);
             let too_old = share(partition.records, from_start(found.offset), from_start(found.high_watermark));

@@ -58,6 +58,7 @@ impl<M: Machine> Replica<M> {
             }
             OffsetQuery::HeldFrom(from) => Ok(Some(FoundOffset { bytes: Some(log.held_bytes(from)), ..at(from) })),
             OffsetQuery::End => Ok(Some(at(log.high_watermark()))),
+            OffsetQuery::ArrivedSince(time) => Ok(log.first_arrived_since(time).map(at)),
             OffsetQuery::Timestamp(_)
             | OffsetQuery::MaxTimestamp
             | OffsetQuery::RecordsFromEnd(_)

@@ -13,7 +13,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use flowstone_protocol::Timestamp;
+use flowstone_protocol::{Offset, Timestamp};
 
 use crate::arrival::Arrivals;
 use crate::disk::Disk;
@@ -73,6 +73,11 @@ impl Log {
         age(segment.max_timestamp, segment.ahead_for, now).min(since_arrival)
     }
 
+    /// Returns the first offset that is known to have arrived at `time` or later, although its timestamp is older.
+    pub fn first_arrived_since(&self, time: Timestamp) -> Option<Offset> {
+        self.arrivals.first_since(time).map(|offset| offset.clamp(self.log_start, self.high_watermark))
+    }
+
     /// Sets the arrivals of a log that is opened at `now`. The checkpoint has those of the records that it covers. A
     /// later record had arrived when its file was last written.
     pub(crate) fn recall_arrivals(&mut self, now: Timestamp) {
@@ -85,6 +90,7 @@ impl Log {
                 self.arrivals.note(name.base_offset, name.base_offset.max(covered_to)..end, written_at);
             }
         }
+        self.arrivals.forget_beginnings();
     }
 
     /// Updates the age of segments whose record timestamps are missing or in the future. Each call adds the time since

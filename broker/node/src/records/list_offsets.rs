@@ -113,6 +113,12 @@ async fn one(
     let partition = partition(node, caller, parse_tp(&query.topic_id, query.partition)?)?;
     let wanted = parse_query(query.at, request.isolation()).map_err(|error| node.explain(error, &partition))?;
     let mut found = look_up(node, &partition, wanted, request.linearizable).await?;
+    if let (true, OffsetQuery::Timestamp(time)) = (request.by_arrival, wanted) {
+        let arrived = Box::pin(look_up(node, &partition, OffsetQuery::ArrivedSince(time), false)).await?;
+        if arrived.offset < found.offset {
+            found = arrived;
+        }
+    }
     if request.with_first_timestamps && matches!(wanted, OffsetQuery::RecordsFrom(_)) && found.records > 0 {
         // Boxed, so that the futures of all other queries stay small.
         found.timestamp = Box::pin(first_timestamp(node, &partition, found.offset)).await.unwrap_or(Timestamp::NONE);

@@ -260,11 +260,12 @@ async fn dry_run_of_a_shorter_retention_counts_the_lost_records() {
     let topic = filled_topic(&api, 2, 2).await;
     let path = format!("topics/{topic}?dry_run=true");
     let lost = async |change| column(&api.send_json("PATCH", &path, change).await.ok()["losses"], "lost");
-    assert_eq!(lost(json!({"set": {"retention.ms": "1d"}})).await, json!([4]));
+    assert_eq!(lost(json!({"set": {"retention.ms": "6m"}})).await, json!([4]));
     assert_eq!(lost(json!({"set": {"retention.bytes": "0"}})).await, json!([4]));
-    assert_eq!(lost(json!({"unset": ["retention.ms"]})).await, json!([4]));
+    // The records have old timestamps, but have just arrived.
+    assert_eq!(lost(json!({"unset": ["retention.ms"]})).await, json!([]));
     assert_eq!(lost(json!({"set": {"retention.bytes": "1GiB"}})).await, json!([]));
-    let compacted = json!({"set": {"cleanup.policy": "compact", "retention.ms": "1d"}});
+    let compacted = json!({"set": {"cleanup.policy": "compact", "retention.ms": "6m"}});
     let real = format!("topics/{topic}");
     api.send_json("PATCH", &real, compacted.clone()).await.fails(409, "only the last record of each key");
     api.send_json("PATCH", &real, json!({"set": {"retention.ms": "6m"}})).await.fails(409, "about 4 of its 4 records");

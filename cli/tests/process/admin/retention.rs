@@ -33,17 +33,19 @@ fn dry_run_counts_records_beyond_shorter_retention() {
         broker.feed(&["produce", topic, "-k", ":"], "k:v\n".repeat(10).as_bytes()).ok();
     }
     for (line, expected) in [
-        ("topic alter .* -c retention.ms=1d", &["heir: 30 of 40", "own: 30 of 40"][..]),
-        ("topic alter .* -c retention.ms=3d", &[]),
+        ("topic alter .* -c retention.ms=6m", &["heir: 40 of 40", "own: 40 of 40"][..]),
+        // The age of the old records counts from their arrival.
+        ("topic alter .* -c retention.ms=1d", &[]),
         ("topic alter own -c retention.bytes=0", &["own: 40 of 40"]),
         ("topic alter own -c retention.bytes=1GiB", &[]),
-        ("topic alter table -c cleanup.policy=delete -c retention.ms=1d", &["table: 30 of 40"]),
-        ("cluster config set topic.retention.ms=1d", &["heir: 30 of 40"]),
+        ("topic alter table -c cleanup.policy=delete -c retention.ms=6m", &["table: 40 of 40"]),
+        ("cluster config set topic.retention.ms=6m", &["heir: 40 of 40"]),
+        ("cluster config set topic.retention.ms=1d", &[]),
     ] {
         assert_eq!(losses(run(&format!("{line} --dry-run"))), expected, "{line}");
     }
-    let file = b"[topics.own]\nconfig.retention.ms = \"1d\"";
-    assert_eq!(losses(broker.feed(&["apply", "-f", "-", "--dry-run"], file)), ["own: 30 of 40"]);
+    let file = b"[topics.own]\nconfig.retention.ms = \"6m\"";
+    assert_eq!(losses(broker.feed(&["apply", "-f", "-", "--dry-run"], file)), ["own: 40 of 40"]);
 }
 
 #[test]
@@ -52,7 +54,7 @@ fn change_that_deletes_records_needs_yes_in_a_script() {
     let broker = Daemon::start(&folder.path().join("data"));
     let run = |line: &str| broker.run(&line.split(' ').collect::<Vec<_>>());
     run("topic create empty orders").ok();
-    run("topic create table -c cleanup.policy=compact").ok();
+    run("topic create table -c cleanup.policy=compact -c retention.ms=6m").ok();
     broker.feed(&["produce", "orders"], b"a\nb\n").ok();
     let old = b"{\"key\": \"k\", \"value\": \"v\", \"timestamp\": 1700000000000}\n";
     broker.feed(&["produce", "table", "--input", "json"], old).ok();
@@ -67,7 +69,9 @@ fn change_that_deletes_records_needs_yes_in_a_script() {
         run(line).fails(2, &[loss, "--yes"]);
     }
     let prune = ["apply", "-f", "-", "--prune", "settings"];
-    broker.feed(&prune, b"[topics.table]").fails(2, &["table would lose about 1", "--yes"]);
+    broker
+        .feed(&prune, b"[topics.table]\nconfig.retention.ms = \"6m\"")
+        .fails(2, &["table would lose about 1", "--yes"]);
     assert_eq!(run("export").text(), before);
 
     run("topic alter empty -c retention.ms=6m").ok();
