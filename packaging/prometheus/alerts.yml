@@ -215,6 +215,13 @@ groups:
           summary: Damaged bytes on the disk of {{ $labels.instance }}
           description: They were not repaired, because no other replica exists or is reachable.
           command: flowstone cluster health
+      - alert: FlowstoneReplicasDiffer
+        expr: increase(flowstone_replica_differences_total[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: A replica of {{ $labels.instance }} has other records than one of another broker
+          description: A majority replaces the wrong replica. Without one, all copies stay until you choose.
+          command: flowstone cluster health
       - alert: FlowstoneFlushSlow
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(flowstone_flush_latency_seconds_bucket[5m]))) > 0.25
         for: 5m

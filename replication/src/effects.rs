@@ -301,6 +301,11 @@ pub enum Ended {
         /// Offset after the last record that the leader lacks.
         end: Offset,
     },
+    /// A comparison has found that a majority of the voters has other records.
+    Outvoted {
+        /// An offset at which they differ from this replica.
+        offset: Offset,
+    },
 }
 
 impl std::fmt::Display for Ended {
@@ -316,6 +321,7 @@ impl std::fmt::Display for Ended {
                 "the replica's files are older than what it has acknowledged, as after a restore from a copy: its \
                  log ends at offset {end}"
             ),
+            Self::Outvoted { offset } => write!(f, "a majority of the replicas has other records at offset {offset}"),
             Self::Diverged { from, end } => write!(
                 f,
                 "the leader lacks this replica's records from offset {from} or earlier to before offset {end}: it was \

@@ -22,7 +22,7 @@ use crate::request::{
     Reconfigure, ReplicaStatus, TrimTo,
 };
 use crate::state_machine::Machine;
-use crate::status_cell::{LeaderOffsets, StatusCell, WaitingReader};
+use crate::status_cell::{Compared, LeaderOffsets, StatusCell, WaitingReader};
 use crate::writers::{Copied, WritersAnswer, WritersRequest};
 
 /// Handle for sending requests to a replica from any thread. Cheap to clone. Methods that take a [`Reply`] return
@@ -71,6 +71,11 @@ impl<M: Machine> ReplicaHandle<M> {
     /// Returns when the last complete scan for damage began; `None` if there was none since the replica was opened.
     pub fn checked_at(&self) -> Option<Instant> {
         self.status.checked_at()
+    }
+
+    /// Returns what the comparisons with the other replicas have found.
+    pub fn compared(&self) -> Compared {
+        self.status.compared()
     }
 
     /// Returns whether the log start is too high, because the first segments were missing when the log was opened.

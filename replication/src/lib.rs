@@ -25,6 +25,7 @@
 #![forbid(unsafe_code)]
 
 mod archive;
+mod comparison;
 mod doubt;
 pub mod effects;
 mod handle;
@@ -73,7 +74,7 @@ pub use shard::poll_backoff::{POLLED_WRITE_BYTES_MAX, PollBackoff};
 pub use shard::wall_clock::{AgreedClock, Agreement, Expiry, Times};
 pub use shards::{ManualShards, Shards};
 pub use state_machine::{Admission, Commanded, Machine, MachineBody, MachineEntry};
-pub use status_cell::LeaderOffsets;
+pub use status_cell::{Compared, LeaderOffsets};
 pub use transport::{GroupMessage, NoPeers, PeerTransport, PullAnswer, PullRequest, PullWhat};
 pub use workers::{JobKind, NextStage, StagedJob, Workers};
 pub use writers::{Copied, WritersAnswer, WritersRequest};

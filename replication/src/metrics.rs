@@ -57,6 +57,10 @@ pub struct ShardMetrics {
     pub served_bytes: u64,
     /// Bytes of sealed segments that scrubbing has read to find damaged data.
     pub scrubbed_bytes: u64,
+    /// Bytes of this shard's logs that were compared with another replica.
+    pub compared_bytes: u64,
+    /// Number of comparisons that have found other records in another replica.
+    pub differences: u64,
     /// Number of corrupt ranges of records that were found in the logs on disk.
     pub rotten_ranges: u64,
     /// Number of damaged ranges that were replaced with data of another replica.
@@ -86,6 +90,8 @@ pub(crate) struct Counters {
     pub(crate) pulled_bytes: AtomicU64,
     pub(crate) served_bytes: AtomicU64,
     pub(crate) scrubbed_bytes: AtomicU64,
+    pub(crate) compared_bytes: AtomicU64,
+    pub(crate) differences: AtomicU64,
     pub(crate) rotten_ranges: AtomicU64,
     pub(crate) repaired_ranges: AtomicU64,
     pub(crate) compactions: AtomicU64,
@@ -155,6 +161,8 @@ impl Counters {
             pulled_bytes: self.pulled_bytes.load(Ordering::Relaxed),
             served_bytes: self.served_bytes.load(Ordering::Relaxed),
             scrubbed_bytes: self.scrubbed_bytes.load(Ordering::Relaxed),
+            compared_bytes: self.compared_bytes.load(Ordering::Relaxed),
+            differences: self.differences.load(Ordering::Relaxed),
             rotten_ranges: self.rotten_ranges.load(Ordering::Relaxed),
             repaired_ranges: self.repaired_ranges.load(Ordering::Relaxed),
             compactions: self.compactions.load(Ordering::Relaxed),

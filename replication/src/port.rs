@@ -22,6 +22,7 @@ use crate::metrics::Counters;
 use crate::opening::{Opened, SurveyJob};
 use crate::reply::{ByteBudget, Reply};
 use crate::request::{ReplicaSpec, SoftStates};
+use crate::shard::state::comparing::{Stage, Turn};
 use crate::state_machine::Machine;
 use crate::status_cell::StatusCell;
 use crate::transport::{GroupMessage, PullAnswer, PullRequest};
@@ -167,6 +168,10 @@ pub(crate) enum Message<M: Machine> {
         /// periodic background scan (scrubbing).
         by_read: bool,
     },
+    Compared {
+        turn: Box<Turn>,
+        stage: Stage,
+    },
     Repaired {
         slot: SlotKey,
         /// Sequence number of the repair step that produced this result. A repair of a damaged log consists of steps,
@@ -242,6 +247,7 @@ impl<M: Machine> Message<M> {
             | Self::Pulled { .. }
             | Self::Installed { .. }
             | Self::Scrubbed { .. }
+            | Self::Compared { .. }
             | Self::Repaired { .. }
             | Self::Compacted { .. }
             | Self::LogClosed { .. } => {}

@@ -24,6 +24,7 @@
 //!   flush, or up to 64 small ones in the journal.
 
 mod compaction;
+mod comparing;
 pub(crate) mod config;
 mod confirmations;
 mod disk_reads;
@@ -64,6 +65,7 @@ use tokio::sync::watch;
 use self::config::{Clock, ShardsConfig};
 use self::journal_queue::JournalQueue;
 use self::state::compaction::Compacting;
+use self::state::comparing::Comparing;
 use self::state::file_watch::FileWatch;
 use self::state::flushes::LogFlushes;
 use self::state::lost_log::LostLog;
@@ -150,6 +152,7 @@ pub(crate) struct Shard<M: Machine> {
     /// Replicas that are receiving a snapshot, as indexes into `slots`, the shard's table of replicas.
     pulls: Vec<u32>,
     scrubbing: Scrubbing,
+    comparing: Comparing,
     file_watch: FileWatch,
     repairs: Repairs,
     compacting: Compacting,
@@ -177,6 +180,7 @@ impl<M: Machine> Shard<M> {
         let now = shared.workers.now();
         Self {
             scrubbing: Scrubbing::new(&shared.config, now),
+            comparing: Comparing::new(&shared.config, now),
             file_watch: FileWatch::new(&shared.config, now),
             compacting: Compacting::new(&shared.config, now),
             timers: Timers::new(&shared.config),
@@ -295,6 +299,7 @@ impl<M: Machine> Shard<M> {
             Message::Pulled { slot, number, answer } => self.on_transfer_answer(slot, number, answer),
             Message::Installed { slot, installed } => self.on_installed(slot, installed),
             Message::Scrubbed { slot, scrubbed, by_read } => self.on_scrubbed(slot, scrubbed, by_read),
+            Message::Compared { turn, stage } => self.on_compared(turn, stage),
             Message::Compacted { slot, compaction, stepped } => self.on_compacted(slot, compaction, stepped),
             Message::Repaired { slot, number, outcome } => self.on_repaired(slot, number, outcome),
             Message::Fetched { slot, fetched } => self.report(slot, Event::Fetched(fetched)),

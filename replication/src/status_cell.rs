@@ -55,8 +55,19 @@ pub(crate) struct StatusCell {
     damage: Mutex<Option<(Offset, Offset)>>,
     // Start of the last complete scan for damage since the replica was opened. Locked only for a copy.
     checked_at: Mutex<Option<Instant>>,
+    // Locked only for a copy.
+    compared: Mutex<Compared>,
     lacks_first_segments: AtomicBool,
     pub(crate) new_records: NewRecords,
+}
+
+/// What a replica's comparisons with the other replicas have found since it was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Compared {
+    /// A majority of the voters has confirmed all records that the replica had at this time.
+    pub at: Option<Instant>,
+    /// An offset at which another voter has other records, while no majority says which are right.
+    pub disputed: Option<Offset>,
 }
 
 /// Counts a reader as waiting for a replica's [new records](NewRecords), until it is woken or dropped.
@@ -112,6 +123,7 @@ impl StatusCell {
             reads_erased_to: AtomicU64::new(0),
             damage: Mutex::new(None),
             checked_at: Mutex::new(None),
+            compared: Mutex::default(),
             lacks_first_segments: AtomicBool::new(false),
             new_records: NewRecords::default(),
         }
@@ -224,6 +236,14 @@ impl StatusCell {
 
     pub(crate) fn set_checked_at(&self, at: Option<Instant>) {
         *self.checked_at.lock().unwrap_or_else(PoisonError::into_inner) = at;
+    }
+
+    pub(crate) fn compared(&self) -> Compared {
+        *self.compared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_compared(&self, compared: Compared) {
+        *self.compared.lock().unwrap_or_else(PoisonError::into_inner) = compared;
     }
 
     pub(crate) fn lacks_first_segments(&self) -> bool {

@@ -80,6 +80,29 @@ pub enum PullWhat {
         /// the snapshot transfer must start over.
         held: Cleanness,
     },
+    /// Requests the fingerprints of the committed records in a range of offsets, to compare them.
+    Fingerprints {
+        /// First offset to compare.
+        from: Offset,
+        /// Offset after the last record to compare.
+        to: Offset,
+        /// Number of bytes of batches after which the response may end.
+        max_bytes: u32,
+        /// Sum of the requesting replica's batches. The response has no fingerprints if the source has the same sum.
+        sum: u64,
+    },
+    /// Asks a replica to compare its records again, because it differs from the requester, whom a majority confirms.
+    Recheck {
+        /// Offset of the difference.
+        from: Offset,
+    },
+}
+
+impl PullWhat {
+    /// Returns whether the request belongs to a comparison, which copies nothing.
+    pub fn is_comparison(self) -> bool {
+        matches!(self, Self::Fingerprints { .. } | Self::Recheck { .. })
+    }
 }
 
 /// Checkpoint or log range fetched from another replica. The transport has checked that it arrived intact; the receiver
@@ -120,13 +143,23 @@ pub enum PullAnswer {
         /// tombstones have been removed.
         cleanness: Cleanness,
     },
+    /// Response to a request for fingerprints.
+    Fingerprints {
+        /// The encoded [`Fingerprints`](flowstone_storage::Fingerprints); empty in the response to a `Recheck`.
+        bytes: Bytes,
+        /// Whether the source has found a replica with other records, and no majority for its own.
+        is_disputed: bool,
+    },
 }
 
 impl PullAnswer {
-    /// Returns the payload of the response: a checkpoint file or record batches.
+    /// Returns the payload of the response: a checkpoint file, record batches or fingerprints.
     pub fn bytes(&self) -> &Bytes {
         match self {
-            Self::Checkpoint { bytes, .. } | Self::Batches { bytes, .. } | Self::Offsets { bytes, .. } => bytes,
+            Self::Checkpoint { bytes, .. }
+            | Self::Batches { bytes, .. }
+            | Self::Offsets { bytes, .. }
+            | Self::Fingerprints { bytes, .. } => bytes,
         }
     }
 }

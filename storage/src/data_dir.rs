@@ -52,6 +52,7 @@ pub use crate::journal::place::finding::{JournalLocation, JournalPlaceError};
 use crate::journal::place::{Place, loss};
 use crate::journal::{Journal, JournalConfig};
 use crate::repair::incoming::{INCOMING_SUFFIX, incoming_dir};
+use crate::testing::injected_bugs::{Bug, is_injected};
 
 use crate::disk::small_file::{self, FrameError};
 
@@ -71,6 +72,8 @@ const HISTORY_FORMAT_VERSION: u32 = 1;
 pub const SET_ASIDE_NAME: &str = "set-aside";
 /// End of the name of a folder in [`SET_ASIDE_NAME`] whose replica had committed entries that its leader lacks.
 pub const DIVERGED_SUFFIX: &str = ".diverged";
+/// End of the name of a folder in [`SET_ASIDE_NAME`] whose replica had other records than a majority of its group.
+pub const OUTVOTED_SUFFIX: &str = ".outvoted";
 /// End of the name of a folder in [`SET_ASIDE_NAME`] with the damaged files of a replica that was rebuilt.
 pub const DAMAGED_SUFFIX: &str = ".damaged";
 /// Name of the file in the data directory that shows whether the broker is running or has stopped cleanly.
@@ -338,6 +341,15 @@ impl DataDir {
     /// repeated after an error.
     pub fn set_diverged_aside(&self, tp: TopicPartition, replica: ReplicaId) -> io::Result<PathBuf> {
         let name = format!("{}-{}-{:016x}{DIVERGED_SUFFIX}", tp.topic, tp.partition, replica.get());
+        self.set_aside(tp, self.path.join(SET_ASIDE_NAME).join(name))
+    }
+
+    /// Like [`Self::set_diverged_aside`], for a replica whose records differ from those of a majority.
+    pub fn set_outvoted_aside(&self, tp: TopicPartition, replica: ReplicaId) -> io::Result<PathBuf> {
+        if is_injected(Bug::DeleteOutvotedFiles) {
+            self.disk.remove_dir_all(&self.replica_dir(tp))?;
+        }
+        let name = format!("{}-{}-{:016x}{OUTVOTED_SUFFIX}", tp.topic, tp.partition, replica.get());
         self.set_aside(tp, self.path.join(SET_ASIDE_NAME).join(name))
     }
 

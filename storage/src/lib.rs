@@ -88,6 +88,7 @@ pub use log::{
     QueueHolds,
 };
 pub use read::archived::ArchivedRead;
+pub use read::excerpt::{Excerpt, ExcerptTicket, Fingerprint, Fingerprints, LogState, RecordKind};
 pub use read::range::{Range, RangeTicket};
 pub use read::visible_records::{AbortedRecords, VisibleFromEnd, WALKED_BATCHES_MAX};
 pub use read::{

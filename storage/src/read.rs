@@ -2,6 +2,7 @@
 //! caller runs on a thread pool.
 
 pub(crate) mod archived;
+pub(crate) mod excerpt;
 mod hidden;
 pub(crate) mod lookup;
 pub mod range;

@@ -1048,7 +1048,16 @@ pub const KEYS: &[Key] = &[
         limits.scrub_bytes_per_second,
         parse_bytes,
         size_u64,
-        "Rate at which logs are read in the background to detect corruption. 0 turns this off."
+        "Rate at which logs are read in the background to detect corruption. Comparing replicas reads as much again. 0 \
+         turns both off."
+    ),
+    key!(
+        "limits.scrub_interval",
+        "7d",
+        limits.scrub_interval,
+        positive_duration,
+        shown_duration,
+        "Interval at which each whole replica is scanned for corruption and compared with the other replicas."
     ),
     key!(
         "limits.compaction_bytes_per_second",

@@ -381,6 +381,8 @@ pub struct LimitsConfig {
     /// Rate at which the broker reads old log segments in the background to detect corrupted data, in bytes per second.
     /// 0 turns this check off.
     pub scrub_bytes_per_second: u64,
+    /// Interval at which each whole replica is scanned for corrupted data, and compared with the other replicas.
+    pub scrub_interval: Duration,
     /// Maximum rate at which compaction reads and writes, in bytes per second; 0 turns compaction off.
     pub compaction_bytes_per_second: u64,
     /// Maximum memory in which log compaction keeps track of record keys, in bytes. Concurrent compactions share it.

@@ -109,6 +109,7 @@ fn key_sets_its_field_and_no_other() {
     check("limits.schema_bytes", "3 KiB", |it| it.limits.schema_bytes = 3 << 10);
     check("limits.pulls_served", "1", |it| it.limits.pulls_served = 1);
     check("limits.scrub_bytes_per_second", "5 GiB", |it| it.limits.scrub_bytes_per_second = 5 << 30);
+    check("limits.scrub_interval", "7s", |it| it.limits.scrub_interval = Duration::from_secs(7));
     check("limits.compaction_bytes_per_second", "5 GiB", |it| it.limits.compaction_bytes_per_second = 5 << 30);
     check("limits.compaction_memory", "5 GiB", |it| it.limits.compaction_memory = 5 << 30);
     check("group.rebalance_timeout", "7s", |it| it.group.rebalance_timeout = Duration::from_secs(7));

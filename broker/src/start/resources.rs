@@ -139,6 +139,8 @@ pub(super) async fn start_shards(
         seed: rand::random(),
         watch_files_every: Some(WATCH_FILES_EVERY),
         scrub_bytes_per_second: config.limits.scrub_bytes_per_second,
+        scrub_every: config.limits.scrub_interval,
+        compare_every: Some(config.limits.scrub_interval),
         compaction_bytes_per_second: config.limits.compaction_bytes_per_second.div_ceil(shards as u64),
         compaction_memory_bytes: config.limits.compaction_memory / shards as u64,
         soft_states: Arc::new(soft_state.soft_states()),

@@ -251,6 +251,9 @@ pub const UNPROVEN_REPLICAS: FeatureGate = FeatureGate::at(7);
 /// Older brokers would never remove that file.
 pub const DAMAGE_NOTES: FeatureGate = FeatureGate::at(7);
 
+/// From this level on, replicas compare their records. Older brokers would refuse the requests.
+pub const COMPARED_REPLICAS: FeatureGate = FeatureGate::at(7);
+
 /// From this level on, checkpoints have the times at which records with old timestamps arrived. Older brokers cannot
 /// read such a checkpoint.
 pub const ARRIVAL_TIMES: FeatureGate = FeatureGate::at(7);

@@ -74,10 +74,13 @@ pub struct ShardsConfig {
     pub snapshot_after_bytes: u64,
     /// Maximum number of bytes that one request of a snapshot transfer fetches.
     pub pull_bytes: u32,
-    /// Bytes per second that a shard reads from sealed segments to find damaged data; 0 disables this.
+    /// Bytes per second that a shard reads to find damaged data, and again to compare replicas; 0 disables both.
     pub scrub_bytes_per_second: u64,
     /// Interval at which each log is checked for damage, if `scrub_bytes_per_second` permits.
     pub scrub_every: Duration,
+    /// Interval at which each log is compared with other replicas from its start. New records are compared sooner. With
+    /// `None`, this broker's replicas only answer the others.
+    pub compare_every: Option<Duration>,
     /// Pause between two looks for files that another program has taken away. With `None`, the default, such files are
     /// neither found nor saved.
     pub watch_files_every: Option<Duration>,
@@ -130,6 +133,7 @@ impl Default for ShardsConfig {
             pull_bytes: 1 << 20,
             scrub_bytes_per_second: 4 << 20,
             scrub_every: Duration::from_secs(7 * 24 * 60 * 60),
+            compare_every: Some(Duration::from_secs(7 * 24 * 60 * 60)),
             watch_files_every: None,
             compaction_bytes_per_second: 32 << 20,
             compaction_memory_bytes: 64 << 20,

@@ -20,7 +20,7 @@ use crate::replica::ReplicaConfig;
 use crate::reply::Reply;
 use crate::request::{Health, ReplicaSpec, ReplicaStatus, Role, Start};
 use crate::state_machine::Machine;
-use crate::status_cell::StatusCell;
+use crate::status_cell::{Compared, StatusCell};
 use crate::workers::JobKind;
 
 /// Time until a replica is reopened after its first failure. The time doubles with each further failure.
@@ -85,6 +85,8 @@ impl<M: Machine> Shard<M> {
             replaces: None,
             relaxed: RelaxedNote::Not,
             diverged: None,
+            is_outvoted: false,
+            sweep: Default::default(),
         };
         let index = match self.free.pop() {
             Some(index) => {
@@ -260,6 +262,7 @@ impl<M: Machine> Shard<M> {
                     self.slots[key.index as usize].events.push(Event::Campaign);
                 }
                 self.touch(key.index);
+                self.forget_comparisons(key.index);
                 self.recall_damage(key.index);
             }
             Opened::Failed { machine, message } => {
@@ -355,6 +358,17 @@ impl<M: Machine> Shard<M> {
                      others; see `flowstone cluster health`"
                 );
                 self.slots[index as usize].diverged = Some(message.as_str().into());
+                return self.set_failed(index, replica.into_machine(), message);
+            }
+            Ended::Outvoted { offset } => {
+                tracing::error!(
+                    %tp, %offset,
+                    "a majority of the replicas has other records: this replica's files are set aside, and it is \
+                     copied from the others"
+                );
+                let slot = &mut self.slots[index as usize];
+                (slot.diverged, slot.is_outvoted) = (Some(message.as_str().into()), true);
+                slot.status.set_compared(Compared::default());
                 return self.set_failed(index, replica.into_machine(), message);
             }
             _ => {}

@@ -130,10 +130,14 @@ impl<M: Machine> Shard<M> {
         let slot = &mut self.slots[index as usize];
         slot.state = State::Opening;
         slot.jobs += 1;
-        let (tp, replica) = (slot.spec.tp, slot.spec.replica);
+        let (tp, replica, is_outvoted) = (slot.spec.tp, slot.spec.replica, slot.is_outvoted);
         let (port, data_dir) = (Arc::clone(&self.port), Arc::clone(&self.shared.data_dir));
         let job = move || {
-            let outcome = match data_dir.set_diverged_aside(tp, replica) {
+            let moved = match is_outvoted {
+                true => data_dir.set_outvoted_aside(tp, replica),
+                false => data_dir.set_diverged_aside(tp, replica),
+            };
+            let outcome = match moved {
                 Ok(to) => Opened::Lost(Lost {
                     message: format!("{why}; the replica's files are kept in {}", to.display()),
                     lost_memory: false,

@@ -20,10 +20,10 @@ use crate::workers::JobKind;
 
 /// Pause in the background scan for damaged data, after the scan has visited [`REPLICAS_AT_ONCE`] replicas without
 /// finding a segment to check.
-const NEXT_REPLICAS_AFTER: Duration = Duration::from_millis(10);
+pub(super) const NEXT_REPLICAS_AFTER: Duration = Duration::from_millis(10);
 /// Maximum number of replicas that the background scan for damaged data visits without a pause. The scan visits
 /// replicas to find a segment to check.
-const REPLICAS_AT_ONCE: usize = 1_024;
+pub(super) const REPLICAS_AT_ONCE: usize = 1_024;
 
 impl<M: Machine> Shard<M> {
     /// Starts to check the next chunk of a segment for damage, once the scrub timer has expired.

@@ -46,6 +46,14 @@ impl<M: Machine> Shard<M> {
             _ => known,
         };
         let job: Box<dyn FnOnce() -> Result<PullAnswer, flowstone_storage::ReadError> + Send> = match request.what {
+            PullWhat::Fingerprints { from, to, max_bytes, sum } => {
+                drop(log);
+                return self.serve_fingerprints(index, (from..to, max_bytes, sum), reply);
+            }
+            PullWhat::Recheck { from } => {
+                drop(log);
+                return self.serve_recheck(index, from, reply);
+            }
             PullWhat::Checkpoint => {
                 let (disk, (_, path)) = (Arc::clone(&self.disk), log.newest_checkpoint_file());
                 // The copy leaves out what the archive has, as if this replica had deleted it.

@@ -469,7 +469,9 @@ impl<M: Machine> Shard<M> {
         let (bytes, cleanness) = match answer {
             PullAnswer::Batches { bytes, .. } => (bytes, None),
             PullAnswer::Offsets { bytes, cleanness, .. } => (bytes, Some(cleanness)),
-            PullAnswer::Checkpoint { .. } => return self.transfer_failed(index, &unexpected_answer()),
+            PullAnswer::Checkpoint { .. } | PullAnswer::Fingerprints { .. } => {
+                return self.transfer_failed(index, &unexpected_answer());
+            }
         };
         let slot = &mut self.slots[index as usize];
         let Some(Pull { goal: Goal::Install(copy), step, .. }) = slot.pull.as_deref_mut() else { return };

@@ -2,6 +2,7 @@
 //! modules of `shard`.
 
 pub(crate) mod compaction;
+pub(crate) mod comparing;
 pub(crate) mod confirmations;
 pub(crate) mod copy_flushes;
 pub(crate) mod file_watch;

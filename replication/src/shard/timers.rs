@@ -42,6 +42,7 @@ impl<M: Machine> Shard<M> {
             .chain(repairs)
             .chain(self.outbox.due())
             .chain(self.scrubbing.due())
+            .chain(self.comparing.at)
             .chain(self.file_watch.at)
             .chain(self.compacting.due())
             .min()
@@ -110,6 +111,7 @@ impl<M: Machine> Shard<M> {
         }
         self.repair_if_due();
         self.scrub_if_due();
+        self.compare_if_due();
         self.look_at_files_if_due();
         self.compact_if_due();
     }

@@ -154,8 +154,14 @@ impl Log {
         if from < start || from >= to || to > high_watermark {
             return Err(ReadError::OutOfRange { offset: from, log_start: start, high_watermark });
         }
+        let read = self.read_by_offset(from, to, max_bytes)?;
+        Ok(OffsetRangeTicket { read, from, to, cleanness: self.cleanness(), erasures: self.erasures.clone() })
+    }
+
+    /// Prepares a read of the batch with the committed, local offset `from`, and of later ones that begin below `to`.
+    pub(crate) fn read_by_offset(&self, from: Offset, to: Offset, max_bytes: usize) -> Result<ReadTicket, ReadError> {
         let which = self.segment_of_offset(from);
-        let read = match which {
+        Ok(match which {
             Which::Sealed(number) => {
                 let files = Arc::clone(&self.sealed[number].files);
                 ReadTicket::search(files, self.view(which), from, max_bytes, to)
@@ -169,8 +175,7 @@ impl Log {
                 );
                 ReadTicket::extent(self.source_of(which), extent.map_err(StorageError::from)?)
             }
-        };
-        Ok(OffsetRangeTicket { read, from, to, cleanness: self.cleanness(), erasures: self.erasures.clone() })
+        })
     }
 
     /// Returns the log's compaction progress: the offsets below which superseded records are gone, and below which

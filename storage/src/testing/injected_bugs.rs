@@ -320,6 +320,14 @@ pub enum Bug {
     CloseNamelessFiles,
     /// Injected bug: the scan for damage leaves out the active segment.
     ScrubOnlySealed,
+    /// Injected bug: two replicas count as equal if they have the same offsets.
+    CompareOnlyOffsets,
+    /// Injected bug: a replica gives up its records as soon as one other replica has different ones.
+    OutvoteWithoutMajority,
+    /// Injected bug: the files of an outvoted replica are deleted instead of being set aside.
+    DeleteOutvotedFiles,
+    /// Injected bug: the age of a record counts from its timestamp, although it arrived later.
+    AgeByTimestamp,
     /// Injected bug: an election has the same timeout however slow the disks and links are.
     FixedElectionTimeout,
     /// Injected bug: the answer to a heartbeat with a pending read waits for the follower's flush.

@@ -246,6 +246,7 @@ impl SimBroker {
             retention_every: Duration::from_secs(if plan.has_few_clients() { 1 } else { 2 }),
             relaxed_flush_within: Duration::from_millis(300),
             scrub_every: Duration::from_secs(3),
+            compare_every: plan.compares.then_some(Duration::from_secs(3)),
             watch_files_every: plan.watch_files_every(),
             // For an archive and an index, it matters that some replicas are compacted much further than others.
             compaction_every: Duration::from_millis(match plan.archive.is_some() || plan.index.is_some() {

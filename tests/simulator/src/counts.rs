@@ -192,6 +192,10 @@ counts! {
     batches_ahead,
     /// Number of bytes that background checks for corruption read from sealed segments.
     scrubbed_bytes,
+    /// Number of bytes that replicas have compared with those of others.
+    compared_bytes,
+    /// Number of partitions whose replicas were found equal at the end of a run.
+    equal_partitions,
     /// Number of corrupt log ranges that were repaired with data from another replica.
     repairs,
     /// Number of linearizable reads of the high watermark that clients have made.

@@ -312,6 +312,8 @@ pub struct Plan {
     pub slowness: Option<SlownessPlan>,
     /// Settings of the parcels that carry the main topic's batches; `None` if they go directly.
     pub parcels: Option<ParcelPlan>,
+    /// Whether replicas compare their records, every three seconds.
+    pub compares: bool,
     /// Whether every event is printed.
     pub prints: bool,
 }
@@ -340,6 +342,7 @@ impl Plan {
             segment_bytes: 16 << 10,
             journal_bytes: 64 << 10,
             relaxed: false,
+            compares: false,
             wrong_clocks: None,
             keeps_for: None,
             rests: false,
@@ -435,6 +438,7 @@ impl Plan {
             journal_bytes: [0, 16 << 10, 16 << 10, 64 << 10, 64 << 10, 256 << 10]
                 [Random::for_purpose(seed, 8).index(6)],
             relaxed: random.one_in(6),
+            compares: Random::for_purpose(seed, 271).one_in(4),
             wrong_clocks: None,
             keeps_for: random.one_in(6).then_some(Duration::from_secs(4)),
             rests: random.one_in(2),

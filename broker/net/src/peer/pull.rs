@@ -43,6 +43,11 @@ async fn pull(shared: &Arc<NetworkState>, from: BrokerId, mut request: PullReque
             "too many snapshot transfer requests are queued on this broker; try again later",
         ));
     };
+    if request.what.is_comparison() {
+        // Each shard has one such request at a time, at a rate of its own.
+        let response = PeerClient::new(Arc::clone(shared)).pull(from, to_pb(request), receive_limits.timeout).await;
+        return from_pb(from, request, response?);
+    }
     let limit = &receive_limits.rate;
     let is_exempt = limit.is_exempt(request.tp);
     let turns = if is_exempt { &receive_limits.exempt_turns } else { &receive_limits.turns };
@@ -50,6 +55,7 @@ async fn pull(shared: &Arc<NetworkState>, from: BrokerId, mut request: PullReque
     let _turn = turns.acquire().await.ok();
     let charged = match &mut request.what {
         _ if is_exempt => None,
+        PullWhat::Fingerprints { .. } | PullWhat::Recheck { .. } => None,
         PullWhat::Checkpoint => Some(limit.take(CHECKPOINT_BYTES_GUESS).await),
         PullWhat::Batches { max_bytes, .. } | PullWhat::Offsets { max_bytes, .. } => {
             *max_bytes = limit.take((*max_bytes).min(PULL_BYTES_MAX)).await;
@@ -84,6 +90,10 @@ pub(crate) async fn serve(shared: &NetworkState, request: &pb::PullRequest) -> R
     events.serve_pull(request, Reply::from(reply));
     let answer = answer.await.map_err(|_| not_ready())??;
     let mut response = match answer {
+        PullAnswer::Fingerprints { bytes, is_disputed } => {
+            let checksum = checksum(&bytes);
+            return Ok(pb::PullResponse { checksum, fingerprints: bytes, is_disputed, ..Default::default() });
+        }
         PullAnswer::Checkpoint { bytes, first_index, first_offset, local_start, aborts_forgotten_to } => {
             pb::PullResponse {
                 checksum: checksum(&bytes),
@@ -167,6 +177,13 @@ fn to_pb(request: PullRequest) -> pb::PullRequest {
                 held_clean_to: held.clean_to.get(),
                 held_dropped_to: held.dropped_to.get(),
             }),
+            PullWhat::Fingerprints { from, to, max_bytes, sum } => What::Fingerprints(pb::PullFingerprints {
+                from_offset: from.get(),
+                to_offset: to.get(),
+                max_bytes,
+                sum,
+            }),
+            PullWhat::Recheck { from } => What::Recheck(pb::PullRecheck { from_offset: from.get() }),
         }),
     }
 }
@@ -197,6 +214,13 @@ fn request_of(request: &pb::PullRequest) -> Result<PullRequest, Error> {
                 dropped_to: Offset::new(offsets.held_dropped_to),
             },
         },
+        Some(What::Fingerprints(wanted)) => PullWhat::Fingerprints {
+            from: Offset::new(wanted.from_offset),
+            to: Offset::new(wanted.to_offset),
+            max_bytes: wanted.max_bytes.min(PULL_BYTES_MAX),
+            sum: wanted.sum,
+        },
+        Some(What::Recheck(recheck)) => PullWhat::Recheck { from: Offset::new(recheck.from_offset) },
         None => return Err(invalid("names neither a checkpoint nor a range")),
     };
     let tp = TopicPartition::new(topic, PartitionId::new(request.partition));
@@ -210,6 +234,7 @@ fn from_pb(from: BrokerId, request: PullRequest, response: pb::PullResponse) -> 
     let bytes = match request.what {
         PullWhat::Checkpoint => response.checkpoint,
         PullWhat::Batches { .. } | PullWhat::Offsets { .. } => response.batches,
+        PullWhat::Fingerprints { .. } | PullWhat::Recheck { .. } => response.fingerprints,
     };
     if checksum(&bytes) != response.checksum {
         let why = format!("a log range of {} from broker {from} has a wrong checksum; request it again", request.tp);
@@ -237,6 +262,9 @@ fn from_pb(from: BrokerId, request: PullRequest, response: pb::PullResponse) -> 
                 dropped_to: Offset::new(response.dropped_to),
             },
         },
+        PullWhat::Fingerprints { .. } | PullWhat::Recheck { .. } => {
+            PullAnswer::Fingerprints { bytes, is_disputed: response.is_disputed }
+        }
         PullWhat::Batches { .. } => PullAnswer::Batches {
             bytes,
             next: RaftIndex::new(response.next_index),

@@ -28,6 +28,8 @@ pub(super) enum Cause {
     FirstSegmentsMissing(BrokerId),
     /// A partition cannot elect a leader, because the data of too many voters is gone.
     MajorityLost,
+    /// Replicas of a partition have different records, and no majority says which are right.
+    Disputed,
     /// Running replicas on the broker have damaged records that are not repaired.
     Unreadable(BrokerId),
     /// The broker `waiting` does not vote without `awaited`, because its own data directory is in doubt.
@@ -111,7 +113,7 @@ impl Cause {
             | Self::Emptied(broker)
             | Self::Behind(broker)
             | Self::Leaving(broker) => Some(*broker),
-            Self::NoLeader | Self::MajorityLost => None,
+            Self::NoLeader | Self::MajorityLost | Self::Disputed => None,
         }
     }
 
@@ -144,6 +146,14 @@ impl Cause {
                     damaged_records_are_given_up,
                     "only a backup has the records (`flowstone topic restore --as`), and `flowstone topic trim` to that \
                      offset accepts the loss; until then, the partition cannot be moved"
+                ),
+            ),
+            Self::Disputed => (
+                format!("replicas have different records, and no majority says which are right: {detail}"),
+                advice!(
+                    replicas_without_a_majority_are_kept_until_one_is_chosen,
+                    "start the brokers that are down; if that is not enough, copy the folders of the replicas, and \
+                     keep only the right one with `flowstone partition move`; then add replicas again"
                 ),
             ),
             Self::Unreadable(broker) => (

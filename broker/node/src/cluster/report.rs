@@ -95,11 +95,11 @@ pub(crate) fn of_this_broker<'a>(
             folders::mark_gone(node, &mut replicas).await;
         }
         // A disk that hangs would keep a thread for each report.
-        let diverged_replicas = if topics.is_empty() && disk != DiskProbe::Hangs {
+        let set_aside = if topics.is_empty() && disk != DiskProbe::Hangs {
             let data_dir = node.config.node.data_dir.clone();
-            tokio::task::spawn_blocking(move || SetAside::count(&data_dir).diverged).await.unwrap_or(0)
+            tokio::task::spawn_blocking(move || SetAside::count(&data_dir)).await.unwrap_or_default()
         } else {
-            0
+            SetAside::default()
         };
         let wants_newest = probe_age_max == Some(Duration::ZERO) && !is_stuck(disk);
         let is_disk_full = node.disk_space.is_full() || (wants_newest && has_just_filled(node).await);
@@ -122,16 +122,17 @@ pub(crate) fn of_this_broker<'a>(
                 .into_iter()
                 .map(BrokerId::get)
                 .collect(),
-            diverged_replicas,
+            diverged_replicas: set_aside.diverged,
             disk: disk.into(),
-            notes: if topics.is_empty() { notes(node) } else { Vec::new() },
+            notes: if topics.is_empty() { notes(node, &set_aside) } else { Vec::new() },
         }
     })
 }
 
 /// Returns what this broker has to say about itself in the health.
-fn notes(node: &Node) -> Vec<BrokerNote> {
+fn notes(node: &Node, set_aside: &SetAside) -> Vec<BrokerNote> {
     let mut notes = refused_connections(node);
+    notes.extend(set_aside.note(node.id));
     notes.extend(super::clocks::notes::reported(&node.control.clocks, node.id));
     notes.extend(node.vanished.note(node.id));
     notes.extend(node.health_notes.own());
@@ -160,6 +161,9 @@ async fn has_just_filled(node: &Node) -> bool {
 /// Describes one replica. With `gives_up`, no further Raft group is asked for its status once one has not answered.
 async fn of_replica(partition: &OpenPartition, gives_up: Option<&AtomicBool>) -> ReplicaReport {
     let status = partition.replica.status();
+    let compared = partition.replica.compared();
+    // `None` is the lowest value, so the time is unknown unless both are known.
+    let checked_at = partition.replica.checked_at().min(compared.at);
     let mut report = ReplicaReport {
         topic_id: partition.tp.topic.to_bytes().to_vec().into(),
         partition: partition.tp.partition.get(),
@@ -181,7 +185,8 @@ async fn of_replica(partition: &OpenPartition, gives_up: Option<&AtomicBool>) ->
         last_term: 0,
         last_index: 0,
         unreadable_offset: partition.replica.unreadable().map(|offsets| offsets.start().get()),
-        checked_age_ms: partition.replica.checked_at().and_then(|at| at.elapsed().as_millis().try_into().ok()),
+        checked_age_ms: checked_at.and_then(|at| at.elapsed().as_millis().try_into().ok()),
+        disputed_offset: compared.disputed.map(|offset| offset.get()),
         lacks_first_segments: partition.replica.lacks_first_segments(),
         outgoing_replica_ids: Vec::new(),
     };

@@ -29,6 +29,8 @@ pub(super) struct ShardTotals {
     pulled_bytes: u64,
     served_bytes: u64,
     scrubbed_bytes: u64,
+    compared_bytes: u64,
+    differences: u64,
     rotten_ranges: u64,
     repaired_ranges: u64,
     compactions: u64,
@@ -60,6 +62,8 @@ impl ShardTotals {
             totals.pulled_bytes += shard.pulled_bytes;
             totals.served_bytes += shard.served_bytes;
             totals.scrubbed_bytes += shard.scrubbed_bytes;
+            totals.compared_bytes += shard.compared_bytes;
+            totals.differences += shard.differences;
             totals.rotten_ranges += shard.rotten_ranges;
             totals.repaired_ranges += shard.repaired_ranges;
             totals.compactions += shard.compactions;
@@ -122,6 +126,18 @@ impl ShardTotals {
                     "Bytes of segments read to detect corruption",
                     Some(Unit::Bytes),
                     self.scrubbed_bytes as f64,
+                ),
+                (
+                    "compared",
+                    "Bytes of segments compared with another replica",
+                    Some(Unit::Bytes),
+                    self.compared_bytes as f64,
+                ),
+                (
+                    "replica_differences",
+                    "Comparisons that found other records in another replica",
+                    None,
+                    self.differences as f64,
                 ),
                 ("rotten_ranges", "Damaged ranges found", None, self.rotten_ranges as f64),
                 ("repaired_ranges", "Damaged ranges replaced from another replica", None, self.repaired_ranges as f64),

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable};
-use flowstone_protocol::{Error, ErrorCode, ReplicaId, TopicPartition};
-use flowstone_storage::data_dir::{DAMAGED_SUFFIX, DIVERGED_SUFFIX, SET_ASIDE_NAME};
+use flowstone_protocol::peer::BrokerNote;
+use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, TopicPartition, advice};
+use flowstone_storage::data_dir::{DAMAGED_SUFFIX, DIVERGED_SUFFIX, OUTVOTED_SUFFIX, SET_ASIDE_NAME};
 use flowstone_storage::{DataDir, DataDirError, ReplicaIdentity};
 
 use crate::cluster::identity_file::IdentityFile;
@@ -23,7 +24,9 @@ pub(crate) struct SetAside {
     pub(crate) unknown: u32,
     /// Replicas that had committed entries which their leader lacks.
     pub(crate) diverged: u32,
-    /// Whether the replica of the metadata is among the diverged ones.
+    /// Replicas that had other records than a majority of their group.
+    pub(crate) outvoted: u32,
+    /// Whether the replica of the metadata is among the diverged or outvoted ones.
     has_metadata: bool,
 }
 
@@ -35,11 +38,32 @@ impl SetAside {
             if name.ends_with(DIVERGED_SUFFIX) {
                 found.diverged += 1;
                 found.has_metadata |= name.starts_with(&metadata);
+            } else if name.ends_with(OUTVOTED_SUFFIX) {
+                found.outvoted += 1;
+                found.has_metadata |= name.starts_with(&metadata);
             } else if !name.ends_with(DAMAGED_SUFFIX) && !name.starts_with('.') {
                 found.unknown += 1;
             }
         }
         found
+    }
+
+    /// Returns the health's note about the outvoted replicas, if there are any.
+    pub(crate) fn note(&self, broker: BrokerId) -> Option<BrokerNote> {
+        (self.outvoted > 0).then(|| BrokerNote {
+            kind: "outvoted".to_owned(),
+            what: format!(
+                "broker {broker} has set aside {} replica(s) whose records differed from those of a majority; \
+                 consumers may have read them",
+                self.outvoted
+            ),
+            remedy: advice!(
+                replicas_with_other_records_are_set_aside_and_copied_again,
+                "its log names partitions and offsets; check its disk and memory, save what you need from \
+                 `set-aside/*.outvoted` in its data directory, then delete these folders"
+            )
+            .into(),
+        })
     }
 }
 

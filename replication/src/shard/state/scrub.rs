@@ -9,9 +9,9 @@ use crate::shard::config::ShardsConfig;
 
 /// Interval at which a shard looks for replicas that are due for a check. The first look waits as long, which keeps the
 /// scan from slowing down startup.
-const ROUND_EVERY_MAX: Duration = Duration::from_secs(60);
+pub(super) const ROUND_EVERY_MAX: Duration = Duration::from_secs(60);
 /// Number of bytes that a step costs at least. Otherwise thousands of tiny logs would be read without any pause.
-const CHARGED_BYTES_MIN: u64 = 16 << 10;
+pub(super) const CHARGED_BYTES_MIN: u64 = 16 << 10;
 /// Minimum number of bytes that the background scan for damaged data reads from a segment in one step.
 const PIECE_BYTES_MIN: u64 = 64 << 10;
 const PIECE_BYTES_MAX: u64 = 1 << 20;
@@ -63,7 +63,7 @@ impl Scrubbing {
 
     /// Returns a new pass, unless a log that was last checked at `checked_at` can wait for the next round.
     pub(crate) fn pass_if_due(&self, checked_at: Option<Instant>, now: Instant) -> Option<Pass> {
-        let is_due = checked_at.is_none_or(|at| at + self.every <= now + self.round_every());
+        let is_due = checked_at.is_none_or(|at| now.saturating_duration_since(at) + self.round_every() >= self.every);
         is_due.then_some(Pass { began: now, position: ScrubPosition::START, is_void: false })
     }
 
@@ -87,8 +87,13 @@ impl Scrubbing {
     }
 
     pub(crate) fn piece_bytes(&self) -> u64 {
-        (self.bytes_per_second / 4).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX)
+        piece_bytes(self.bytes_per_second)
     }
+}
+
+/// Returns how many bytes one step reads at this rate.
+pub(super) fn piece_bytes(bytes_per_second: u64) -> u64 {
+    (bytes_per_second / 4).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use flowstone_protocol::{BrokerId, Error, ReplicaId};
 
+use super::comparing::Sweep;
 use super::places::Places;
 use super::repair::Repairing;
 use super::snapshot_transfer::Pull;
@@ -61,6 +62,9 @@ pub(crate) struct ReplicaSlot<M: Machine> {
     /// Description of how the replica has diverged from its leader, if it has. Its files are then set aside instead of
     /// being reopened.
     pub(crate) diverged: Option<Box<str>>,
+    /// Whether a comparison of records has found that divergence.
+    pub(crate) is_outvoted: bool,
+    pub(crate) sweep: Sweep,
 }
 
 #[derive(Debug, Default)]

@@ -121,6 +121,9 @@ fn range(request: PullRequest) -> Result<PullAnswer, Error> {
             next: to.plus(3),
             cleanness: Cleanness { clean_to: held.dropped_to, dropped_to: held.clean_to },
         },
+        what @ (PullWhat::Fingerprints { .. } | PullWhat::Recheck { .. }) => {
+            PullAnswer::Fingerprints { bytes: format!("{what:?}").into(), is_disputed: true }
+        }
         PullWhat::Batches { first, last, max_bytes, committed } => PullAnswer::Batches {
             bytes: Bytes::from(vec![first.get() as u8; max_bytes as usize]),
             next: last.next(),
@@ -166,6 +169,13 @@ async fn range_requests_return_ranges() {
     let (asked, served) = (asker.network.figures().pulled_bytes, source.network.figures().served_bytes);
     assert_eq!((asked, served), ((3 << 20) + 112, (3 << 20) + 112));
     // The error of the broker that was asked arrives unchanged. A broker that cannot be reached causes an error too.
+    for what in [PullWhat::Fingerprints { from, to, max_bytes: 100, sum: u64::MAX }, PullWhat::Recheck { from }] {
+        let answer = pull(&asker, id(2), what).await.expect("fingerprints");
+        assert!(
+            matches!(answer, PullAnswer::Fingerprints { bytes, is_disputed: true } if bytes == format!("{what:?}"))
+        );
+    }
+
     let error = pull(&source, id(1), PullWhat::Checkpoint).await.expect_err("it has none");
     assert_eq!(error.code, ErrorCode::UnknownPartition);
     assert!(pull(&asker, id(8), PullWhat::Checkpoint).await.expect_err("not there").is_retriable());

@@ -18,7 +18,7 @@ use crate::lag_trend::Lags;
 /// Maximum number of unhealthy partitions that one response lists.
 const UNHEALTHY_MAX: usize = 1000;
 
-/// The age of the oldest among the replicas' latest scans for damage.
+/// The age of the oldest among the replicas' latest scans for damage and comparisons.
 #[derive(Default)]
 pub(super) struct CheckedAge {
     oldest_ms: Option<i64>,
@@ -159,9 +159,12 @@ fn stalled_note(target: BrokerId, why: &str, can_cancel: bool, concerned: Concer
     pb::HealthNote { broker_id: target.get(), ..note }
 }
 
-/// Adds the causes for replicas of a partition that run, but cannot read all of its records.
+/// Adds the causes for replicas of a partition that run, but cannot read all of its records or disagree on them.
 fn add_damage(causes: &mut Causes, rows: &Rows<'_>, topic: &Topic, tp: TopicPartition, entry: &PartitionEntry) {
     let (name, number) = (&topic.name, tp.partition);
+    if let Some(offset) = entry.places().filter_map(|place| rows.of(tp, place)?.disputed_offset).min() {
+        causes.names(Cause::Disputed, &format!("{name}/{number} at offset {offset}"));
+    }
     for place in entry.places() {
         let Some(row) = rows.of(tp, place) else { continue };
         if let Some(offset) = row.unreadable_offset {
