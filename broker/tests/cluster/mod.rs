@@ -8,6 +8,7 @@ mod autopilot;
 mod bootstrap;
 mod broker_failures;
 mod controller;
+mod equality;
 mod groups;
 mod lag;
 mod metadata_recovery;

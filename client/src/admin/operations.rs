@@ -31,8 +31,8 @@ pub struct ClusterHealth {
     pub leaderless: i32,
     /// Number of partitions that are being moved, which alone is no problem; `None` if the cluster did not say.
     pub moving: Option<i32>,
-    /// Time in milliseconds within which all replicas were scanned for damage; `None` if that is unknown, as after the
-    /// start of a broker.
+    /// Time in milliseconds within which all replicas were scanned for damage and compared; `None` if that is unknown,
+    /// as after the start of a broker.
     pub checked_age_ms: Option<i64>,
     /// Partitions with a problem, sorted by topic and partition; at most 1000.
     pub partitions: Vec<PartitionHealth>,

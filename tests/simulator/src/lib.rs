@@ -29,6 +29,7 @@
 
 mod archive;
 mod autopilot;
+mod backfill;
 mod broker;
 mod clients;
 mod combined;
@@ -36,6 +37,7 @@ mod common_faults;
 mod controller;
 mod coordination;
 mod counts;
+mod equality;
 mod erasures;
 mod faults;
 mod features;

@@ -110,6 +110,10 @@ pub struct World {
     /// to the offset after the batch's last record.
     pub(crate) with_records: Vec<BTreeMap<Offset, Offset>>,
     pub(crate) damaged: Vec<Listener>,
+    /// Whether a scenario has given a replica other records.
+    pub(crate) has_forged: bool,
+    /// Number of comparisons that have found a difference, in the processes that were counted.
+    pub(crate) differences_found: u64,
     pub(crate) ages: Ages,
     pub(crate) fences: Fences,
     pub(crate) ownership: Ownership,
@@ -177,6 +181,8 @@ impl World {
             committed: vec![Vec::new(); plan.partitions()],
             with_records: vec![BTreeMap::new(); plan.partitions()],
             damaged: Vec::new(),
+            has_forged: false,
+            differences_found: 0,
             ages: Ages::default(),
             fences: Fences::default(),
             ownership: Ownership::default(),
@@ -286,6 +292,7 @@ impl World {
         }
         self.history.sending_ended(self.now);
         self.look_at_machines();
+        self.check_equality();
         // A run with mirrors or an index spends its time on reading those.
         if self.broken.is_none() && !self.plan.has_features() {
             self.read_everything();
@@ -315,6 +322,9 @@ impl World {
         }
         for broker in 0..self.brokers.len() {
             self.count(broker);
+        }
+        if self.differences_found > 0 && !self.has_forged {
+            self.fail("a comparison of replicas has found a difference, and none was made");
         }
         for broker in &self.brokers {
             let disk = broker.disk.counts();
@@ -713,6 +723,8 @@ impl World {
         for shard in running.shards.shards().metrics() {
             self.counts.reopened += shard.replicas_ended;
             self.counts.scrubbed_bytes += shard.scrubbed_bytes;
+            self.counts.compared_bytes += shard.compared_bytes;
+            self.differences_found += shard.differences;
             self.counts.repairs += shard.repaired_ranges;
             self.counts.compactions += shard.compactions;
             self.counts.compacted_away_bytes += shard.compaction_freed_bytes;

@@ -29,7 +29,7 @@ impl World {
         request: PullRequest,
         reply: Reply<Result<PullAnswer, Error>>,
     ) {
-        self.counts.pulls += 1;
+        self.counts.pulls += u64::from(!request.what.is_comparison());
         if request.what == PullWhat::Checkpoint {
             self.counts.snapshots += 1;
         }
@@ -75,6 +75,7 @@ impl World {
             Ok(PullAnswer::Checkpoint { first_index, .. }) => format!("a checkpoint, files from {first_index}"),
             Ok(PullAnswer::Batches { next, bytes, .. }) => format!("{} bytes, next {next}", bytes.len()),
             Ok(PullAnswer::Offsets { next, bytes, .. }) => format!("{} bytes, next offset {next}", bytes.len()),
+            Ok(PullAnswer::Fingerprints { bytes, .. }) => format!("{} bytes of fingerprints", bytes.len()),
             Err(error) => error.to_string(),
         });
         reply.send(answer);

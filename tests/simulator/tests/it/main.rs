@@ -14,6 +14,8 @@
 //! - `slowness`: the same with one fault of all brokers.
 //! - `vanishing`: the same with files that are deleted under all brokers.
 //! - `rot`: bits that flip in active segments, and the injected bug about them.
+//! - `equality`: a replica with other records, and the injected bugs of its comparison and repair.
+//! - `backfill`: records with old timestamps, and the injected bug about their age.
 //! - `clocks`: the same with clocks that are far off.
 //! - `parcels`: the same with batches that cross racks through a bucket.
 //! - `combined`: the same with all features.
@@ -22,8 +24,10 @@
 
 mod archive;
 mod autopilot;
+mod backfill;
 mod clocks;
 mod combined;
+mod equality;
 mod erasures;
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 mod feature_bugs;
