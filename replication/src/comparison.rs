@@ -200,7 +200,7 @@ impl Standing {
     /// Two replicas that are wrong at different offsets must not both give up, since the group would lose its majority.
     /// So a replica first shows that it is disputed, then asks again, and is outvoted only by undisputed ones.
     pub(crate) fn verdict(self, findings: &[Finding], end: Offset) -> Verdict {
-        let majority = self.voters / 2 + 1;
+        let (majority, is_rash) = (self.voters / 2 + 1, is_injected(Bug::OutvoteWithoutMajority));
         let (mut equal, mut equal_to) = (usize::from(self.is_voter), end);
         let (mut first, mut against) = (None, Vec::new());
         for finding in findings {
@@ -208,7 +208,7 @@ impl Standing {
                 Finding::EqualTo(to) => (equal, equal_to) = (equal + 1, equal_to.min(to)),
                 Finding::Differs { difference, is_disputed } => {
                     first = Some(difference.offset.min(first.unwrap_or(difference.offset)));
-                    against.extend((!is_disputed).then_some(difference));
+                    against.extend((!is_disputed || is_rash).then_some(difference));
                 }
                 Finding::Unknown => {}
             }
@@ -216,7 +216,7 @@ impl Standing {
         if equal >= majority {
             return Verdict::ConfirmedTo(equal_to);
         }
-        let needed = if is_injected(Bug::OutvoteWithoutMajority) { 1 } else { majority };
+        let needed = if is_rash { 1 } else { majority };
         let agreed = against.iter().find(|it| against.iter().filter(|other| other == it).count() >= needed);
         match agreed {
             Some(difference) if self.was_disputed => Verdict::Outvoted(difference.offset),
