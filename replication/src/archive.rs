@@ -59,6 +59,8 @@ pub struct ArchiveState {
     pub cleanness: Cleanness,
     /// Offset up to which the partition should be compacted now, because it remembers many aborted transactions.
     pub wants_clean_to: Option<Offset>,
+    /// Offset from which a queue or a table keeps the records from compaction.
+    pub held_from: Option<Offset>,
     /// Settings of the log.
     pub config: LogConfig,
     /// Whether control batches take an offset.

@@ -313,7 +313,7 @@ impl<M: Machine> Replica<M> {
             Event::Produce(produce) => self.produce(produce, now, fx),
             Event::Command { command, reply } => self.command(command, reply, now, fx)?,
             Event::Read { request, reply } => self.read(request, reply, fx),
-            Event::ListOffset { query, reply } => self.list_offset(query, reply, fx),
+            Event::ListOffset { query, reply } => self.list_offset(query, reply, now, fx),
             Event::Trim { to, reply } => self.trim(to, reply, fx),
             Event::Marker { marker, appended, reply } => self.marker(&marker, appended, reply, now, fx),
             Event::Writers { request, permit, reply } => self.writers_request(request, permit, reply, fx),

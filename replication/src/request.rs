@@ -249,6 +249,8 @@ pub enum OffsetQuery {
     UncommittedFrom(Offset),
     /// Measures the bytes that a queue holds whose lowest unfinished offset is the given one.
     HeldFrom(Offset),
+    /// Like [`Self::HeldFrom`], but counts only the bytes that retention or compaction would have removed.
+    OverdueFrom(Offset),
     /// The first offset that can be read without the archive.
     LocalStart,
     /// The last offset in the archive. Finds nothing if the catalog is empty.
@@ -271,7 +273,8 @@ pub struct FoundOffset {
     /// Number of records from the queried offset to the high watermark. Set only if the query was
     /// [`OffsetQuery::RecordsFrom`] or [`OffsetQuery::UncommittedFrom`].
     pub records: Option<u64>,
-    /// Size of the held part of the log. Set only if the query was [`OffsetQuery::HeldFrom`].
+    /// Size of the held part of the log. Set only if the query was [`OffsetQuery::HeldFrom`] or
+    /// [`OffsetQuery::OverdueFrom`].
     pub bytes: Option<u64>,
 }
 

@@ -29,6 +29,7 @@ mod archived;
 mod cleaner;
 pub(crate) mod copying;
 mod erasing;
+mod held;
 mod manifest;
 mod offset_map;
 mod state;

@@ -84,8 +84,8 @@ pub use log::log_start::LogStart;
 pub use log::offload::ArchiveConfig;
 pub use log::retention::RetentionConfig;
 pub use log::{
-    Appended, EntryBody, EntryMeta, FlushDone, FlushGroup, FlushJob, Log, LogConfig, LogEntry, NewLog, QueueHold,
-    QueueHolds,
+    Appended, EntryBody, EntryMeta, FlushDone, FlushGroup, FlushJob, HoldBound, Log, LogConfig, LogEntry, NewLog,
+    QueueHold, QueueHolds,
 };
 pub use read::archived::ArchivedRead;
 pub use read::excerpt::{Excerpt, ExcerptTicket, Fingerprint, Fingerprints, LogState, RecordKind};

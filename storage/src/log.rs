@@ -47,7 +47,7 @@ use flowstone_protocol::{LeaderEpoch, Offset, RaftIndex, Term};
 
 use self::age::Ahead;
 pub(crate) use self::config::OpenLog;
-pub use self::config::{LogConfig, QueueHold, QueueHolds};
+pub use self::config::{HoldBound, LogConfig, QueueHold, QueueHolds};
 pub use self::create::NewLog;
 pub use self::entry::{Appended, EntryBody, EntryMeta, LogEntry};
 use self::epochs::Epochs;

@@ -21,6 +21,7 @@ mod controller;
 mod copy;
 mod deleted;
 mod describe;
+mod full_disk;
 mod gather;
 mod hold_notes;
 mod jobs;
@@ -33,6 +34,7 @@ mod retry;
 mod seek;
 pub mod share;
 mod stalls;
+mod table_holds;
 mod warnings;
 mod watch;
 
@@ -64,5 +66,8 @@ pub(crate) fn start(queues: &Arc<Queues>) -> BoxFuture<'static, ()> {
     let weak = Arc::downgrade(queues);
     node.metrics.watch(Collected(weak.clone()));
     node.health_notes.add(move |table| weak.upgrade().map(|it| it.admin.stalls.notes(table)).unwrap_or_default());
-    Box::pin(watch::run(Arc::clone(queues)))
+    let queues = Arc::clone(queues);
+    Box::pin(async move {
+        tokio::join!(watch::run(Arc::clone(&queues)), table_holds::run(&queues.node));
+    })
 }

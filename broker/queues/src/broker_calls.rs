@@ -221,6 +221,7 @@ pub(crate) struct StallReport {
 
 #[derive(Clone, Message)]
 pub(crate) struct FilledHold {
+    /// 0 for a table or for dead letters.
     #[prost(fixed64, tag = "1")]
     pub(crate) queue: u64,
     #[prost(string, tag = "2")]
@@ -232,6 +233,9 @@ pub(crate) struct FilledHold {
     /// Offset of the oldest job, if it is known.
     #[prost(int64, optional, tag = "5")]
     pub(crate) oldest: Option<i64>,
+    /// The group of a table's writers; empty for any other holder.
+    #[prost(string, tag = "6")]
+    pub(crate) table: String,
 }
 
 #[derive(Clone, Message)]

@@ -12,17 +12,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::access::{Caller, Operation, Resource, stored_caller};
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::records::write::{Write, Writer};
-use flowstone_coordination::config::queue::DEAD_LETTER_TOPIC;
+use flowstone_coordination::config::queue::{DEAD_LETTER_TOPIC, LETTER_WRITER};
 use flowstone_coordination::config::topic::{CompressionPolicy, TopicConfig};
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_coordination::transactions::state::TransactionVersion;
-use flowstone_protocol::{Error, ErrorCode, Offset, PartitionId, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, Offset, PartitionId, TopicPartition, shell};
 use flowstone_queues::Letter;
 use flowstone_replication::Acks;
 use futures::FutureExt;
@@ -54,6 +54,7 @@ pub(crate) async fn write(node: &Node, queue: &Queue, source: &OpenPartition, le
     let partition = source.tp.partition;
     let mut written = Written::default();
     let write_all = async {
+        check_writer(node, queue, &source.topic, name)?;
         let (tp, limits) = target(node, name, partition)?;
         let copies = queue.settings.copies_dead_records;
         let is_name_shared = node.table.with(Namesakes::of).has_other(&source.topic, source.tp.topic);
@@ -68,6 +69,27 @@ pub(crate) async fn write(node: &Node, queue: &Queue, source: &OpenPartition, le
     };
     let error = write_all.await.err();
     Written { error, ..written }
+}
+
+/// Checks that the user who has named the dead-letter topic `target` could still copy records of `source` there.
+fn check_writer(node: &Node, queue: &Queue, source: &str, target: &str) -> Result<(), Error> {
+    let Some(writer) = queue.configs.get(LETTER_WRITER).map(|text| stored_caller::parse(node, text)) else {
+        return Ok(());
+    };
+    let lacking = if !writer.may(Operation::Write, Resource::Topic(target)) {
+        format!("write to `{target}`")
+    } else if queue.settings.copies_dead_records && !writer.may(Operation::Read, Resource::Topic(source)) {
+        format!("read `{source}`")
+    } else {
+        return Ok(());
+    };
+    let message = format!(
+        "{}, who has set the dead-letter topic, may no longer {lacking}; name a topic to which you may write, with \
+         `flowstone queue alter {} --dead-letters TOPIC`",
+        writer.principal(),
+        shell::quoted(&queue.name)
+    );
+    Err(Error::new(ErrorCode::PermissionDenied, message))
 }
 
 /// Returns the partition for the letters of the partition `source`, and the limits of its batches.

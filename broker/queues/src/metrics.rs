@@ -98,7 +98,7 @@ impl Metrics {
                 let values = all.entry((queue.id, topic.id)).or_default();
                 values.measured = Some(measured);
                 values.is_paused = queue.settings.is_paused;
-                values.hold_bytes = queue.settings.hold_bytes;
+                values.hold_bytes = queue.bound_in(table, topic).map(|(bytes, _)| bytes);
             }
         }
     }

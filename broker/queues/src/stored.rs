@@ -40,9 +40,7 @@ pub(crate) fn replica(node: &Node, tp: TopicPartition) -> Result<Arc<OpenPartiti
 
 /// Loads the state of a queue, and finds the offset at which it begins if that state is missing or older than `start`.
 pub(crate) async fn open(partition: &OpenPartition, queue: QueueId, start: QueueStart) -> Result<Opened, Error> {
-    let QueueReply::Loaded(loaded) = command(partition, QueueCommand::Load(queue)).await? else {
-        return Err(wrong_reply());
-    };
+    let loaded = load(partition, queue).await?;
     let trim = trim(partition).await?;
     let mut offset = start.offset.unwrap_or(trim.log_start);
     if start.offset.is_some() && loaded.state.as_ref().is_none_or(|state| state.generation < start.generation) {
@@ -55,6 +53,13 @@ pub(crate) async fn open(partition: &OpenPartition, queue: QueueId, start: Queue
         }
     }
     Ok(Opened { loaded, start: Start { generation: start.generation, offset }, trim })
+}
+
+pub(crate) async fn load(partition: &OpenPartition, queue: QueueId) -> Result<Loaded, Error> {
+    match command(partition, QueueCommand::Load(queue)).await? {
+        QueueReply::Loaded(loaded) => Ok(loaded),
+        _ => Err(wrong_reply()),
+    }
 }
 
 /// Waits until the log begins above `known`, and returns its start.

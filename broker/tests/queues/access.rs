@@ -1,15 +1,16 @@
 //! Permissions and quotas of a running stream. The permissions of all calls are tested in the program `broker`.
 
-use flowstone_protocol::pb::AclOperation::{All, AlterConfigs, Read};
+use flowstone_protocol::pb::AclOperation::{All, AlterConfigs, Read, Write};
 use flowstone_protocol::pb::ResourceType::{Group, Topic};
 use flowstone_protocol::pb::admin_client::AdminClient;
 use flowstone_protocol::pb::log_client::LogClient;
 use flowstone_protocol::pb::queues_client::QueuesClient;
 use flowstone_protocol::{ErrorCode, pb};
+use flowstone_test_support::until;
 use flowstone_test_worlds::secured::{Secured, allow};
 
 use crate::queues::support::*;
-use crate::queues::world::{self, Client, batch, error_of, until};
+use crate::queues::world::{self, Client, batch, error_of};
 
 /// Starts a broker with the queue `mail`, on which all users may work. Returns it with a way to its topic.
 async fn secured_mail() -> (Secured, Client, world::Topic) {
@@ -114,5 +115,53 @@ async fn reader_of_a_deleted_topic_cannot_put_a_name_of_its_own_into_another_que
     secured.add_acls(vec![allow("*", AlterConfigs, Group, "mail")]).await;
     let back = ann.undelete_topic(request).await.expect("back").into_inner();
     assert!(back.warnings.iter().any(|warning| warning.contains("need `read` on topic `ann.jobs`")), "{back:?}");
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_letters_stop_with_the_permission_of_the_user_who_named_their_topic() {
+    let (secured, mut root, jobs) = secured_mail().await;
+    secured.create_topic("inbox").await;
+    let may_write = || vec![allow("*", Write, Topic, "inbox")];
+    secured.add_acls([may_write(), vec![allow("*", AlterConfigs, Group, "mail")]].concat()).await;
+    let change = |set| pb::AlterQueueRequest { name: "mail".into(), set: entries(&[set]), ..Default::default() };
+    let mut ann = QueuesClient::new(secured.channel(Some("ann")).await);
+    ann.alter_queue(change((DEAD_LETTERS, "inbox"))).await.expect("changed");
+    secured.remove_acls(may_write()).await;
+    let admin = QueuesClient::new(secured.local.clone());
+    admin.clone().alter_queue(change(NO_BACKOFF)).await.expect("another change lends no right");
+
+    root.produce(&jobs, 0, batch(&["bad"])).await.expect("stored");
+    let mut worker = join(&secured, "ann").await;
+    let job = worker.take(1).await;
+    worker.settle(&job, pb::JobOutcome::Reject).await;
+    let state = async || {
+        let request = pb::DescribeQueueRequest { name: "mail".into(), open_jobs_max: 0 };
+        admin.clone().describe_queue(request).await.expect("described").into_inner().partitions.remove(0)
+    };
+    until("the refusal", async || state().await.stall.contains("User:ann, who has set")).await;
+    secured.add_acls(may_write()).await;
+    until("the letter", async || state().await.lag == 0).await;
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn default_queue_of_a_mere_reader_gives_way_instead_of_stopping_producers() {
+    let secured = Secured::start(&[]).await;
+    let jobs = world::Topic { name: "jobs".into(), id: secured.create_topic("jobs").await };
+    secured.add_acls(vec![allow("*", AlterConfigs, Group, "mail"), allow("*", Read, Topic, "jobs")]).await;
+    let create = pb::CreateQueueRequest { name: "mail".into(), topics: vec!["jobs".into()], ..Default::default() };
+    let mut ann = QueuesClient::new(secured.channel(Some("ann")).await);
+    assert!(ann.create_queue(create).await.expect("created").into_inner().queue.expect("described").holds_jobs);
+
+    let mut root =
+        Client { log: LogClient::new(secured.local.clone()), admin: AdminClient::new(secured.local.clone()) };
+    root.produce(&jobs, 0, batch(&[&"-".repeat(2_000)])).await.expect("stored");
+    let set = entries(&[("retention.ms", "1"), ("flowstone.hold.overdue.bytes", "1000")]);
+    root.admin
+        .alter_topic(pb::AlterTopicRequest { name: "jobs".into(), set, ..Default::default() })
+        .await
+        .expect("changed");
+    until("retention", async || root.describe("jobs").await.expect("described").partitions[0].log_start > 0).await;
     secured.stop().await;
 }

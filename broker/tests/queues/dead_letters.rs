@@ -147,10 +147,18 @@ async fn nearly_full_disk_stops_producers_and_dead_letters_but_not_workers() {
 }
 
 #[tokio::test]
-async fn queue_without_a_dead_letter_topic_drops_and_counts_the_record() {
+async fn queue_without_a_dead_letter_topic_keeps_the_record_until_it_is_told_to_drop_it() {
     let (world, jobs) = mail(&[]).await;
-    put(&world, &jobs, &["bad"]).await;
+    let offset = put(&world, &jobs, &["bad"]).await;
     reject(&world, 1, 1).await;
+    stalls(&world, "has no dead-letter topic").await;
+    let again = flowstone_client::admin::ChangeJob::run_now("mail", 0, offset);
+    client(&world).await.admin().change_job(again).await.expect("available");
+    reject(&world, 1, 1).await;
+
+    let set = entries(&[("flowstone.drop.failed", "true")]);
+    alter_queue(&world, flowstone_protocol::pb::AlterQueueRequest { name: "mail".into(), set, ..Default::default() })
+        .await;
     finished(&world, "mail").await;
     counted(&world, "dropped", 1).await;
 }

@@ -21,12 +21,12 @@ async fn set(world: &World, settings: &[(&str, &str)]) -> Vec<String> {
 }
 
 /// Writes to the only broker until it refuses. A changed hold reaches the replica a moment after the metadata.
-async fn refusal(world: &World, topic: &Topic) -> Result<(), Error> {
+pub(super) async fn refusal(world: &World, topic: &Topic) -> Result<(), Error> {
     let write = async || world.any().produce(topic, 0, batch(&["x"])).await.err().ok_or("stored".to_owned());
     Err(until("a refusal", write).await)
 }
 
-async fn moved_log_start(world: &World, topic: &str) -> i64 {
+pub(super) async fn moved_log_start(world: &World, topic: &str) -> i64 {
     until("retention", async || match world.described(1, topic).await.partitions[0].log_start {
         0 => Err("nothing is deleted".to_owned()),
         start => Ok(start),
@@ -136,7 +136,7 @@ async fn aborted_records_do_not_keep_a_queue_full() {
 async fn certain_losses_get_warnings() {
     let world = cluster(1, &[]).await;
     create_topic(&world, "jobs", 1, &[("retention.ms", "1h")]).await;
-    create_queue(&world, "mail", &["jobs"], &[]).await.expect("created");
+    create_queue(&world, "mail", &["jobs"], &[(HOLD, "0")]).await.expect("created");
     let producer = client(&world).await.producer().build().await.expect("built");
     let warns = async |minutes: u64| {
         let record = Record::to("jobs").value("later").delay(Duration::from_secs(60 * minutes));

@@ -10,6 +10,7 @@ mod erasures;
 mod failures;
 mod handles;
 mod holding;
+mod kept_work;
 mod limits;
 mod monitoring;
 mod other_features;

@@ -47,7 +47,9 @@ async fn metrics_show_a_backlog_and_go_with_their_queue() {
         old.append(Timestamp::new(present().get() - 3_600_000), None, Some(b"job"), []).expect("it fits");
     }
     put_batch(&world, &jobs, 0, old.build()).await;
-    create_queue(&world, NAME, &["jobs"], &[("flowstone.hold.bytes", "1GiB")]).await.expect("created");
+    create_queue(&world, NAME, &["jobs"], &[("flowstone.hold.bytes", "1GiB"), ("flowstone.drop.failed", "true")])
+        .await
+        .expect("created");
     shows(&world, 1, &["lag"], 5).await;
     let age = metric(&world, 1, &["flowstone_queue_oldest_open_seconds"]).await;
     assert!((3_600..3_700).contains(&age), "{age}, without a worker");

@@ -71,11 +71,11 @@ async fn held_lock_of_a_trimmed_record_still_blocks_its_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn open_record_that_compaction_has_replaced_is_counted() {
+async fn open_record_that_compaction_has_replaced_is_counted_without_a_hold() {
     let mut world = cluster(1, &[]).await;
     let settings = [("cleanup.policy", "compact"), ("segment.bytes", "65536"), ("max.message.bytes", "65536")];
     let jobs = create_topic(&world, "jobs", 1, &settings).await;
-    create_queue(&world, "mail", &["jobs"], &[]).await.expect("created");
+    create_queue(&world, "mail", &["jobs"], &[("flowstone.hold.bytes", "0")]).await.expect("created");
     put_batch(&world, &jobs, 0, keyed(&[("key", "old")], &[])).await;
     let mut worker = Worker::join(&world, 1, "mail").await;
     let old = worker.take(1).await;

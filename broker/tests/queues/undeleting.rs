@@ -9,10 +9,10 @@ use crate::cluster::transactor::{Transactor, committed, settled};
 use crate::queues::support::*;
 use crate::queues::world::{Topic, World, error_of, sequenced, soon, until};
 
-const KEEPS: (&str, &str) = ("cluster.undelete_window", "1d");
+pub(super) const KEEPS: (&str, &str) = ("cluster.undelete_window", "1d");
 const GROUP: &str = "readers";
 
-async fn undelete_as(world: &World, name: &str, new_name: &str, accept_loss: bool) -> Result<Topic, Error> {
+pub(super) async fn undelete_as(world: &World, name: &str, new_name: &str, accept_loss: bool) -> Result<Topic, Error> {
     let request =
         pb::UndeleteTopicRequest { name: name.into(), new_name: new_name.into(), accept_loss, ..Default::default() };
     let back = soon("an undeletion", world.any().admin.undelete_topic(request)).await.map_err(error_of)?.into_inner();
@@ -58,8 +58,12 @@ async fn at_group<T>(world: &World, call: impl AsyncFn(GroupsClient<tonic::trans
 }
 
 async fn commit_offset(world: &World, topic: &Topic, offset: i64) {
+    commit_offset_of(world, GROUP, topic, offset).await;
+}
+
+pub(super) async fn commit_offset_of(world: &World, group: &str, topic: &Topic, offset: i64) {
     let offset = pb::CommitOffset { topic_id: topic.id.clone(), offset, leader_epoch: -1, ..Default::default() };
-    let request = pb::CommitOffsetsRequest { group: GROUP.into(), offsets: vec![offset], ..Default::default() };
+    let request = pb::CommitOffsetsRequest { group: group.into(), offsets: vec![offset], ..Default::default() };
     at_group(world, async |mut groups| {
         groups.commit_offsets(request.clone()).await.ok().filter(|answer| answer.get_ref().errors.is_empty())
     })

@@ -70,19 +70,21 @@ async fn released_record_waits_for_its_back_off_and_a_given_back_one_does_not_co
 }
 
 #[tokio::test]
-async fn delayed_record_waits_and_a_malformed_or_distant_delay_is_ignored() {
+async fn delayed_record_waits_and_neither_a_malformed_nor_a_distant_delay_runs_early() {
     let (world, jobs) = mail(&[]).await;
     let mut worker = Worker::join(&world, 1, "mail").await;
     let delayed = |value, due: &str| keyed(&[("key", value)], &[("flowstone-deliver-at", due)]);
     put_batch(&world, &jobs, 0, delayed("tomorrow", &(now() + 86_400_000).to_string())).await;
     put_batch(&world, &jobs, 0, delayed("malformed", "soon")).await;
-    put_batch(&world, &jobs, 0, delayed("distant", &(now() + 8 * 86_400_000).to_string())).await;
-    assert_eq!(values(&worker.take(2).await), ["malformed", "distant"]);
+    put_batch(&world, &jobs, 0, delayed("distant", &(now() + 14 * 86_400_000).to_string())).await;
 
     let due = now() + 500;
     put_batch(&world, &jobs, 0, delayed("soon", &due.to_string())).await;
     assert_eq!(values(&worker.take(1).await), ["soon"]);
     assert!(now() >= due - 1);
+    let open = first_partition(&world, "mail", |_| true).await.open_jobs;
+    assert_eq!(open[1].state(), pb::OpenJobState::Dying);
+    assert!(open[2].remaining_ms > Some(13 * 86_400_000), "{open:?}");
 }
 
 #[tokio::test]

@@ -28,6 +28,8 @@ const _: fn(&Record) -> &[Kind] = |record| match record {
     Record::LogoutsChanged(_) => &[],
     Record::AclsChanged(_) => &[Kind::Acls],
     Record::QuotaChanged(_) => &[Kind::Quotas],
+    // Each cluster derives these from its groups' offsets.
+    Record::TableHeld(_) => &[],
     Record::SpaceChanged(_) | Record::SpaceRemoved(_) => &[Kind::Spaces],
     Record::SchemaLossesRaised(_) => &[Kind::Schemas],
     Record::FormerOwnersChanged(_) => &[Kind::Spaces],

@@ -80,6 +80,8 @@ pub struct Selector {
     wanted: Verdict,
     times: Range<i64>,
     criteria: String,
+    /// For each partition, the offset at which a preview of dead letters has ended.
+    ends: Option<Vec<i64>>,
     /// Number of records that were left out because the filter could not read them.
     not_decoded: u64,
     /// The decoder, with the parts that the filter decodes.
@@ -100,6 +102,7 @@ impl Selector {
             wanted: if not_decoded { Verdict::NotDecoded } else { Verdict::Match },
             criteria: format!("{now_ms} {} {} {not_decoded} {filter}", times.start, times.end),
             times,
+            ends: None,
             not_decoded: 0,
             decoder: None,
             repetitions_left: 3,
@@ -112,6 +115,13 @@ impl Selector {
     /// A text that says that the ticket has no [criteria](Self::criteria) of this form.
     pub fn of(ticket: &Ticket) -> Result<Self, &'static str> {
         Self::from_criteria(ticket.criteria()).ok_or("the ticket was made by another program; preview again")
+    }
+
+    /// Returns the selector of a [`retry_ticket`]. It selects no letter that has arrived after the preview.
+    pub fn of_retry_ticket(ticket: &str) -> Option<Self> {
+        let (ends, criteria) = ticket.split_once(' ')?;
+        let ends = ends.split(',').map(|end| end.parse().ok()).collect::<Option<_>>()?;
+        Some(Self { ends: Some(ends), ..Self::from_criteria(criteria)? })
     }
 
     fn from_criteria(criteria: &str) -> Option<Self> {
@@ -187,6 +197,11 @@ impl Selector {
         if self.times != ALL_TIMES && !self.times.contains(&record.timestamp()) {
             return false;
         }
+        let is_later =
+            |ends: &Vec<i64>| ends.get(record.partition() as usize).is_none_or(|end| record.offset() >= *end);
+        if self.ends.as_ref().is_some_and(is_later) {
+            return false;
+        }
         if let Some((decoder, parts)) = &mut self.decoder {
             Decoding::note(decoder, record, parts);
         }
@@ -218,6 +233,11 @@ pub fn retry_object(plan: &RetryPlan, done: Option<&Retried>) -> Value {
     object["sample"] = preview::objects(&plan.sample);
     object["dry_run"] = json!(done.is_none());
     object
+}
+
+/// Returns the text that stands for the letters of `plan`, which a selector with these `criteria` has made.
+pub fn retry_ticket(criteria: &str, plan: &RetryPlan) -> String {
+    format!("{} {criteria}", Vec::from_iter(plan.ends.iter().map(i64::to_string)).join(","))
 }
 
 #[cfg(test)]

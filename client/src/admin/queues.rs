@@ -71,8 +71,8 @@ impl NewQueue {
         self
     }
 
-    /// Keeps retention from deleting unfinished jobs. A partition refuses producers once it has `bytes` from its oldest
-    /// unfinished job on. Needs `alter` on the topics, and feature level 5.
+    /// Makes a partition refuse producers once it has `bytes` from its oldest unfinished job on. Needs `alter` on the
+    /// topics, and feature level 5. Without this call, retention waits up to the topic's `flowstone.hold.overdue.bytes`.
     pub fn hold_bytes(self, bytes: u64) -> Self {
         self.config(HOLD_BYTES, bytes.to_string())
     }
@@ -116,7 +116,7 @@ impl AlterQueue {
 
     /// Changes the bound of [`NewQueue::hold_bytes`]. With 0, retention no longer waits for the queue.
     pub fn hold_bytes(self, bytes: u64) -> Self {
-        if bytes == 0 { self.unset(HOLD_BYTES) } else { self.set(HOLD_BYTES, bytes.to_string()) }
+        self.set(HOLD_BYTES, bytes.to_string())
     }
 
     /// Pauses or resumes the queue. A paused queue delivers nothing; its workers stay connected, and can settle the jobs

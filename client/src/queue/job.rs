@@ -104,7 +104,7 @@ impl Job {
         self.settle(Outcome::Release)
     }
 
-    /// Works as [`release`](Self::release), with `delay` instead of the back-off. More than 7 days count as 7 days.
+    /// Works as [`release`](Self::release), with `delay` instead of the back-off.
     pub fn release_after(self, delay: Duration) -> Confirmation {
         self.settle(Outcome::ReleaseAfter(delay))
     }
@@ -115,8 +115,8 @@ impl Job {
         self.settle(Outcome::Interrupt)
     }
 
-    /// Reports that the job can never succeed. It becomes a dead letter with the first 256 bytes of `reason`, or is
-    /// dropped if the queue has no dead-letter topic.
+    /// Reports that the job can never succeed. It becomes a dead letter with the first 256 bytes of `reason`, or
+    /// stays in the queue if that has no dead-letter topic.
     pub fn reject(self, reason: impl Into<String>) -> Confirmation {
         self.settle(Outcome::Reject(reason.into()))
     }

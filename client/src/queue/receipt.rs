@@ -37,7 +37,7 @@ pub enum Outcome {
     Accept,
     /// The job has failed. It comes again after the queue's back-off, unless this was its last delivery.
     Release,
-    /// As `Release`, but with this delay. A delay above 7 days counts as 7 days.
+    /// As `Release`, but with this delay.
     ReleaseAfter(Duration),
     /// The job can never succeed, and becomes a dead letter with this reason. The reason is cut after 256 bytes.
     Reject(String),

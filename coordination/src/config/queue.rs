@@ -16,6 +16,7 @@ pub const COPIES_DEAD_RECORDS: &str = "errors.deadletterqueue.copy.record.enable
 pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 pub const BACKOFF: &str = "flowstone.backoff.ms";
 pub const DELIVERS_ERASURES: &str = "flowstone.deliver.erasures";
+pub const DROPS_FAILED: &str = "flowstone.drop.failed";
 pub const HOLD_BYTES: &str = "flowstone.hold.bytes";
 pub const ORDER: &str = "flowstone.order";
 pub const PAUSED: &str = "flowstone.paused";
@@ -25,6 +26,10 @@ pub const ISOLATION: &str = "share.isolation.level";
 pub const LOCKS_MAX: &str = "share.partition.max.record.locks";
 pub const LOCK: &str = "share.record.lock.duration.ms";
 
+/// Stores who has set the dead-letter topic. It is no setting: no user can set or see it. It lies among the settings
+/// because these outlast a queue that Kafka's tools delete, and can come before the queue.
+pub const LETTER_WRITER: &str = "internal.letter.writer";
+
 const BY_DURATION: &str = "by_duration:";
 const WITHOUT_EFFECT: &str = "Kafka's key. It is stored, and has no effect.";
 
@@ -32,9 +37,12 @@ const WITHOUT_EFFECT: &str = "Kafka's key. It is stored, and has no effect.";
 pub const OF_CREATION: [(&str, &str); 4] =
     [(COPIES_DEAD_RECORDS, "true"), (BACKOFF, "1000"), (STARTS_AT, "earliest"), (ISOLATION, "read_committed")];
 
-/// The keys that need the feature level [`QUEUE_CONTROL`](flowstone_levels::gates::QUEUE_CONTROL). A queue's
-/// description lists them only where they are set.
-pub const CONTROL_KEYS: [&str; 3] = [DELIVERS_ERASURES, HOLD_BYTES, PAUSED];
+/// The value that a queue stores when a Kafka client creates it, unless it or the cluster has another one.
+pub const OF_SUBSCRIPTION: (&str, &str) = (ISOLATION, "read_committed");
+
+/// The keys that need the feature level [`QUEUE_CONTROL`](flowstone_levels::gates::QUEUE_CONTROL) or a later one. A
+/// queue's description lists them only where they are set.
+pub const CONTROL_KEYS: [&str; 4] = [DELIVERS_ERASURES, DROPS_FAILED, HOLD_BYTES, PAUSED];
 
 /// The keys that are set for a queue, with their values in canonical form.
 pub type QueueConfigs = BTreeMap<String, String>;
@@ -72,8 +80,12 @@ pub struct QueueSettings {
     pub copies_dead_records: bool,
     /// Whether the queue delivers nothing. Locked records can still be settled.
     pub is_paused: bool,
-    /// The bytes of a partition that the queue may keep from retention; `None` if retention does not wait for it.
+    /// The queue's own bound on the bytes of a partition from its oldest job on.
     pub hold_bytes: Option<u64>,
+    /// Whether the queue sets no hold, and so holds its jobs up to the bounds of its topics.
+    pub has_default_hold: bool,
+    /// Whether a queue without a dead-letter topic drops the records that it gives up. If not, they stay open.
+    pub drops_failed: bool,
     /// Whether the tombstones of erasures are jobs.
     pub delivers_erasures: bool,
 }
@@ -108,7 +120,8 @@ pub const QUEUE_KEYS: &[QueueKey] = &[
     QueueKey {
         name: DEAD_LETTER_TOPIC,
         default: "",
-        doc: "Topic for records that are rejected, or have had their last delivery. Without one, they are dropped.",
+        doc: "Topic for records that are rejected, or have had their last delivery. Without one, they stay in the \
+              queue.",
         canonical: topic_or_none,
     },
     QueueKey {
@@ -124,10 +137,18 @@ pub const QUEUE_KEYS: &[QueueKey] = &[
         canonical: boolean,
     },
     QueueKey {
+        name: DROPS_FAILED,
+        default: "false",
+        doc: "Whether a queue without a dead-letter topic drops the records that are rejected, or have had their last \
+              delivery, as Kafka does.",
+        canonical: boolean,
+    },
+    QueueKey {
         name: HOLD_BYTES,
-        default: "0",
-        doc: "Above 0, retention keeps the records that the queue has not finished. A partition refuses producers once \
-              it has this many bytes from its oldest unfinished record on. Needs `alter` on the queue's topics.",
+        default: "",
+        doc: "A partition refuses producers once it has this many bytes from its oldest unfinished record on. That needs \
+              `alter` on the queue's topics. With 0, retention and compaction do not wait for the queue. If it is not \
+              set, they wait up to the topic's `flowstone.hold.overdue.bytes`.",
         canonical: |value| number_in(&units::parse_bytes(value)?.to_string(), 0..=i64::MAX as u64),
     },
     QueueKey {
@@ -239,6 +260,7 @@ impl QueueSettings {
     /// Returns the settings that canonical `configs` give; `None` if a value is malformed.
     pub fn of(configs: &QueueConfigs) -> Option<Self> {
         let value = |name| effective(configs, name);
+        let hold_bytes: Option<u64> = configs.get(HOLD_BYTES).map(|bytes| bytes.parse()).transpose().ok()?;
         Some(Self {
             lock: Duration::from_millis(value(LOCK).parse().ok()?),
             deliveries_max: value(DELIVERIES_MAX).parse().ok()?,
@@ -254,9 +276,16 @@ impl QueueSettings {
             dead_letter_topic: Some(value(DEAD_LETTER_TOPIC)).filter(|name| !name.is_empty()).map(str::to_owned),
             copies_dead_records: value(COPIES_DEAD_RECORDS) == "true",
             is_paused: value(PAUSED) == "true",
-            hold_bytes: Some(value(HOLD_BYTES).parse().ok()?).filter(|bytes: &u64| *bytes > 0),
+            hold_bytes: hold_bytes.filter(|bytes| *bytes > 0),
+            has_default_hold: hold_bytes.is_none(),
+            drops_failed: value(DROPS_FAILED) == "true",
             delivers_erasures: value(DELIVERS_ERASURES) == "true",
         })
+    }
+
+    /// Returns whether retention and compaction wait for the queue.
+    pub fn holds_jobs(&self) -> bool {
+        self.has_default_hold || self.hold_bytes.is_some()
     }
 }
 
@@ -318,11 +347,14 @@ mod tests {
     #[test]
     fn keys_are_sorted_and_their_defaults_canonical() {
         assert!(QUEUE_KEYS.is_sorted_by_key(|key| key.name));
-        for (key, value) in QUEUE_KEYS.iter().map(|key| (key.name, key.default)).chain(OF_CREATION) {
+        // No value stands for a hold that is not set.
+        let keys = QUEUE_KEYS.iter().filter(|key| key.name != HOLD_BYTES);
+        for (key, value) in keys.map(|key| (key.name, key.default)).chain(OF_CREATION) {
             assert_eq!(canonical_value(key, value).as_deref(), Ok(value), "{key}");
         }
         let settings = QueueSettings::of(&QueueConfigs::new()).expect("the defaults");
         assert_eq!((settings.lock.as_secs(), settings.deliveries_max, settings.locks_max), (30, 5, 2_000));
+        assert!(settings.holds_jobs() && !settings.drops_failed);
         assert_eq!((settings.starts_at, settings.dead_letter_topic), (StartsAt::Latest, None));
     }
 

@@ -2,15 +2,24 @@
 //! key with the prefix `group.`.
 
 use super::queue::{
-    BACKOFF, COPIES_DEAD_RECORDS, DEAD_LETTER_TOPIC, DELIVERIES_MAX, ISOLATION, LOCK, LOCKS_MAX, QUEUE_KEYS, QueueKey,
-    STARTS_AT,
+    BACKOFF, COPIES_DEAD_RECORDS, DEAD_LETTER_TOPIC, DELIVERIES_MAX, DROPS_FAILED, ISOLATION, LOCK, LOCKS_MAX,
+    QUEUE_KEYS, QueueKey, STARTS_AT,
 };
 
 /// Prefix of the defaults among the cluster's settings.
 pub const PREFIX: &str = "group.";
-/// The keys that can have a default. A hold has none, because then any reader could stop producers.
-const NAMES: [&str; 8] =
-    [COPIES_DEAD_RECORDS, DEAD_LETTER_TOPIC, BACKOFF, STARTS_AT, DELIVERIES_MAX, ISOLATION, LOCKS_MAX, LOCK];
+/// The keys that can have a default. The bound of a hold has none, because then any reader could stop producers.
+const NAMES: [&str; 9] = [
+    COPIES_DEAD_RECORDS,
+    DEAD_LETTER_TOPIC,
+    BACKOFF,
+    DROPS_FAILED,
+    STARTS_AT,
+    DELIVERIES_MAX,
+    ISOLATION,
+    LOCKS_MAX,
+    LOCK,
+];
 
 /// Returns the settings of queues that can have a default.
 pub fn keys() -> impl Iterator<Item = &'static QueueKey> {

@@ -22,6 +22,8 @@ use crate::config::validation::{self, Validation};
 
 /// Name of the setting that gives a topic an index of its keys.
 pub const KEY_INDEX: &str = "flowstone.key.index";
+/// Name of the setting that bounds the holds which nobody has asked for.
+pub const OVERDUE_BYTES: &str = "flowstone.hold.overdue.bytes";
 
 /// Smallest valid `segment.bytes`. Smaller segments would lead to too many files.
 const SEGMENT_BYTES_MIN: u64 = 1 << 16;
@@ -187,6 +189,14 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         doc: "`quorum`: a batch is acknowledged once a majority has flushed it; `relaxed`: once a majority has it in \
               memory.",
         canonical: flush,
+    },
+    TopicKey {
+        name: OVERDUE_BYTES,
+        default: "10737418240",
+        doc: "Bytes of each partition that retention and compaction keep beyond their time, for unfinished jobs, for \
+              tables and for dead letters. With 0 they wait only for queues with their own `flowstone.hold.bytes`. It \
+              is listed only where it is set.",
+        canonical: |value| bytes(value).map(|bytes| bytes.to_string()),
     },
     TopicKey {
         name: KEY_INDEX,
@@ -389,7 +399,7 @@ pub fn listed_keys(overrides: &TopicOverrides) -> impl Iterator<Item = &'static 
 /// Returns whether a topic lists the setting `name` only if it sets it. Tools copy every listed value, also to older
 /// clusters.
 pub fn is_listed_if_set(name: &str) -> bool {
-    name == PROTECTED || name == REPLICATION || validation::LISTED_IF_SET.contains(&name)
+    [OVERDUE_BYTES, PROTECTED, REPLICATION].contains(&name) || validation::LISTED_IF_SET.contains(&name)
 }
 
 /// Returns the topic setting with this name; `None` if there is none.

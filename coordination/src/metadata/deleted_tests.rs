@@ -473,7 +473,7 @@ fn queue_follows_a_topic_to_its_new_name_in_any_order() {
 }
 
 #[test]
-fn topic_returns_neither_to_a_queue_that_removed_it_nor_without_its_hold() {
+fn topic_returns_to_the_hold_of_a_deleted_queue_and_not_to_a_queue_that_removed_it() {
     let mut cluster = keeping(1);
     cluster.create("jobs", 1, 1);
     let alter =
@@ -487,9 +487,10 @@ fn topic_returns_neither_to_a_queue_that_removed_it_nor_without_its_hold() {
     cluster.run_all(vec![MetadataCommand::Queue(Box::new(removal))]);
     cluster.run_queue(QueueAction::Delete, "holding", 2, &[]).expect("deleted");
 
-    assert!(cluster.undelete(topic, "jobs").expect_err("refused").message.contains("queue undelete holding"));
-    cluster.run_queue(QueueAction::Undelete, "holding", 2, &[]).expect("back");
     cluster.undelete(topic, "jobs").expect("back");
+    let holds = cluster.table().holds_in(&cluster.topic("jobs"), flowstone_protocol::PartitionId::new(0));
+    assert_eq!(Vec::from_iter(holds.iter().map(|hold| (hold.queue, hold.bytes_max))), [(2, u64::MAX)]);
+    cluster.run_queue(QueueAction::Undelete, "holding", 2, &[]).expect("back");
     assert_eq!(cluster.table().queue_table().reading("jobs").map(|queue| queue.id).collect::<Vec<_>>(), [QueueId(2)]);
 }
 

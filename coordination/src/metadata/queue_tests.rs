@@ -42,7 +42,7 @@ fn on_jobs(cluster: &Cluster, action: QueueAction, offsets: &[(i32, i64)]) -> Qu
     let start =
         |&(partition, offset): &(i32, i64)| QueueStart { partition, offset: Some(offset), ..Default::default() };
     let (topic_id, starts) = (show_topic(cluster.topic("jobs").id), offsets.iter().map(start).collect());
-    let topics = vec![QueueTopic { name: "jobs".to_owned(), topic_id, generation: 0, starts }];
+    let topics = vec![QueueTopic { name: "jobs".to_owned(), topic_id, starts, ..Default::default() }];
     QueueRequest { topics, known_generation: cluster.table().queue_generation().0, ..request(action, "mail", 1) }
 }
 
@@ -224,4 +224,14 @@ fn only_a_queue_that_a_kafka_client_creates_gets_the_clusters_defaults() {
         (settings.lock.as_secs(), settings.dead_letter_topic.is_some())
     };
     assert_eq!([of("mail"), of("preset"), of("own")], [(60, false), (5, true), (30, false)]);
+}
+
+#[test]
+fn queue_of_a_kafka_client_reads_committed_records_and_copies_its_dead_letters() {
+    let mut cluster = empty();
+    cluster.change_queue(request(QueueAction::Subscribe, "mail", 1)).expect("created");
+    let letters = setting(request(QueueAction::Configure, "mail", 1), "errors.deadletterqueue.topic.name", "dead");
+    cluster.change_queue(letters).expect("changed");
+    let settings = &cluster.table().queue("mail").expect("it exists").settings;
+    assert!(settings.reads_committed && settings.copies_dead_records && settings.holds_jobs());
 }

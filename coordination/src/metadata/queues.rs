@@ -2,7 +2,8 @@
 //!
 //! What a queue has delivered is in the log of each partition.
 
-mod in_topics;
+pub mod holds;
+pub(super) mod in_topics;
 mod table;
 
 use std::collections::BTreeMap;
@@ -10,11 +11,12 @@ use std::sync::Arc;
 
 use flowstone_deliveries::{Generation, QueueId};
 use flowstone_protocol::internal::{self, ConfigValue, QueueChanged};
+use flowstone_protocol::pb::FormerQueueName;
 use flowstone_protocol::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
 
 use crate::config::queue::{QueueConfigs, QueueSettings};
 
-pub use self::table::{DeletedQueue, QueueTable};
+pub use self::table::{DeletedQueue, Positions, QueueTable};
 
 /// Maximum number of names that have a queue or settings.
 pub(crate) const QUEUES_MAX: usize = 10_000;
@@ -38,6 +40,8 @@ pub struct Queue {
     pub mirror: Option<String>,
     /// When the last exact copy that has changed the queue was read at the source; 0 for never.
     pub copied_at: Timestamp,
+    /// The names under which it was deleted before it came back under another, oldest first.
+    pub former_names: Vec<FormerQueueName>,
 }
 
 /// Where a queue begins in one topic.
@@ -48,6 +52,10 @@ pub struct QueueTopic {
     /// Generation of the partitions that are not in `starts`. They begin at their log start.
     pub(super) generation: Generation,
     pub(super) starts: BTreeMap<PartitionId, QueueStart>,
+    /// Whether a user who may alter the topic has added it. A mere reader must not be able to stop producers.
+    pub(super) may_stop_producers: bool,
+    /// By partition, the offset below which the queue has the same jobs in a restored copy of the topic.
+    pub(super) copied_to: Vec<Offset>,
 }
 
 /// Where a queue begins in one partition. It applies unless the stored state has this generation or a higher one.
@@ -72,7 +80,12 @@ impl Queue {
         self.reads(name) || self.topics.values().any(|own| own.topic == id)
     }
 
-    /// Returns the names of the topics whose retention waits for the queue.
+    /// Returns whether the queue had `name` at the time `at`, before it got its present one.
+    pub fn was_named(&self, name: &str, at: Timestamp) -> bool {
+        self.former_names.iter().any(|it| it.name == name && (it.from_ms..=it.until_ms).contains(&at.get()))
+    }
+
+    /// Returns the names of the topics that the queue holds with a bound of its own.
     pub fn held_topics(&self) -> impl Iterator<Item = &String> {
         self.topics.keys().filter(|_| self.settings.hold_bytes.is_some())
     }
@@ -96,6 +109,7 @@ impl Queue {
             copied_at: self.copied_at.get(),
             mirror: self.mirror.clone().unwrap_or_default(),
             removed_topics: before.keys().filter(|name| !self.topics.contains_key(*name)).cloned().collect(),
+            former_names: self.former_names.clone(),
         }
     }
 }
@@ -113,7 +127,14 @@ impl QueueTopic {
             leader_epoch: start.leader_epoch.map(LeaderEpoch::get),
         });
         let (topic_id, generation) = (self.topic.to_bytes().to_vec().into(), self.generation.0);
-        internal::QueueTopic { name: name.to_owned(), topic_id, generation, starts: starts.collect() }
+        internal::QueueTopic {
+            name: name.to_owned(),
+            topic_id,
+            generation,
+            starts: starts.collect(),
+            may_stop_producers: self.may_stop_producers,
+            copied_to: self.copied_to.iter().map(|offset| offset.get()).collect(),
+        }
     }
 
     /// Returns `None` if the topic's id is malformed.
@@ -124,7 +145,13 @@ impl QueueTopic {
             (PartitionId::new(start.partition), QueueStart { generation, offset, leader_epoch })
         });
         let topic = TopicId::from_slice(&shown.topic_id)?;
-        Some(Self { topic, generation: Generation(shown.generation), starts: starts.collect() })
+        Some(Self {
+            topic,
+            generation: Generation(shown.generation),
+            starts: starts.collect(),
+            may_stop_producers: shown.may_stop_producers,
+            copied_to: shown.copied_to.iter().copied().map(Offset::new).collect(),
+        })
     }
 }
 

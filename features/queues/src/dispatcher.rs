@@ -112,6 +112,12 @@ impl Dispatcher {
         self.with(slot, now, |partition, _| partition.hold_letters());
     }
 
+    /// Finishes the records below `end`, because the queue has the same jobs in another topic. Call it after the load,
+    /// before the next poll.
+    pub fn skip_duplicates(&mut self, slot: Slot, end: Offset, now: Now) {
+        self.with(slot, now, |partition, context| partition.skip_duplicates(end, context));
+    }
+
     /// Stops serving a partition. Unconfirmed settlements get `error`, and credit for unsent records is returned.
     pub fn unload(&mut self, tp: TopicPartition, error: &Error) {
         if let Some(partition) = self.partitions.remove(&tp) {

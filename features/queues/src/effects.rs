@@ -149,7 +149,7 @@ pub struct Counts {
     pub accepted: u64,
     /// Copied into the dead-letter topic.
     pub dead_letters: u64,
-    /// Given up by a queue without a dead-letter topic.
+    /// Given up by a queue that drops such records.
     pub dropped: u64,
     /// Dropped by an operator.
     pub discarded: u64,
@@ -169,6 +169,6 @@ pub struct Counts {
     pub removed_at: Option<Offset>,
     /// Offset of a loss that the queue has passed. The number of jobs at a lost end is unknown.
     pub lost_at: Option<Offset>,
-    /// Offset of a record whose delay header was ignored, because it is malformed or too far ahead.
+    /// Offset of a record that was given up, because its delay header is malformed.
     pub bad_delay_at: Option<Offset>,
 }

@@ -28,7 +28,7 @@ pub enum Action {
     Drop,
     /// Makes it a dead letter with this reason. A worker that runs it loses its lock.
     DeadLetter(String),
-    /// Ends its delay or back-off.
+    /// Ends its delay or back-off. A job that has failed, and has no dead-letter topic, gets all its attempts again.
     RunNow,
     /// Opens it again with all its attempts. The caller must have seen its dead letter.
     SendBack,

@@ -28,7 +28,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_deliveries::{DeliveryState, Generation, Loaded, OpenRecord, Phase, QueueId, Returned, Transaction};
+use flowstone_deliveries::{
+    DeliveryState, Generation, Loaded, OPEN_MAX, OpenRecord, Phase, QueueId, Returned, Transaction,
+};
 use flowstone_protocol::{Error, Offset, Term};
 use flowstone_random::Random;
 use flowstone_storage::Erasures;
@@ -236,6 +238,21 @@ impl Partition {
         self.blocks.trimmed(log_start);
     }
 
+    /// Finishes the records below `end`, because the queue has the same jobs in another topic. Those that an operator has
+    /// sent back stay.
+    pub(crate) fn skip_duplicates(&mut self, end: Offset, context: &mut Context<'_>) {
+        let is_duplicate =
+            |offset, open: &Open| open.record.phase.transaction().is_none() && !self.returned.contains(offset);
+        let below = self.open.range(Offset::ZERO..end).filter(|(offset, open)| is_duplicate(*offset, open));
+        for offset in below.map(|(offset, _)| offset).collect::<Vec<_>>() {
+            self.finish(offset, context);
+        }
+        if self.next < end {
+            self.next = end;
+            self.rounds.store_next();
+        }
+    }
+
     /// Ends the locks and waits whose time is over, and does all else that can make records available.
     pub(crate) fn pass_time(&mut self, context: &mut Context<'_>) {
         self.expire(context);
@@ -295,16 +312,19 @@ impl Partition {
         // A limit on open records stalls nothing while a worker could still take one.
         let has_nothing_to_deliver = counts.available == 0;
         let are_locks_stuck = now.monotonic >= self.locks_changed_at + LOCKS_STALL;
+        let is_full_of_failed = rules.keeps_failed() && self.letters.due_count() * 2 >= OPEN_MAX;
         if let Some(error) = self.blocks.error() {
             Some(Stall::Read(error.clone()))
         } else if let Some(error) = self.letters.error() {
             Some(Stall::DeadLetters(error.clone()))
-        } else if self.open.is_full() && has_nothing_to_deliver {
+        } else if self.open.is_full() && has_nothing_to_deliver && !is_full_of_failed {
             Some(Stall::OpenLimit(counts))
         } else if self.memory_retry_at.is_some() && has_nothing_to_deliver {
             Some(Stall::Memory)
         } else if self.open.locked() >= rules.locks_max && are_locks_stuck {
             Some(Stall::LockLimit(self.open.locked()))
+        } else if rules.keeps_failed() && self.letters.due_count() > 0 {
+            Some(Stall::Failed(self.letters.due_count()))
         } else {
             None
         }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// Longest back-off.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
-/// Longest delay that a producer or a worker may ask for.
-pub const DELAY_MAX: Duration = flowstone_protocol::record::delay::DELAY_MAX;
+/// Longest wait: a thousand years. It only keeps sums of times from overflowing.
+pub const DELAY_MAX: Duration = Duration::from_hours(1_000 * 365 * 24);
 
 /// The settings of a queue that decide about deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,8 +20,10 @@ pub struct Rules {
     pub backoff: Duration,
     /// Whether records with the same key are delivered one after another.
     pub is_ordered: bool,
-    /// Whether records that are given up become dead letters. If not, they are dropped.
+    /// Whether records that are given up become dead letters.
     pub has_dead_letters: bool,
+    /// Whether they are dropped otherwise. If not, they stay dying until an operator decides.
+    pub drops_failed: bool,
     /// Whether no record is locked for now. Running jobs can still be settled.
     pub is_paused: bool,
     /// Whether the tombstones of erasures are jobs.
@@ -38,6 +40,11 @@ impl Rules {
     /// for jobs that are not safe to repeat.
     pub fn is_at_most_once(&self) -> bool {
         self.deliveries_max == 1
+    }
+
+    /// Returns whether the records that are given up stay in the queue.
+    pub(crate) fn keeps_failed(&self) -> bool {
+        !self.has_dead_letters && !self.drops_failed
     }
 
     /// Returns the wait after the failure of delivery number `deliveries`.

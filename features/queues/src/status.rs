@@ -45,7 +45,7 @@ pub enum JobState {
     Waiting,
     /// The end of an earlier record with its key.
     Blocked,
-    /// Its copy into the dead-letter topic.
+    /// Its copy into the dead-letter topic; an operator, if the queue has none.
     Dying,
 }
 
@@ -73,6 +73,8 @@ pub enum Stall {
     Read(Error),
     /// Dead letters cannot be written.
     DeadLetters(Error),
+    /// This many records were given up, and the queue has no dead-letter topic for them.
+    Failed(usize),
     /// [`OPEN_MAX`] records are open, and none can be delivered.
     OpenLimit(OpenCounts),
     /// This many records are locked, which is the limit, and no lock has ended for some seconds.
@@ -105,6 +107,11 @@ impl fmt::Display for Stall {
             Self::DeadLetters(error) => {
                 write!(f, "dead letters cannot be written, so their records stay open: {error}")
             }
+            Self::Failed(count) => write!(
+                f,
+                "failed jobs stay in the queue, because it has no dead-letter topic: {count}; give it one with `flowstone \
+                 queue alter --dead-letters`, and then run them again with `flowstone queue retry`"
+            ),
             Self::OpenLimit(counts @ OpenCounts { blocked, waiting, .. }) => {
                 write!(f, "{OPEN_MAX} records are open, which is the limit, so later ones are not read: ")?;
                 if *blocked * 2 >= counts.total() {

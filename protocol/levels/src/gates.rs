@@ -258,6 +258,11 @@ pub const COMPARED_REPLICAS: FeatureGate = FeatureGate::at(7);
 /// read such a checkpoint.
 pub const ARRIVAL_TIMES: FeatureGate = FeatureGate::at(7);
 
+/// From this level on, the metadata stores what tables hold. For a queue, it stores its former names, who writes its
+/// dead letters, where it may stop producers, and which jobs a restored topic has. Allows the settings
+/// `flowstone.drop.failed` and `flowstone.hold.overdue.bytes`. Older brokers would ignore or refuse all this.
+pub const KEPT_WORK: FeatureGate = FeatureGate::at(7);
+
 /// The rise to this level gives an upgraded cluster a default for `undelete.window`, and puts its dormant guards into
 /// effect. An older controller would ignore the default, and delete for good.
 pub const SAFE_DEFAULTS: FeatureGate = FeatureGate::at(7);

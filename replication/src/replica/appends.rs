@@ -90,7 +90,7 @@ impl<M: Machine> Replica<M> {
         }
         self.check_condition(produce, now).map_err(|error| error.with_partition(self.config.tp.partition))?;
         if !produce.passes_holds {
-            self.check_holds()?;
+            self.check_holds(now)?;
         }
         let (index, base_offset) = self.accept(produce.batch.clone(), &produce.header)?;
         match &produce.keys {

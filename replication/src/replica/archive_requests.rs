@@ -121,6 +121,7 @@ impl<M: Machine> Replica<M> {
     }
 
     fn archive_state(&mut self) -> Result<ArchiveState, Error> {
+        let held_from = self.held_from_compaction();
         let log = self.raft.log_mut();
         let log_start = log.log_start();
         let (first_batch, _) = log.batch_at(log_start).map_err(|error| self.storage_failed(error.to_string()))?;
@@ -139,6 +140,7 @@ impl<M: Machine> Replica<M> {
             pending_since: self.backlog.since(),
             cleanness: log.cleanness(),
             wants_clean_to: self.machine.wants_clean_to(),
+            held_from,
             config: log.config().clone(),
             control_format: log.control_format(),
         })

@@ -16,6 +16,7 @@ impl<M: Machine> Replica<M> {
         &mut self,
         query: OffsetQuery,
         reply: Reply<Result<Option<FoundOffset>, Error>>,
+        now: Timestamp,
         fx: &mut Effects<M>,
     ) {
         if let Some(error) = self.unavailable() {
@@ -57,6 +58,9 @@ impl<M: Machine> Replica<M> {
                 Ok(self.epoch_end(epoch).map(|end| FoundOffset { leader_epoch: known.unwrap_or(epoch), ..at(end) }))
             }
             OffsetQuery::HeldFrom(from) => Ok(Some(FoundOffset { bytes: Some(log.held_bytes(from)), ..at(from) })),
+            OffsetQuery::OverdueFrom(from) => {
+                Ok(Some(FoundOffset { bytes: Some(self.overdue_bytes(from, now)), ..at(from) }))
+            }
             OffsetQuery::End => Ok(Some(at(log.high_watermark()))),
             OffsetQuery::ArrivedSince(time) => Ok(log.first_arrived_since(time).map(at)),
             OffsetQuery::Timestamp(_)

@@ -36,16 +36,19 @@ impl<M: Machine> Replica<M> {
         }
         // A pass also deletes tombstones for their age.
         let limits = CompactionLimits { now: self.expiry.earliest(now)?, ..limits };
-        if !self.log().is_compaction_due(last_stable, &limits) {
+        let end = match self.held_from_compaction() {
+            Some(held) => self.log().compaction_end(held)?.min(last_stable),
+            None => last_stable,
+        };
+        if !self.log().is_compaction_due(end, &limits) {
             // A failed checkpoint is retried by the next round of retention.
-            let awaits_checkpoint =
-                !self.checkpoints.has_failed() && self.log().awaits_checkpoint(last_stable, &limits);
+            let awaits_checkpoint = !self.checkpoints.has_failed() && self.log().awaits_checkpoint(end, &limits);
             if awaits_checkpoint {
                 self.checkpoints.want();
             }
             return None;
         }
-        let settled = self.settled();
+        let settled = self.settled().below(end);
         let mut pass = self.raft.log_mut().begin_compaction(settled, limits)?;
         pass.keep_tombstones_from(now);
         Some(pass)

@@ -30,7 +30,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Returns the retention limits in effect. Omits the time limit while deletion by age is paused.
-    fn retention(&self) -> RetentionConfig {
+    pub(super) fn retention(&self) -> RetentionConfig {
         let time = self.config.retention.time.filter(|_| self.expiry != Expiry::Paused);
         RetentionConfig { time, ..self.config.retention }
     }
@@ -95,7 +95,8 @@ impl<M: Machine> Replica<M> {
             let below_open = gates::RECORDS_END.is_open_at(self.feature_level).then_some(last_stable);
             target = log.retention_target(&RetentionConfig { time: None, ..retention }, now).max(below_open);
         }
-        let target = target.map(|target| self.held_from().unwrap_or(target).min(target).min(high_watermark));
+        let target =
+            target.map(|target| self.held_from_retention(now).unwrap_or(target).min(target).min(high_watermark));
         if let Some(target) = target.filter(|target| *target > log_start) {
             // If the disk has no space for the entry, the next round tries again.
             let is_proposed = self.accept_log_start(target).is_ok();

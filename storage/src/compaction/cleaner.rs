@@ -47,6 +47,12 @@ impl Settled {
         Self { last_stable, aborted, markers }
     }
 
+    /// Makes compaction change nothing at or above `end` either.
+    #[must_use]
+    pub fn below(self, end: Offset) -> Self {
+        Self { last_stable: self.last_stable.min(end), ..self }
+    }
+
     /// Returns the last stable offset.
     pub fn last_stable(&self) -> Offset {
         self.last_stable

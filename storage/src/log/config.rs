@@ -55,10 +55,10 @@ impl std::ops::Deref for QueueHolds {
     }
 }
 
-/// A queue whose unfinished records retention must not delete. The replica enforces it.
+/// A reader whose unfinished records retention and compaction must not remove. The replica enforces it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueHold {
-    /// Id of the queue.
+    /// Id of the queue; 0 for a holder that has no state in the log, such as a table.
     pub queue: u64,
     /// Name of the queue, for errors.
     pub name: String,
@@ -66,8 +66,21 @@ pub struct QueueHold {
     pub generation: u64,
     /// Where the queue begins; `None` for the log start.
     pub start: Option<Offset>,
-    /// Size of the held part of the log at which producers are refused.
+    /// The size at which the hold is full.
     pub bytes_max: u64,
+    /// What counts towards that size, and what happens there.
+    pub bound: HoldBound,
+}
+
+/// What fills a [`QueueHold`], and what happens when it is full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HoldBound {
+    /// All bytes from the oldest unfinished record on count. Producers are refused.
+    Backlog,
+    /// Only the bytes count that retention or compaction would have removed. Producers are refused.
+    Overdue,
+    /// The bytes count as for `Overdue`. Retention and compaction go on.
+    Yielding,
 }
 
 impl LogConfig {

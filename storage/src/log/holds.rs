@@ -1,8 +1,9 @@
-//! Measures the part of a log that a queue keeps from retention.
+//! Measures the part of a log that a queue keeps from retention and compaction.
 
-use flowstone_protocol::Offset;
+use flowstone_protocol::{Offset, Timestamp};
 
 use super::Log;
+use super::retention::RetentionConfig;
 use crate::catalog::ArchivedObject;
 
 impl Log {
@@ -24,6 +25,23 @@ impl Log {
         };
         let local = self.bytes_from(archived_to);
         self.catalog.objects_from(from).iter().map(|object| share_from(object, from)).fold(local, u64::saturating_add)
+    }
+
+    /// Returns how many of the bytes from `from` on retention would delete at `now`.
+    pub fn expired_bytes(&mut self, from: Offset, retention: &RetentionConfig, now: Timestamp) -> u64 {
+        let target = self.retention_target(retention, now).filter(|target| *target > from);
+        target.map_or(0, |target| self.held_bytes(from).saturating_sub(self.held_bytes(target)))
+    }
+
+    /// Returns by how many bytes the uncompacted part has grown beyond the share at which a pass is due. Only the bytes
+    /// from `from` on count.
+    pub fn uncompacted_excess(&mut self, from: Offset) -> u64 {
+        let Some(config) = self.config.compaction else { return 0 };
+        let dirty = self.held_bytes(self.clean_to().max(self.catalog.clean_to()));
+        let clean = self.held_bytes(self.log_start).saturating_sub(dirty);
+        let per_mille = u64::from(config.dirty_per_mille_min.min(999));
+        let usual = clean.saturating_mul(per_mille) / (1_000 - per_mille);
+        dirty.saturating_sub(usual).min(self.held_bytes(from))
     }
 }
 

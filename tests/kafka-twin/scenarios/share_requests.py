@@ -55,6 +55,8 @@ def new_group(twin: Twin, topic: Topic, settings: dict[str, Any] | None = None, 
     configure(twin, group, {"share.auto.offset.reset": "earliest", **(settings or {})})
     member = Member(twin, group, [topic.name])
     member.wait_for(partitions)
+    # Otherwise Flowstone keeps the records that Kafka drops.
+    twin.flowstone("queue", "alter", group, "-c", "flowstone.drop.failed=true")
     return member
 
 

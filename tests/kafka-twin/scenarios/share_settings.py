@@ -44,6 +44,7 @@ OF_OTHER_GROUPS = [Known(SETTINGS, f"*.configs[{it}.*]", flowstone="(missing)") 
 OWN_KEY = Known(SETTINGS, "*.configs[flowstone.*]", kafka="(missing)")
 # `KAFKA_SETTINGS` changes the defaults of these on Kafka's broker.
 WITHOUT_EFFECT = [Known(SETTINGS, f"*.configs[share.{it}*") for it in ("assign", "heartbeat")]
+COMMITTED = Known(SETTINGS, "*.configs[share.isolation.level]*", "read_uncommitted", "read_committed")
 BAD_TOPIC = Known(LETTERS, "*AlterConfigs.responses.error_code", "NONE", "INVALID_CONFIG")
 OWN_HEADERS = Known(LETTERS, "Fetch.records.own_headers", (), ((b"origin", b"twin"),))
 STAYS = Known(LETTERS, "DescribeShareGroupOffsets.*.lag", 0, 1)
@@ -58,7 +59,7 @@ ONLY_IN_FLOWSTONE = {
 }
 
 
-@scenario(known=WITHOUT_EFFECT)
+@scenario(known=[*WITHOUT_EFFECT, COMMITTED])
 def values_read_back(twin: Twin) -> None:
     group = (GROUP, twin.name("g"))
     describe(twin, group, known=[*OF_OTHER_GROUPS, OWN_KEY])
@@ -70,7 +71,7 @@ def values_read_back(twin: Twin) -> None:
             describe(twin, group, [key])
 
 
-@scenario()
+@scenario(known=[COMMITTED])
 def life_of_settings(twin: Twin) -> None:
     topic, name = twin.topic(), twin.name("g")
     group, keys = (GROUP, name), ["share.isolation.level", "share.delivery.count.limit"]

@@ -112,6 +112,8 @@ impl Plan {
                 backoff: Duration::from_millis([0, 0, 40][random.index(3)]),
                 is_ordered: random.one_in(2),
                 has_dead_letters: !random.one_in(3),
+                // A run ends when every job is finished.
+                drops_failed: true,
                 is_paused: false,
                 delivers_erasures: false,
                 has_queue_control: !random.one_in(8),

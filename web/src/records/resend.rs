@@ -4,7 +4,7 @@
 use flowstone_client::resend::{PartitionChoice, Resend, Ticket};
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{Admin, ErrorCode};
-use flowstone_notation::resend::{ALL_TIMES, Selector, plan_object, retry_object, within};
+use flowstone_notation::resend::{ALL_TIMES, Selector, plan_object, retry_object, retry_ticket, within};
 use flowstone_notation::{FilterError, moment};
 use http::StatusCode;
 use serde::Deserialize;
@@ -43,6 +43,7 @@ struct Sending {
 #[serde(default, deny_unknown_fields)]
 struct Letters {
     filter: String,
+    ticket: Option<String>,
 }
 
 pub(super) async fn preview(call: Call) -> Answer {
@@ -100,14 +101,23 @@ pub(super) async fn retry(call: Call) -> Answer {
     let (queue, dry_run) = (call.name("queue").to_owned(), call.query.flag("dry_run")?);
     let read = Resource::group(&queue);
     call.visitor.check(Operation::Read, &read)?;
-    let Letters { filter } = call.json().await?;
+    let Letters { filter, ticket } = call.json().await?;
     let registry = schemas::registry(&call)?;
     let retrying = start(&call, read, move |admin| async move {
-        let selector =
-            Selector::new(&filter, false, ALL_TIMES, moment::now_ms()).map_err(|error| bad_filter(&error))?;
+        let selector = match &ticket {
+            Some(ticket) => {
+                filter.is_empty().then(|| Selector::of_retry_ticket(ticket)).flatten().ok_or_else(|| {
+                    Failure::invalid("give the `ticket` as a preview has returned it, and no `filter` beside it")
+                })?
+            }
+            None => Selector::new(&filter, false, ALL_TIMES, moment::now_ms()).map_err(|error| bad_filter(&error))?,
+        };
+        let criteria = selector.criteria().to_owned();
         let plan = selector.plan_retry(&admin, &queue, registry).await.map_err(|error| schemas::failure(&error))??;
         let done = if dry_run { None } else { Some(admin.retry_dead_letters(&plan).await?) };
-        Ok(retry_object(&plan, done.as_ref()))
+        let mut object = retry_object(&plan, done.as_ref());
+        object["ticket"] = ticket.unwrap_or_else(|| retry_ticket(&criteria, &plan)).into();
+        Ok(object)
     });
     Ok(json(StatusCode::OK, &retrying.await?.result().await?))
 }

@@ -27,6 +27,7 @@ mod quotas;
 mod reach;
 mod recent;
 mod sessions;
+pub mod stored_caller;
 mod token_keys;
 mod user_counters;
 mod work_clock;

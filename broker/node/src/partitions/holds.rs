@@ -1,15 +1,15 @@
-//! Derives the holds of replicas from the queues in the metadata.
+//! Gives replicas the holds that the metadata has for them.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use flowstone_coordination::coordinator::Published;
-use flowstone_coordination::metadata::queues::{Queue, QueueTable};
+use flowstone_coordination::metadata::queues::QueueTable;
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
-use flowstone_protocol::{PartitionId, TopicId, TopicPartition};
-use flowstone_storage::{QueueHold, QueueHolds};
+use flowstone_protocol::{TopicId, TopicPartition};
+use flowstone_storage::QueueHolds;
 
-/// The holds that this broker's replicas have. Followers have them too, so a new leader needs no message.
+/// The holds that this broker's replicas have. Followers have them too, because each replica compacts by itself.
 #[derive(Debug, Default)]
 pub(super) struct GivenHolds {
     /// The queues at the last reconciliation.
@@ -24,9 +24,7 @@ impl GivenHolds {
         if Arc::ptr_eq(&self.queues, table.queue_table()) {
             return HashSet::new();
         }
-        let holding = table.queues().filter(|queue| queue.settings.hold_bytes.is_some());
-        let held = holding.flat_map(|queue| queue.topics_in(table)).map(|topic| topic.id);
-        held.chain(self.given.keys().map(|tp| tp.topic)).collect()
+        table.topics_with_other_holds(&self.queues)
     }
 
     /// Returns the holds that a replica must get now, and whether they differ from those that it has.
@@ -36,7 +34,7 @@ impl GivenHolds {
         topic: &Topic,
         tp: TopicPartition,
     ) -> (QueueHolds, bool) {
-        let holds = table.with(|table| holds_of(table.queue_table(), topic, tp.partition));
+        let holds = QueueHolds::from(table.with(|table| table.holds_in(topic, tp.partition)));
         let before = if holds.is_empty() { self.given.remove(&tp) } else { self.given.insert(tp, holds.clone()) };
         let have_changed = before.unwrap_or_default() != holds;
         (holds, have_changed)
@@ -45,19 +43,4 @@ impl GivenHolds {
     pub(super) fn forget(&mut self, tp: TopicPartition) {
         self.given.remove(&tp);
     }
-}
-
-/// Returns the holds of one partition.
-fn holds_of(queues: &QueueTable, topic: &Topic, partition: PartitionId) -> QueueHolds {
-    let hold = |queue: &Arc<Queue>| {
-        let (bytes_max, start) = (queue.settings.hold_bytes?, queue.start_in(topic, partition)?);
-        let (name, generation) = (queue.name.clone(), start.generation.0);
-        Some(QueueHold { queue: queue.id.0, name, generation, start: start.offset, bytes_max })
-    };
-    let mut holds: Vec<_> = queues.reading(&topic.name).filter_map(hold).collect();
-    if topic.live_mirror().is_some_and(|mirror| mirror.awaits_queues) {
-        // No queue has the id 0, so this holds the whole log.
-        holds.push(QueueHold { queue: 0, name: String::new(), generation: 0, start: None, bytes_max: u64::MAX });
-    }
-    holds.into()
 }

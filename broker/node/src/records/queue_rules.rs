@@ -9,7 +9,7 @@ use flowstone_coordination::config::units::show_duration;
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::Timestamp;
-use flowstone_protocol::record::delay::{DELAY_MAX, DELIVER_AT_HEADER};
+use flowstone_protocol::record::delay::DELIVER_AT_HEADER;
 use flowstone_protocol::record::{headers_at, records};
 
 use crate::access::{Caller, Operation, Resource};
@@ -26,17 +26,19 @@ pub(super) fn passes_holds(node: &Node, caller: &Caller, topic: &str, accepted: 
     if accepted.is_empty() {
         return false;
     }
-    let is_meant = |queue: &&Arc<Queue>| queue.settings.hold_bytes.is_some() && accepted.contains(&queue.name);
+    let is_meant = |queue: &&Arc<Queue>| queue.may_stop_producers(topic) && accepted.contains(&queue.name);
     let queues: Vec<_> =
         node.table.with(|table| table.queue_table().reading(topic).filter(is_meant).cloned().collect());
     queues.iter().any(|queue| caller.may(Operation::Read, Resource::Group(&queue.name)))
 }
 
-/// Returns the retention time of a topic, if a delay can reach it and a queue of the topic does not hold its jobs.
+/// Returns the retention time of a topic, if a queue of the topic does not hold its jobs.
 /// The batches of other topics are not searched for delays.
 pub(super) fn short_retention(table: &MetadataTable, topic: &str, config: &TopicConfig) -> Option<Duration> {
-    let retention = config.retention.filter(|time| config.deletes && *time <= DELAY_MAX)?;
-    table.queue_table().reading(topic).any(|queue| queue.settings.hold_bytes.is_none()).then_some(retention)
+    let retention = config.retention.filter(|_| config.deletes)?;
+    let lacks_hold =
+        |queue: &Arc<Queue>| table.topic_named(topic).is_some_and(|it| queue.bound_in(table, it).is_none());
+    table.queue_table().reading(topic).any(lacks_hold).then_some(retention)
 }
 
 /// Returns a warning if a record of a valid batch is due only when `retention` has ended for it.

@@ -71,7 +71,7 @@ pub fn alter<'a>(
         let before = find(node, &change.name)?;
         let queue = changed(node, caller, change, validate_only).await?;
         let mut warnings = node.table.with(|table| warnings::of(table, &queue));
-        warnings.extend(warnings::of_bound(node, before.settings.hold_bytes, &queue).await);
+        warnings.extend(warnings::of_bound(node, Some(&before.settings), &queue).await);
         Ok(pb::AlterQueueResponse { queue: Some(definition(node, caller, &queue)), warnings })
     })
 }
@@ -110,7 +110,13 @@ pub(super) fn configs(entries: Vec<pb::ConfigEntry>) -> Vec<ConfigValue> {
 }
 
 /// Carries out a creation or an alteration, and returns the queue after it.
-async fn changed(node: &Node, caller: &Caller, change: QueueRequest, validate_only: bool) -> Result<Arc<Queue>, Error> {
+async fn changed(
+    node: &Node,
+    caller: &Caller,
+    mut change: QueueRequest,
+    validate_only: bool,
+) -> Result<Arc<Queue>, Error> {
+    controller::sign(caller, &mut change);
     let planned = plan(node, &change)?;
     check_topics(caller, &planned)?;
     check_holds(node, caller, &planned)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::access::{Caller, Operation, Resource, stored_caller};
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::cluster::feature_calls::{call, call_controller};
@@ -67,6 +67,14 @@ pub(super) fn named_topics(node: &Node, names: &[String]) -> Result<Vec<QueueTop
     BTreeSet::from_iter(names).into_iter().map(named).collect()
 }
 
+/// Notes in `request` whose rights the queue relies on from now on: for its dead letters, and to stop producers.
+pub(super) fn sign(caller: &Caller, request: &mut QueueRequest) {
+    request.letter_writer = stored_caller::show(caller);
+    for topic in &mut request.topics {
+        topic.may_stop_producers = caller.may(Operation::Alter, Resource::Topic(&topic.name));
+    }
+}
+
 /// Returns the queue as `request` would leave it.
 pub(super) fn plan(node: &Node, request: &QueueRequest) -> Result<Queue, Error> {
     node.table.with(|table| planned_queue(table, request, now()))
@@ -76,7 +84,7 @@ pub(super) fn check_reads<'a>(caller: &Caller, topics: impl IntoIterator<Item = 
     topics.into_iter().try_for_each(|topic| caller.check(Operation::Read, Resource::Topic(repeated(topic))))
 }
 
-/// Checks that the caller may alter `topics`, if `queue` holds its jobs. A change of such a queue can stop producers.
+/// Checks that the caller may alter `topics`, if `queue` has a bound of its own. A change of such a queue can stop producers.
 pub(super) fn check_holding<'a>(
     caller: &Caller,
     queue: &Queue,

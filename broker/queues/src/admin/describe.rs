@@ -106,6 +106,8 @@ pub(super) fn definition(node: &Node, caller: &Caller, queue: &Queue) -> pb::Que
         is_ordered: queue.settings.is_ordered,
         is_paused: queue.settings.is_paused,
         hold_bytes: queue.settings.hold_bytes.unwrap_or(0),
+        holds_jobs: queue.settings.holds_jobs(),
+        former_names: queue.former_names.clone(),
         mirror: node.table.with(|table| queue.owning_mirror(table).unwrap_or_default().to_owned()),
     }
 }

@@ -100,8 +100,13 @@ async fn row(
 ) -> pb::QueuePartition {
     let log = partition.replica.status();
     // This needs no read, so it is also known while the lag waits for the archive.
-    let held_bytes = match (status, until, queue.settings.hold_bytes) {
-        (Ok(status), Some(until), Some(_)) => held_bytes(queues, partition, status.lowest, until).await,
+    let held_bytes = match (status, until) {
+        (Ok(status), Some(until)) if queue.settings.hold_bytes.is_some() => {
+            held_bytes(queues, partition.tp, OffsetQuery::HeldFrom(status.lowest), until).await
+        }
+        (Ok(status), Some(until)) if queue.settings.has_default_hold => {
+            overdue_bytes(queues, partition, status.lowest, until).await
+        }
         _ => None,
     };
     let named = pb::QueuePartition {
@@ -148,8 +153,21 @@ async fn row(
     }
 }
 
-async fn held_bytes(queues: &Queues, partition: &OpenPartition, lowest: Offset, until: Instant) -> Option<u64> {
-    let found = timeout_at(until, at_leader(&queues.node, partition.tp, OffsetQuery::HeldFrom(lowest), false)).await;
+/// Returns the bytes from `from` on that retention or compaction would have removed from a led partition.
+pub(super) async fn overdue_bytes(
+    queues: &Queues,
+    partition: &OpenPartition,
+    from: Offset,
+    until: Instant,
+) -> Option<u64> {
+    if from >= partition.replica.status().high_watermark {
+        return Some(0);
+    }
+    held_bytes(queues, partition.tp, OffsetQuery::OverdueFrom(from), until).await
+}
+
+async fn held_bytes(queues: &Queues, tp: TopicPartition, query: OffsetQuery, until: Instant) -> Option<u64> {
+    let found = timeout_at(until, at_leader(&queues.node, tp, query, false)).await;
     found.ok()?.ok()??.bytes
 }
 

@@ -101,9 +101,11 @@ impl Runs<RetryLetters> for Queues {
 /// Finds the jobs of the letters at the ascending `offsets`. Of several letters for one job, the newest one counts.
 fn sort_letters(node: &Node, queue: &Queue, offsets: &[i64], origins: Vec<Result<Origin, String>>) -> Sorted {
     let namesakes = node.table.with(Namesakes::of);
+    let renamed: Vec<_> =
+        node.table.with(|table| table.queues().filter(|it| !it.former_names.is_empty()).cloned().collect());
     let mut sorted = Sorted::default();
     for (&letter, origin) in offsets.iter().zip(origins).rev() {
-        match origin.and_then(|origin| job_of(node, queue, &namesakes, origin)) {
+        match origin.and_then(|origin| job_of(node, queue, &namesakes, &renamed, origin)) {
             Ok((tp, job)) => match sorted.jobs.entry(tp).or_default().entry(job.offset) {
                 Entry::Vacant(first) => {
                     first.insert(job);
@@ -134,10 +136,14 @@ fn job_of(
     node: &Node,
     queue: &Queue,
     namesakes: &Namesakes,
+    renamed: &[Arc<Queue>],
     origin: Origin,
 ) -> Result<(TopicPartition, DeadJob), String> {
-    if origin.queue != queue.name {
-        return Err(format!("it is a dead letter of queue `{}`; retry it there", origin.queue.escape_debug()));
+    // The name in a letter may since have passed to another queue.
+    let owner =
+        renamed.iter().find(|it| it.was_named(&origin.queue, origin.died_at)).map_or(&origin.queue, |it| &it.name);
+    if *owner != queue.name {
+        return Err(format!("it is a dead letter of queue `{}`; retry it there", owner.escape_debug()));
     }
     let topic = node.table.with(|table| namesakes.present_name(table, &origin.topic, origin.topic_id))?;
     let tp = partition_of(node, queue, &topic, origin.partition).map_err(|error| error.message)?;

@@ -44,6 +44,7 @@ pub fn subscribe<'a>(queues: &'a Arc<Queues>, caller: &'a Caller, name: &'a str,
             return Ok(());
         }
         change.topics = named_topics(node, &topics)?;
+        controller::sign(caller, &mut change);
         let planned = plan(node, &change)?;
         let is_new = |topic: &&String| !find(node, name).is_ok_and(|queue| queue.reads(topic));
         check_holding(caller, &planned, topics.iter().filter(is_new))?;
@@ -134,7 +135,8 @@ pub fn configure<'a>(
         prepare(node).await?;
         let copies_records = set.contains_key(DEAD_LETTER_TOPIC) || set.contains_key(COPIES_DEAD_RECORDS);
         let set = set.into_iter().map(|(key, value)| ConfigValue { key, value }).collect();
-        let change = QueueRequest { set, unset, ..change };
+        let mut change = QueueRequest { set, unset, ..change };
+        controller::sign(caller, &mut change);
         let planned = plan(node, &change)?;
         check_holds(node, caller, &planned)?;
         let change = QueueRequest { held: controller::held(&planned), ..change };

@@ -1,9 +1,12 @@
 //! Measures the queues in the partitions that this broker leads, for the gauges and for the cluster's health.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_broker_node::cluster::feature_calls::call_controller;
+use flowstone_broker_node::partitions::open::LocalReplica;
+use flowstone_coordination::metadata::queues::holds::Keeper;
 use flowstone_protocol::pb;
 use flowstone_queues::QueueId;
 use futures::future::join_all;
@@ -32,6 +35,7 @@ pub(super) async fn run(queues: Arc<Queues>) {
         let began = Instant::now();
         let report = ReportStalls(look(&queues).await);
         log.note(&queues.node, &report.0.holds, began);
+        super::full_disk::make_room(&queues).await;
         let is_empty = report.0.stalls.is_empty() && report.0.holds.is_empty();
         let pause = (began.elapsed() * 9).clamp(PAUSE_MIN, PAUSE_MAX);
         if has_reported || !is_empty {
@@ -64,6 +68,7 @@ async fn look(queues: &Queues) -> StallReport {
             }
         }
     }
+    holds.extend(kept(queues).await);
     queues.node.table.with(|table| {
         queues.metrics.show(table, figures);
         holds.retain(|hold| hold_note(table, hold).is_some());
@@ -79,7 +84,41 @@ fn fullest(queue: u64, rows: &[pb::QueuePartition]) -> Option<FilledHold> {
     let row = rows.iter().max_by_key(|row| row.held_bytes)?;
     let bytes = row.held_bytes?;
     let oldest = row.error.is_none().then_some(row.lowest_unfinished);
-    Some(FilledHold { queue, topic: row.topic.clone(), partition: row.partition, bytes, oldest })
+    Some(FilledHold { queue, topic: row.topic.clone(), partition: row.partition, bytes, oldest, table: String::new() })
+}
+
+/// Measures the holds of tables and of dead letters. Returns the fullest led partition of each.
+async fn kept(queues: &Queues) -> Vec<FilledHold> {
+    let keepers: Vec<_> = queues.node.table.with(|table| {
+        let all = table.queue_table();
+        let letters = all.letter_topics().filter_map(|name| Some(table.topic_named(name)?.id));
+        let ids: BTreeSet<_> = letters.chain(all.tables().keys().map(|(topic, _)| *topic)).collect();
+        let topics = ids.into_iter().filter_map(|id| table.topic(id));
+        topics.map(|topic| (Arc::clone(topic), Vec::from_iter(table.keepers_of(topic)))).collect()
+    });
+    let mut holds = Vec::new();
+    for (topic, keepers) in keepers {
+        let partitions: Vec<_> = topic.entries().map(|(tp, _)| tp).collect();
+        for keeper in keepers {
+            let mut most = None;
+            for &tp in &partitions {
+                let Some(LocalReplica::Open(partition)) = queues.node.replicas.get(tp) else { continue };
+                let status = partition.replica.status();
+                if status.is_ready() {
+                    let from = keeper.start_in(tp.partition).unwrap_or(status.log_start);
+                    let bytes = measure::overdue_bytes(queues, &partition, from, Instant::now() + MEASURE_MAX).await;
+                    most = most.max(bytes.map(|bytes| (bytes, tp.partition.get())));
+                }
+            }
+            let Some((bytes, partition)) = most else { continue };
+            let table = match keeper {
+                Keeper::Table { group, .. } => group,
+                Keeper::Letters => String::new(),
+            };
+            holds.push(FilledHold { queue: 0, topic: topic.name.clone(), partition, bytes, oldest: None, table });
+        }
+    }
+    holds
 }
 
 /// Returns the stalled partitions among `rows`, which belong to one topic.

@@ -8,7 +8,7 @@ use flowstone_broker_node::partitions::open::{LocalReplica, OpenPartition};
 use flowstone_coordination::config::queue::QueueSettings;
 use flowstone_coordination::metadata::queues::{Queue, QueueStart};
 use flowstone_levels::gates;
-use flowstone_protocol::{Term, TopicId, TopicPartition};
+use flowstone_protocol::{Offset, Term, TopicId, TopicPartition};
 use flowstone_queues::{QueueId, Rules};
 
 pub(super) struct Assignment {
@@ -25,6 +25,8 @@ pub(super) struct Wanted {
     pub(super) partition: Arc<OpenPartition>,
     pub(super) term: Term,
     pub(super) start: QueueStart,
+    /// The offset below which the queue has the same jobs in another topic.
+    pub(super) duplicated_to: Offset,
     /// Whether the queue follows a mirror's source here. Its dead letters then wait for the promotion.
     pub(super) is_standby: bool,
 }
@@ -43,7 +45,8 @@ impl Assignment {
                 let Some(LocalReplica::Open(partition)) = node.replicas.get(tp) else { continue };
                 let status = partition.replica.status();
                 if let Some(start) = queue.start_in(topic, tp.partition).filter(|_| status.is_ready()) {
-                    partitions.insert(tp, Wanted { partition, term: status.term, start, is_standby });
+                    let duplicated_to = node.table.with(|table| queue.duplicated_to(table, topic, tp.partition));
+                    partitions.insert(tp, Wanted { partition, term: status.term, start, duplicated_to, is_standby });
                 }
             }
         }
@@ -60,6 +63,7 @@ impl PartialEq for Wanted {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.partition, &other.partition)
             && (self.term, self.start, self.is_standby) == (other.term, other.start, other.is_standby)
+            && self.duplicated_to == other.duplicated_to
     }
 }
 
@@ -75,6 +79,7 @@ pub(super) fn rules(settings: &QueueSettings) -> Rules {
         backoff,
         is_ordered,
         has_dead_letters,
+        drops_failed: settings.drops_failed,
         is_paused,
         delivers_erasures,
         has_queue_control: false,

@@ -62,8 +62,8 @@ impl LossLog {
         }
         if counts.bad_delay_at.is_some() {
             let what = format_args!(
-                "a record is delivered at once, because its header `{DELIVER_AT_HEADER}` is malformed or more than 7 \
-                 days ahead; it must have milliseconds since 1970, as text"
+                "a record is given up without a delivery, because its header `{DELIVER_AT_HEADER}` is malformed; it \
+                 must have milliseconds since 1970, as text"
             );
             self.log(Cause::BadDelay, queue, source, counts.bad_delay_at, what);
         }

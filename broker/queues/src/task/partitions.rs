@@ -155,8 +155,12 @@ impl Task {
     /// Gives a partition's stored state to the dispatcher, and begins to watch its trims, erasures and markers.
     fn opened(&mut self, tp: TopicPartition, Opened { loaded, start, trim }: Opened, now: Now) {
         let slot = self.dispatcher.load(tp, loaded, start, now);
-        if self.partitions[&tp].wanted.is_standby {
+        let wanted = &self.partitions[&tp].wanted;
+        if wanted.is_standby {
             self.dispatcher.hold_letters(slot, now);
+        } else {
+            let end = wanted.duplicated_to.min(wanted.partition.replica.status().high_watermark);
+            self.dispatcher.skip_duplicates(slot, end, now);
         }
         self.trimmed(slot, trim);
         self.wake_at_trim(slot, trim.log_start);

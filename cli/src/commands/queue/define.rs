@@ -2,13 +2,12 @@
 
 use super::losses::unfinished;
 use super::settings::{COPIES_RECORDS, DEAD_LETTERS, SettingFlags};
-use super::view::warn_of_topics;
+use super::view::{drops_failed, warn_of_topics};
 use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, shell};
-use crate::values::moment;
 use clap::Args;
 use flowstone_client::admin::QueueDefinition;
 use flowstone_client::{AlterQueue, Client, ConfigSource, ErrorCode, NewQueue, NewTopic};
@@ -98,7 +97,7 @@ pub(super) async fn create(args: &CreateArgs, common: &Common) -> Outcome {
     };
     say(format_args!("queue {name} {}", if args.dry_run { "would be created" } else { "created" }));
     warn_of_losses(&queue);
-    warn_of_dropping(&queue, common);
+    tell_of_failed_jobs(&queue, common);
     output::print_done(common.output, &queue)
 }
 
@@ -146,7 +145,7 @@ pub(super) async fn alter(args: &AlterArgs, common: &Common) -> Outcome {
     warn_of_topics(&queue);
     warn_of_losses(&queue);
     if args.unset.iter().chain(settings.iter().map(|(key, _)| key)).any(|key| key == DEAD_LETTERS) {
-        warn_of_dropping(&queue, common);
+        tell_of_failed_jobs(&queue, common);
     }
     output::print_done(common.output, &queue)
 }
@@ -178,19 +177,11 @@ async fn missing_topic<'a>(client: &Client, flags: &'a SettingFlags) -> Outcome<
 }
 
 async fn create_dead_letter_topic(client: &Client, name: &str, dry_run: bool) -> Outcome {
-    let topic = match client.admin().create_topic(NewTopic::new(name).partitions(1).validate_only(dry_run)).await {
+    match client.admin().create_topic(NewTopic::new(name).partitions(1).validate_only(dry_run)).await {
         Err(error) if error.code() == ErrorCode::TopicAlreadyExists => return Ok(()),
         created => created.map_err(|error| Failure::from(error).context("cannot create the dead-letter topic"))?,
     };
-    let retention = topic.configs.iter().find(|config| config.key == "retention.ms");
-    let kept = match retention.and_then(|config| config.value.parse::<i64>().ok()) {
-        Some(ms @ 0..) => format!("; it keeps them for {} (`retention.ms`)", moment::span(ms)),
-        _ => String::new(),
-    };
-    say(format_args!(
-        "topic {name} {} for the dead letters{kept}",
-        if dry_run { "would be created" } else { "created" }
-    ));
+    say(format_args!("topic {name} {} for the dead letters", if dry_run { "would be created" } else { "created" }));
     Ok(())
 }
 
@@ -206,11 +197,12 @@ fn warn_of_losses(queue: &QueueDefinition) {
     queue.warnings.iter().for_each(|warning| say(format_args!("warning: {warning}")));
 }
 
-fn warn_of_dropping(queue: &QueueDefinition, common: &Common) {
+fn tell_of_failed_jobs(queue: &QueueDefinition, common: &Common) {
     if queue.dead_letter_topic.is_none() {
+        let (kind, fate) = if drops_failed(queue) { ("warning", "are dropped") } else { ("note", "stay in the queue") };
         say(format_args!(
-            "warning: records that are rejected or use up their attempts are dropped; to keep them, run `flowstone \
-             queue alter {} --dead-letters TOPIC{}`",
+            "{kind}: records that are rejected or use up their attempts {fate}; to make them dead letters, run \
+             `flowstone queue alter {} --dead-letters TOPIC{}`",
             shell::quoted(&queue.name),
             common.typed_flags()
         ));

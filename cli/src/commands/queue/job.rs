@@ -49,7 +49,7 @@ pub(crate) struct RejectArgs {
     reason: String,
 }
 
-/// End the delay or the back-off of one job
+/// End the delay or the back-off of one job, or retry a failed one that has no dead-letter topic
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct RunNowArgs {

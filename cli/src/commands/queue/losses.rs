@@ -44,9 +44,9 @@ pub(crate) async fn warn_of_trim(admin: &Admin, topic: &str, starts: &[(i32, i64
     }
 }
 
-/// Names the queues that read `topic`, which has become a compacted one.
+/// Names the queues without a hold that read `topic`, which has become a compacted one.
 pub(crate) async fn warn_of_compaction(admin: &Admin, topic: &str) {
-    for QueueDescription { queue, .. } in readers_of(admin, topic).await {
+    for QueueDescription { queue, .. } in readers_of(admin, topic).await.filter(|it| !it.queue.holds_jobs) {
         let name = printable(&queue.name);
         say(format_args!("warning: queue {name} reads {topic}, and compaction can remove its jobs before they run"));
     }
@@ -54,7 +54,7 @@ pub(crate) async fn warn_of_compaction(admin: &Admin, topic: &str) {
 
 /// Names the queues that keep records of `topic` from a shorter retention.
 pub(crate) async fn tell_of_holds(admin: &Admin, topic: &str) {
-    for described in readers_of(admin, topic).await.filter(|it| it.queue.hold_bytes.is_some()) {
+    for described in readers_of(admin, topic).await.filter(|it| it.queue.holds_jobs) {
         let name = printable(&described.queue.name);
         say(format_args!("note: queue {name} holds its jobs, so {topic} loses records only as they are finished"));
     }

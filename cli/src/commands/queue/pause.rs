@@ -29,7 +29,7 @@ pub(super) async fn run(args: &PauseArgs, is_paused: bool, common: &Common) -> O
     let would = if args.dry_run { "would be " } else { "" };
     let done = if is_paused { "paused; workers finish the jobs that they have" } else { "resumed" };
     say(format_args!("queue {} {would}{done}", printable(&queue.name)));
-    if is_paused && queue.hold_bytes.is_none() {
+    if is_paused && !queue.holds_jobs {
         say(format_args!(
             "note: retention still deletes jobs that wait too long; `flowstone queue alter --hold` keeps them"
         ));

@@ -14,6 +14,7 @@ pub(crate) const ORDER: &str = "flowstone.order";
 pub(crate) const START: &str = "share.auto.offset.reset";
 pub(crate) const DEAD_LETTERS: &str = "errors.deadletterqueue.topic.name";
 pub(super) const COPIES_RECORDS: &str = "errors.deadletterqueue.copy.record.enable";
+pub(super) const DROPS_FAILED: &str = "flowstone.drop.failed";
 const HOLD: &str = "flowstone.hold.bytes";
 
 /// The settings that a broker stores for a new queue unless the request names them. They differ from the defaults,
@@ -25,7 +26,7 @@ pub(crate) const OF_NEW_QUEUE: [(&str, &str); 4] =
 #[derive(Args, Debug)]
 pub(super) struct SettingFlags {
     /// Copy rejected records, and those without attempts left, to this topic. It is created if it does not exist.
-    /// Without one, such records are dropped
+    /// Without one, such records stay in the queue
     #[arg(long, value_name = "TOPIC")]
     dead_letters: Option<String>,
 
@@ -50,8 +51,8 @@ pub(super) struct SettingFlags {
     #[arg(long, value_name = "POSITION", value_parser = start)]
     from: Option<&'static str>,
 
-    /// Keep retention from deleting unfinished jobs, up to this size in each partition, as in 10GiB. Beyond it, producers
-    /// are refused. 0 ends the hold. Needs `alter` on the topics [new queue: 0]
+    /// Refuse producers once a partition has this much from its oldest unfinished job on, as in 10GiB. Needs `alter` on
+    /// the topics. With 0, retention deletes unfinished jobs [new queue: keeps 10GiB beyond the retention]
     #[arg(long, value_name = "SIZE", value_parser = hold)]
     hold: Option<u64>,
 

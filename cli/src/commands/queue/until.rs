@@ -47,8 +47,18 @@ pub(super) async fn explain_idleness(client: &Client, name: &str) -> Outcome {
     const DOUBT: &str = "no record came, but the queue may have some";
     let described =
         client.admin().describe_queue(name, 0).await.map_err(|error| Failure::from(error).context(DOUBT))?;
+    let keeps_failed = described.queue.dead_letter_topic.is_none();
     for partition in &described.partitions {
         let (exit, why) = match &partition.progress {
+            // All that is left has failed, or waits. The note below tells of it.
+            Some(it)
+                if keeps_failed
+                    && it.open.dying > 0
+                    && it.lag == u64::from(it.open.total())
+                    && it.open.available == 0 =>
+            {
+                continue;
+            }
             Some(progress) => (Exit::Failed, &progress.stall),
             None => (Exit::Unreachable, &partition.error),
         };

@@ -188,7 +188,8 @@ impl Row for QueueListing {
 fn definition(queue: &QueueDefinition) -> Vec<(&'static str, String)> {
     let value = |key: &str| queue.configs.iter().find(|config| config.key == key).map(|config| &config.value);
     let span = |key: &str| or_unknown(value(key).and_then(|ms| ms.parse().ok()).map(exact_span));
-    let dropped = || "none: records that are rejected or use up their attempts are dropped".to_owned();
+    let none =
+        || format!("none: failed jobs {}", if drops_failed(queue) { "are dropped" } else { "stay in the queue" });
     vec![
         ("queue", printable(&queue.name)),
         ("topics", topics(queue)),
@@ -196,8 +197,12 @@ fn definition(queue: &QueueDefinition) -> Vec<(&'static str, String)> {
         ("lock", span(LOCK)),
         ("attempts", or_unknown(value(ATTEMPTS))),
         ("back-off", span(BACKOFF)),
-        ("dead letters", queue.dead_letter_topic.clone().unwrap_or_else(dropped)),
+        ("dead letters", queue.dead_letter_topic.clone().unwrap_or_else(none)),
     ]
+}
+
+pub(super) fn drops_failed(queue: &QueueDefinition) -> bool {
+    queue.configs.iter().any(|config| config.key == super::settings::DROPS_FAILED && config.value == "true")
 }
 
 /// Formats a setting of up to an hour without rounding it.
@@ -238,7 +243,7 @@ impl Shown for Described {
         pairs.push(("lag", figures.lag.map_or_else(at_least, |lag| lag.to_string())));
         pairs.push(("workers", or_unknown(workers(figures))));
         pairs.extend(queue.dead_letter_topic.as_ref().map(|_| ("letters stored", or_unknown(self.dead_letters))));
-        pairs.extend(queue.hold_bytes.map(|bound| ("held", held(partitions, bound))));
+        pairs.push(("held", held(queue, partitions)));
         let mut parts = vec![output::pairs(pairs), output::table_of(partitions, wide)];
         parts.extend((!all_workers.is_empty()).then(|| output::table_of(all_workers, wide)));
         if self.shows_open {
@@ -264,10 +269,15 @@ fn unread(partition: &QueuePartition) -> Option<String> {
     Some(format!("{} has {} from offset {} on\n", partition.name(), counted(progress.lag, "unread job"), progress.next))
 }
 
-/// Says how near the fullest partition is to the `bound` of a hold.
-fn held(partitions: &[QueuePartition], bound: u64) -> String {
+/// Says how much of its fullest partition the queue holds.
+fn held(queue: &QueueDefinition, partitions: &[QueuePartition]) -> String {
     let most = partitions.iter().try_fold(0, |most, it| Some(it.progress.as_ref()?.held_bytes?.max(most)));
-    format!("{} of {} in the fullest partition", or_unknown(most.map(output::bytes)), output::bytes(bound))
+    let most = or_unknown(most.map(output::bytes));
+    match queue.hold_bytes {
+        Some(bound) => format!("{most} of {} in the fullest partition", output::bytes(bound)),
+        None if queue.holds_jobs => format!("{most} beyond the retention in the fullest partition"),
+        None => "nothing: retention deletes unfinished jobs".to_owned(),
+    }
 }
 
 /// Returns a sentence for each thing that keeps the queue from going on, or hides whether it does.

@@ -31,11 +31,12 @@ fn queue_is_created_changed_listed_and_deleted() {
     site.run(&format!("{create} --dry-run")).fails(0, &["topic jobs.dead would be created", "mail would be created"]);
     assert_eq!((topics(), site.run("queue list -o name").text()), ("jobs\n".to_owned(), String::new()));
 
-    let said = site.run(create).fails(0, &["topic jobs.dead created", "it keeps them for", "queue mail created"]);
-    assert!(!said.contains("dropped"), "{said}");
+    let said = site.run(create).fails(0, &["topic jobs.dead created", "queue mail created"]);
+    assert!(!said.contains("stay in the queue"), "{said}");
     site.run(create).fails(1, &["mail"]);
     site.run(&format!("{create} --if-not-exists")).fails(0, &["was not changed"]);
-    site.run("queue create plain --topic jobs").fails(0, &["are dropped", "queue alter plain --dead-letters TOPIC"]);
+    site.run("queue create plain --topic jobs")
+        .fails(0, &["stay in the queue", "queue alter plain --dead-letters TOPIC"]);
 
     site.run("queue alter mail").fails(2, &["nothing to change"]);
     site.run("queue alter mail --order none").fails(2, &["flowstone.order"]);
@@ -46,7 +47,8 @@ fn queue_is_created_changed_listed_and_deleted() {
     let altered =
         site.run("queue alter plain --dead-letters other --add-topic jobs.dead --remove-topic jobs -o json").json();
     assert_eq!((&altered["dead_letter_topic"], &altered["topics"][0]["name"]), (&json!("other"), &json!("jobs.dead")));
-    site.run("queue alter plain --unset errors.deadletterqueue.topic.name").fails(0, &["are dropped"]);
+    site.run("queue alter plain --unset errors.deadletterqueue.topic.name -c flowstone.drop.failed=true")
+        .fails(0, &["are dropped"]);
 
     site.produce("", "a\nb\n");
     site.progress_when(|progress| progress["lag"] == 2);

@@ -59,9 +59,10 @@ fn queues_follow_the_file_and_lose_only_what_is_pruned() {
     assert_eq!(site.run("queue list -o name").text(), "");
     apply(&site, &exported, "").ok();
     assert_eq!(export(), exported);
-    apply(&site, "[queues.plain]\ntopics = 'jobs'", "").fails(0, &["queue plain drops the records"]);
-    let compacted = "[topics.state]\nconfig.cleanup.policy = 'compact'\n[queues.first]\ntopics = 'state'";
+    apply(&site, "[queues.plain]\ntopics = 'jobs'", "").fails(0, &["queue plain has no dead letters"]);
+    let compacted = "[topics.state]\nconfig.cleanup.policy = 'compact'\n[queues.first]\ntopics = 'state'\n\
+                     config.flowstone.hold.bytes = 0";
     apply(&site, compacted, "").fails(0, &["queue first: topic `state` is compacted"]);
-    apply(&site, "[queues.second]\ntopics = 'state'", "--dry-run")
+    apply(&site, "[queues.second]\ntopics = 'state'\nconfig.flowstone.hold.bytes = 0", "--dry-run")
         .fails(0, &["queue second: topic `state` is compacted"]);
 }

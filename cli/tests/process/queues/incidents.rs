@@ -71,3 +71,17 @@ fn flag_for_dead_letters_copies_records_unless_the_queue_forbids_it() {
     site.run(&format!("queue alter mail --unset {COPIES}")).ok();
     assert!(copies());
 }
+
+#[test]
+fn failed_jobs_without_a_dead_letter_topic_stay_and_can_be_retried_later() {
+    let site = Site::with_queue("--attempts 1", "a\nb\n");
+    site.work("-n 2", "exit 1").end().ok();
+    site.progress_when(|progress| progress["stall"].as_str().is_some_and(|it| it.contains("topic: 2")));
+    site.run("queue take mail --idle 100ms").fails(0, &["still has 2 unfinished records"]);
+    site.run("queue retry mail").fails(1, &["--dead-letters"]);
+    site.run("queue alter mail --dead-letters dead").ok();
+    site.progress_when(|progress| progress["lag"] == 0);
+    site.run("queue retry mail --filter=").fails(2, &["--filter is empty"]);
+    site.run("queue retry mail").ok();
+    assert_eq!(site.run("queue take mail -n 2").text(), "a\nb\n");
+}

@@ -186,7 +186,8 @@ fn command_gets_headers_and_knows_a_tombstone() {
 #[test]
 fn command_that_is_stopped_with_its_worker_has_used_its_only_attempt() {
     let site = Site::with_queue("--lock 1h", "a\n");
-    site.run("queue alter mail --attempts 1").fails(0, &["warning: with one attempt and no dead-letter topic"]);
+    site.run("queue alter mail --attempts 1").ok();
+    site.run("queue alter mail -c flowstone.drop.failed=true").fails(0, &["warning: with one attempt"]);
     assert!(!site.run("queue alter mail --dead-letters dead").stderr.contains("one attempt"));
     site.work("", "kill $PPID $$").end().fails(0, &["rejected after attempt 1"]);
     assert_eq!(site.run("consume dead -n 1 -f %v").text(), "a");

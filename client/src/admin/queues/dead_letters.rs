@@ -14,7 +14,7 @@ use super::description::QueueDefinition;
 use crate::admin::Admin;
 use crate::consumer::{ConsumerRecord, RecordRef};
 use crate::error::{Error, ErrorCode, Result};
-use crate::offsets::OffsetSpec;
+use crate::offsets::{OffsetInfo, OffsetSpec};
 use crate::scan::{Scan, detached};
 
 /// The header of a dead letter that names its queue.
@@ -44,6 +44,8 @@ pub struct RetryPlan {
     pub expected: Retried,
     /// The first five letters that would be retried.
     pub sample: Vec<ConsumerRecord>,
+    /// For each partition of the dead-letter topic, the offset up to which it was read.
+    pub ends: Vec<i64>,
     queue: String,
     /// The letters that would be retried, in ascending order.
     letters: Vec<Place>,
@@ -160,10 +162,14 @@ fn plan<'a>(admin: &'a Admin, queue: &'a str, selects: &'a mut Selects<'_>) -> B
     Box::pin(async move {
         let definition = admin.describe_queue(queue, 0).await?.queue;
         let topic = definition.dead_letter_topic.clone().ok_or_else(|| {
-            let message = format!("queue {queue} has no dead-letter topic; to run dropped jobs again, seek the queue");
+            let message = format!(
+                "queue {queue} has no dead-letter topic; give it one with `flowstone queue alter --dead-letters`, which \
+                 makes dead letters of its failed jobs, and then retry those"
+            );
             Error::new(ErrorCode::InvalidRequest, message)
         })?;
-        let (selected, mut expected) = select(admin, queue, &topic, selects).await?;
+        let logs = admin.list_offsets_linearizable(&ends(admin, &topic).await?).await?;
+        let (selected, mut expected) = select(admin, &definition, &topic, &logs, selects).await?;
         let letters = ask(admin, queue, &selected, true, &mut expected).await?;
         if !letters.is_empty() {
             expected.warnings.extend(consequences(&definition));
@@ -176,7 +182,8 @@ fn plan<'a>(admin: &'a Admin, queue: &'a str, selects: &'a mut Selects<'_>) -> B
             };
             scan.read(&expected.topic, partition, offset..offset + 1, &mut keep).await?;
         }
-        Ok(RetryPlan { expected, sample, queue: queue.to_owned(), letters })
+        let ends = logs.iter().map(|log| log.last_stable_offset).collect();
+        Ok(RetryPlan { expected, sample, ends, queue: queue.to_owned(), letters })
     })
 }
 
@@ -190,13 +197,18 @@ fn consequences(queue: &QueueDefinition) -> impl Iterator<Item = String> {
 
 /// Returns the selected letters of `queue` in ascending order, and a result that tells what was left out. A job that
 /// has died several times is selected by its last letter.
-async fn select(admin: &Admin, queue: &str, topic: &str, selects: &mut Selects<'_>) -> Result<(Vec<Place>, Retried)> {
-    let logs = admin.list_offsets_linearizable(&ends(admin, topic).await?).await?;
+async fn select(
+    admin: &Admin,
+    queue: &QueueDefinition,
+    topic: &str,
+    logs: &[OffsetInfo],
+    selects: &mut Selects<'_>,
+) -> Result<(Vec<Place>, Retried)> {
     let (mut scan, mut selected, mut foreign) = (Scan::new(&admin.cluster)?, HashMap::new(), 0_u64);
     let mut retried_before = 0;
-    for log in &logs {
+    for log in logs {
         let mut note = |record: RecordRef<'_>| {
-            if header(record, QUEUE_HEADER) != queue.as_bytes() {
+            if !names_queue(record, queue) {
                 foreign += u64::from(!record.is_erasure());
             } else {
                 let job = job_of(record);
@@ -223,6 +235,13 @@ async fn select(admin: &Admin, queue: &str, topic: &str, selects: &mut Selects<'
     let mut letters: Vec<Place> = selected.into_values().collect();
     letters.sort_unstable();
     Ok((letters, Retried { topic: topic.to_owned(), retried_before, warnings, ..Retried::default() }))
+}
+
+/// Returns whether a letter has the present name of `queue`, or the one that it had when the letter was written.
+fn names_queue(letter: RecordRef<'_>, queue: &QueueDefinition) -> bool {
+    let name = header(letter, QUEUE_HEADER);
+    let mut former = queue.former_names.iter().filter(|it| (it.from_ms..=it.until_ms).contains(&letter.timestamp()));
+    name == queue.name.as_bytes() || former.any(|it| name == it.name.as_bytes())
 }
 
 /// Returns what tells a letter's job from all others. Its offset is not enough, since a topic that was created again or

@@ -25,14 +25,20 @@ pub struct QueueDefinition {
     pub configs: Vec<ConfigValue>,
     /// Time of the creation, in milliseconds since 1970.
     pub created_at: i64,
-    /// The topic that gets the records which the queue gives up; `None` if they are dropped.
+    /// The topic that gets the records which the queue gives up; `None` if it has none.
     pub dead_letter_topic: Option<String>,
     /// Whether records with the same key are delivered one after another.
     pub is_ordered: bool,
     /// Whether the queue delivers nothing until it is resumed.
     pub is_paused: bool,
-    /// The bytes of each partition that the queue may keep from retention; `None` if retention does not wait for it.
+    /// The bytes of each partition, from the oldest job on, at which producers are refused; `None` if the queue has no
+    /// bound of its own.
     pub hold_bytes: Option<u64>,
+    /// Whether retention and compaction wait for the queue: up to `hold_bytes`, or else up to each topic's
+    /// `flowstone.hold.overdue.bytes`.
+    pub holds_jobs: bool,
+    #[serde(skip)]
+    pub(super) former_names: Vec<pb::FormerQueueName>,
     /// Only in the result of a creation or a change: sentences that say how the queue will lose jobs. JSON has the list
     /// only if it is not empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -151,7 +157,7 @@ pub struct QueueProgress {
     pub stall: Option<String>,
     /// The oldest open records, by offset.
     pub open_jobs: Vec<OpenJob>,
-    /// The bytes that count towards [`QueueDefinition::hold_bytes`]; `None` without a hold, or if they are unknown.
+    /// The bytes that count towards the bound of the queue's hold; `None` without a hold, or if they are unknown.
     pub held_bytes: Option<u64>,
 }
 
@@ -272,6 +278,8 @@ impl QueueDefinition {
             is_ordered: queue.is_ordered,
             is_paused: queue.is_paused,
             hold_bytes: (queue.hold_bytes > 0).then_some(queue.hold_bytes),
+            holds_jobs: queue.holds_jobs || queue.hold_bytes > 0,
+            former_names: queue.former_names,
             warnings: Vec::new(),
         })
     }

@@ -11,7 +11,6 @@ use tokio::sync::oneshot;
 
 use super::routes::Routes;
 use crate::error::{Error, ErrorCode, Result};
-use crate::queue::DELAY_MAX;
 use crate::queue::receipt::{Outcome, Receipt, Settled};
 use crate::retry::REQUEST_DELAYS;
 
@@ -268,7 +267,7 @@ fn ranges(entries: &mut [Entry], now: Duration) -> (Vec<pb::JobSettlement>, Vec<
             Outcome::Accept => (pb::JobOutcome::Accept, None, ""),
             Outcome::Release | Outcome::Interrupt => (pb::JobOutcome::Release, None, ""),
             Outcome::ReleaseAfter(delay) => {
-                (pb::JobOutcome::Release, Some(DELAY_MAX.min(*delay).as_millis() as u64), "")
+                (pb::JobOutcome::Release, Some(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)), "")
             }
             Outcome::Reject(reason) => (pb::JobOutcome::Reject, None, reason.as_str()),
             Outcome::Renew => (pb::JobOutcome::Renew, None, ""),

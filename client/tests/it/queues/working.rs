@@ -150,7 +150,9 @@ async fn delayed_record_waits_and_only_the_typed_delay_is_checked() {
     producer.send(Record::to("jobs").value("later").deliver_at(due)).await.unwrap();
     producer.flush().await.unwrap();
     let mut worker = client.queue("mail").jobs_max(3).start().await.unwrap();
-    let (first, second) = (next(&mut worker).await, next(&mut worker).await);
-    assert_eq!([seen(&first).0, seen(&second).0], ["copied", "later"]);
+    let job = next(&mut worker).await;
+    assert_eq!(seen(&job).0, "later");
     assert!(SystemTime::now() + Duration::from_millis(2) >= due);
+    // The record with the malformed header is stored, and stays in the queue.
+    progress(&client, |it| it.open.dying == 1).await;
 }

@@ -161,6 +161,8 @@ fn check_key_level(table: &MetadataTable, key: &str) -> Result<(), Error> {
         _ if Limit::set_by(key).is_some() => gates::SHARED_LIMITS,
         _ if Guard::named(key.strip_prefix(TOPIC).unwrap_or(key)).is_some() => gates::GUARDS,
         _ if validation::is_key(key) => gates::SCHEMAS,
+        _ if key.strip_prefix(TOPIC).unwrap_or(key) == crate::config::topic::OVERDUE_BYTES => gates::KEPT_WORK,
+        _ if key.ends_with(crate::config::queue::DROPS_FAILED) => gates::KEPT_WORK,
         _ if crate::config::clock::is_key(key) => gates::CLOCKS,
         _ if crate::config::queue_defaults::key_of(key).is_some() => gates::QUEUE_CONTROL,
         _ if autopilot::Key::named(key).is_some() => gates::AUTOPILOT,

@@ -112,14 +112,7 @@ pub fn check_may_return(
             refusal
         })?;
     }
-    let is_deleted = |queue: &&Queue| table.queue_table().deleted_with_id(queue.id).is_some();
-    if let Some(queue) = deleted.queues(table).filter(is_deleted).find(|queue| queue.settings.hold_bytes.is_some()) {
-        let text = format!(
-            "the deleted queue `{0}` has held jobs in this topic, which retention would delete at once; first run \
-             `flowstone queue undelete {1}`, or give its jobs up with `flowstone queue purge {1}`",
-            queue.name.escape_debug(),
-            flowstone_protocol::shell::quoted(&queue.name)
-        );
+    if let Some(text) = super::queues::why_topic_may_not_return(table, deleted, name) {
         return Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(topic.name.as_str()));
     }
     // Under another name, a mirror topic comes back as a promoted one.
@@ -244,7 +237,7 @@ fn undelete(
     // A partition removes the progress of queues that do not read its topic, so they get it in the same step.
     for before in deleted.queues(table).filter(|queue| table.queue_table().with_id(queue.id).is_some()) {
         let mut after = Queue::clone(before);
-        after.topics.insert(name.clone(), Arc::clone(&deleted.readers[&before.id]));
+        after.topics.insert(name.clone(), before.returning_topic(table, id, &deleted.readers[&before.id]));
         if after != *before {
             dead_letters::check(table, &after)?;
             records.push(Kind::QueueChanged(after.show(Some(before))));

@@ -3,6 +3,7 @@
 pub(super) mod dead_letters;
 mod deleted;
 mod draft;
+mod tables;
 
 use flowstone_deliveries::{QueueId, check_copy_order};
 use flowstone_levels::gates;
@@ -12,12 +13,13 @@ use flowstone_protocol::{Error, ErrorCode, Timestamp};
 use prost::Message;
 
 pub use self::deleted::unknown_deleted_queue;
+pub(super) use self::deleted::why_topic_may_not_return;
 use self::draft::Draft;
 use super::super::queues::{Queue, QueueTable};
 use super::super::table::MetadataTable;
 use super::super::upgrade::check_level;
 use super::space_limits::check_queue;
-use crate::config::queue::{CONTROL_KEYS, QueueConfigs};
+use crate::config::queue::{CONTROL_KEYS, DROPS_FAILED, OF_SUBSCRIPTION, QueueConfigs};
 use crate::coordinator::PIECE_BYTES;
 
 /// Checks that all brokers know queues.
@@ -68,7 +70,7 @@ pub fn planned_queue(table: &MetadataTable, request: &QueueRequest, now: Timesta
         (QueueAction::Undelete, Some(queue)) if queue.id == id => return Ok(queue.clone()),
         (QueueAction::Undelete, Some(_)) => return Err(deleted::name_is_taken(name)),
         (QueueAction::Undelete, None) => return Draft::of(table, &deleted::returning(table, id, name)?, now).finish(),
-        (QueueAction::Delete | QueueAction::Purge | QueueAction::Unspecified, _) => {
+        (QueueAction::Delete | QueueAction::Purge | QueueAction::HoldForTable | QueueAction::Unspecified, _) => {
             return Err(Error::new(
                 ErrorCode::Unsupported,
                 "unknown change of a queue; run one release on all brokers",
@@ -79,6 +81,8 @@ pub fn planned_queue(table: &MetadataTable, request: &QueueRequest, now: Timesta
         draft.forget_settings();
     }
     draft.configure(&request.set, &request.unset)?;
+    draft.copy_dead_records(request)?;
+    draft.note_letter_writer(request);
     draft.remove_topics(&request.remove_topics, &request.topics)?;
     for topic in &request.topics {
         match request.action() {
@@ -96,6 +100,9 @@ pub(super) fn decide(table: &MetadataTable, request: &QueueRequest, now: Timesta
     check_queue_level(table)?;
     let name = request.name.as_str();
     let before = table.queue(name).map(|queue| &**queue);
+    if request.action() == QueueAction::HoldForTable {
+        return request.table.iter().map(|held| tables::hold(table, held)).collect();
+    }
     if request.action() == QueueAction::Purge {
         return Ok(Vec::from_iter(deleted::purge(table, QueueId(request.id))));
     }
@@ -107,10 +114,11 @@ pub(super) fn decide(table: &MetadataTable, request: &QueueRequest, now: Timesta
             check_copy_order(queue.copied_at.get(), request.read_at, now)?;
         }
         let is_meant = before.map_or(0, |queue| queue.id.0) == request.id;
-        let (configs, none) = (table.queue_table().configs(name).filter(|_| is_meant), QueueConfigs::new());
-        let kept = configs.map(|configs| if request.keeps_settings { configs } else { &none });
+        let configs = table.queue_table().configs(name).filter(|_| is_meant);
+        let kept =
+            configs.map(|configs| if request.keeps_settings { chosen(table, configs) } else { QueueConfigs::new() });
         let for_undelete = before.filter(|_| is_meant).and_then(|queue| deleted::keep(table, queue, request, now));
-        return Ok(for_undelete.into_iter().chain(kept.map(|configs| only_settings(name, configs))).collect());
+        return Ok(for_undelete.into_iter().chain(kept.map(|configs| only_settings(name, &configs))).collect());
     }
     let queue = planned_queue(table, request, now)?;
     check_held(&queue, request)?;
@@ -141,6 +149,15 @@ pub(super) fn restore(table: &MetadataTable, old: &QueueTable) -> Result<Vec<Kin
     Ok(records)
 }
 
+/// Returns `configs` without the value that the next queue of a Kafka client gets anyway.
+fn chosen(table: &MetadataTable, configs: &QueueConfigs) -> QueueConfigs {
+    let mut chosen = configs.clone();
+    if !table.config().queue_defaults().contains_key(OF_SUBSCRIPTION.0) {
+        chosen.retain(|key, value| (key.as_str(), value.as_str()) != OF_SUBSCRIPTION);
+    }
+    chosen
+}
+
 /// Returns the record that leaves `name` with these settings and without a queue.
 fn only_settings(name: &str, configs: &QueueConfigs) -> Kind {
     if configs.is_empty() {
@@ -151,6 +168,9 @@ fn only_settings(name: &str, configs: &QueueConfigs) -> Kind {
 }
 
 fn check_key_levels(table: &MetadataTable, configs: &[ConfigValue]) -> Result<(), Error> {
+    if configs.iter().any(|config| config.key == DROPS_FAILED) {
+        check_level(table, gates::KEPT_WORK, &format!("the queue config `{DROPS_FAILED}`"))?;
+    }
     let newer = configs.iter().find(|config| CONTROL_KEYS.contains(&config.key.as_str()));
     newer.map_or(Ok(()), |config| {
         check_level(table, gates::QUEUE_CONTROL, &format!("the queue config `{}`", config.key))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flowstone_levels::gates;
-use flowstone_protocol::PartitionId;
+use flowstone_protocol::{Offset, PartitionId, TopicId};
 
 use super::{Queue, QueueStart, QueueTopic};
 use crate::metadata::table::{MetadataTable, Topic};
@@ -12,6 +12,41 @@ impl Queue {
     /// Returns where the queue begins in a partition of `topic`; `None` if it does not read the topic.
     pub fn start_in(&self, topic: &Topic, partition: PartitionId) -> Option<QueueStart> {
         self.topics.get(&topic.name).filter(|_| !topic.internal).map(|own| own.start_in(topic, partition))
+    }
+
+    /// Returns the offset below which the queue has the jobs of this partition in another of its topics, so that they
+    /// must not run here too. Of a topic and its restored copy, the one that has joined the queue later is left out.
+    pub fn duplicated_to(&self, table: &MetadataTable, topic: &Topic, partition: PartitionId) -> Offset {
+        let Some(own) = self.topics.get(&topic.name) else { return Offset::ZERO };
+        let at = |ends: &[Offset]| ends.get(partition.get() as usize).copied();
+        if own.topic == topic.id {
+            return at(&own.copied_to).unwrap_or(Offset::ZERO);
+        }
+        // The queue has got this topic only by its name. It may be a copy that was restored after its origin came back.
+        let origins = topic.origins.iter().filter_map(|origin| table.topic(origin.topic));
+        let read_first = origins.filter(|it| self.topics.get(&it.name).is_some_and(|own| own.copied_to.is_empty()));
+        read_first.filter_map(|origin| at(&shared_ends(topic, origin.id))).max().unwrap_or(Offset::ZERO)
+    }
+
+    /// Returns the entry with which the queue gets back a topic that it has read with `starts`.
+    pub(in crate::metadata) fn returning_topic(
+        &self,
+        table: &MetadataTable,
+        id: TopicId,
+        starts: &Arc<QueueTopic>,
+    ) -> Arc<QueueTopic> {
+        // In a copy in which somebody has chosen starts, the queue may have passed jobs without running them.
+        let is_read_whole = |copy: &&Arc<Topic>| {
+            let own = &self.topics[&copy.name];
+            own.topic != copy.id || own.starts.is_empty()
+        };
+        let copies = self.topics_in(table).filter(is_read_whole);
+        let copied_to = copies.map(|copy| shared_ends(copy, id)).max().unwrap_or_default();
+        if copied_to.is_empty() || !gates::KEPT_WORK.is_open_at(table.feature_level()) {
+            return Arc::clone(starts);
+        }
+        let own = table.topic_or_deleted(id).map_or_else(|| QueueTopic::clone(starts), |it| starts.carried_to(it));
+        Arc::new(QueueTopic { copied_to, ..own })
     }
 
     /// Returns the queue's topics that exist, sorted by name.
@@ -59,7 +94,7 @@ impl Queue {
 }
 
 impl QueueTopic {
-    fn start_in(&self, topic: &Topic, partition: PartitionId) -> QueueStart {
+    pub(super) fn start_in(&self, topic: &Topic, partition: PartitionId) -> QueueStart {
         let at_log_start = QueueStart { generation: self.generation, offset: None, leader_epoch: None };
         let Some(&start) = self.starts.get(&partition) else { return at_log_start };
         if topic.id == self.topic {
@@ -77,6 +112,16 @@ impl QueueTopic {
     pub(in crate::metadata) fn carried_to(&self, topic: &Topic) -> Self {
         let starts = self.starts.keys().map(|&partition| (partition, self.start_in(topic, partition)));
         let starts = starts.filter(|(_, start)| start.offset.is_some() || start.generation != self.generation);
-        Self { topic: topic.id, generation: self.generation, starts: starts.collect() }
+        let copied_to = if topic.id == self.topic { self.copied_to.clone() } else { Vec::new() };
+        Self { topic: topic.id, starts: starts.collect(), copied_to, ..*self }
     }
+}
+
+/// Returns, by partition, the offset below which `copy` has the restored records of the topic `origin`. The list is empty
+/// if it is no copy of that topic.
+pub(in crate::metadata) fn shared_ends(copy: &Topic, origin: TopicId) -> Vec<Offset> {
+    let last = copy.origins.iter().position(|it| it.topic == origin);
+    let steps = last.map(|last| &copy.origins[..=last]).filter(|steps| steps.iter().all(|step| step.is_archived));
+    let lower = |ends: Vec<Offset>, other: Vec<Offset>| ends.into_iter().zip(other).map(|(a, b)| a.min(b)).collect();
+    steps.into_iter().flatten().map(|step| step.ends.clone()).reduce(lower).unwrap_or_default()
 }

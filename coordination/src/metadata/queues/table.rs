@@ -5,15 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flowstone_deliveries::{Generation, QueueId};
-use flowstone_protocol::Timestamp;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
-use flowstone_protocol::internal::{QueueChanged, QueueKept};
+use flowstone_protocol::internal::{QueueChanged, QueueKept, TableHeld, TablePosition};
+use flowstone_protocol::{Offset, PartitionId, Timestamp, TopicId};
 
 use super::{Queue, QueueTopic, show_configs};
 use crate::config::queue::{QueueConfigs, QueueSettings};
 use crate::metadata::deletion::Deletion;
 
-/// A deleted queue that can still come back. Its topics' partitions keep its progress, but hold no record for it.
+/// The next offset that a table will read in each partition of its topic.
+pub type Positions = BTreeMap<PartitionId, Offset>;
+
+/// A deleted queue that can still come back. Its topics' partitions keep its progress and its jobs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletedQueue {
     pub queue: Queue,
@@ -34,11 +37,15 @@ pub struct QueueTable {
     presets: BTreeMap<String, QueueConfigs>,
     deleted: BTreeMap<QueueId, Arc<DeletedQueue>>,
     generation: Generation,
+    /// What tables hold, by their topic and the group of their writers. The groups' coordinators keep this up to date.
+    tables: BTreeMap<(TopicId, String), Arc<Positions>>,
 
     // Derived from `queues`.
     names: BTreeMap<QueueId, String>,
     /// The queues that read each topic, by the topic's name.
     readers: BTreeMap<String, BTreeSet<QueueId>>,
+    /// The number of queues with each dead-letter topic.
+    letter_topics: BTreeMap<String, usize>,
     start_count: usize,
 }
 
@@ -75,6 +82,45 @@ impl QueueTable {
     /// Returns the queues that read the topic with this name.
     pub fn reading(&self, topic: &str) -> impl Iterator<Item = &Arc<Queue>> + use<'_> {
         self.readers.get(topic).into_iter().flatten().filter_map(|id| self.with_id(*id))
+    }
+
+    /// Returns the names of the living queues' dead-letter topics.
+    pub fn letter_topics(&self) -> impl Iterator<Item = &String> {
+        self.letter_topics.keys()
+    }
+
+    /// Returns whether a living or a deleted queue has its dead letters in the topic with this name.
+    pub(super) fn has_letters_in(&self, topic: &str) -> bool {
+        self.letter_topics.contains_key(topic)
+            || self.deleted().any(|deleted| deleted.queue.settings.dead_letter_topic.as_deref() == Some(topic))
+    }
+
+    /// Returns the positions of all tables, by their topic and the group of their writers.
+    pub fn tables(&self) -> &BTreeMap<(TopicId, String), Arc<Positions>> {
+        &self.tables
+    }
+
+    /// Applies a record, as [`Self::change`] does.
+    pub(in crate::metadata) fn hold_for_table(&mut self, record: TableHeld) -> Result<(), &'static str> {
+        let key = (TopicId::from_slice(&record.topic_id).ok_or("topic_id")?, record.group);
+        let positions = record.positions.iter().map(|it| (PartitionId::new(it.partition), Offset::new(it.offset)));
+        match Positions::from_iter(positions) {
+            positions if positions.is_empty() => self.tables.remove(&key),
+            positions => self.tables.insert(key, Arc::new(positions)),
+        };
+        Ok(())
+    }
+
+    /// Returns the record that stores a table's positions.
+    pub fn show_table(topic: TopicId, group: &str, positions: &Positions) -> TableHeld {
+        TableHeld {
+            group: group.to_owned(),
+            topic_id: topic.to_bytes().to_vec().into(),
+            positions: positions
+                .iter()
+                .map(|(at, offset)| TablePosition { partition: at.get(), offset: offset.get() })
+                .collect(),
+        }
     }
 
     /// Returns the keys that are set for `name`, also if it has no queue yet.
@@ -120,6 +166,9 @@ impl QueueTable {
         for topic in queue.topics.keys() {
             self.readers.entry(topic.clone()).or_default().insert(queue.id);
         }
+        if let Some(topic) = &queue.settings.dead_letter_topic {
+            *self.letter_topics.entry(topic.clone()).or_default() += 1;
+        }
         self.start_count += queue.start_count();
         self.names.insert(queue.id, queue.name.clone());
         self.queues.insert(queue.name.clone(), Arc::new(queue));
@@ -163,6 +212,7 @@ impl QueueTable {
             created_at: Timestamp::new(record.created_at),
             mirror: Some(record.mirror).filter(|mirror| !mirror.is_empty()),
             copied_at: Timestamp::new(record.copied_at),
+            former_names: record.former_names,
         })
     }
 
@@ -171,6 +221,14 @@ impl QueueTable {
         let Some(queue) = self.queues.remove(name) else { return };
         self.names.remove(&queue.id);
         self.start_count -= queue.start_count();
+        if let Some(topic) = &queue.settings.dead_letter_topic
+            && let Some(count) = self.letter_topics.get_mut(topic)
+        {
+            *count -= 1;
+            if *count == 0 {
+                self.letter_topics.remove(topic);
+            }
+        }
         for topic in queue.topics.keys() {
             let Some(readers) = self.readers.get_mut(topic) else { continue };
             readers.remove(&queue.id);
@@ -184,7 +242,9 @@ impl QueueTable {
     pub(in crate::metadata) fn checkpoint_records(&self) -> impl Iterator<Item = Kind> {
         let presets = self.presets().map(|(name, configs)| Self::show_preset(name, configs));
         let deleted = self.deleted().map(|deleted| deleted.show());
-        self.all().map(|queue| queue.show(None)).chain(presets).map(Kind::QueueChanged).chain(deleted)
+        let tables =
+            self.tables.iter().map(|((topic, group), at)| Kind::TableHeld(Self::show_table(*topic, group, at)));
+        self.all().map(|queue| queue.show(None)).chain(presets).map(Kind::QueueChanged).chain(deleted).chain(tables)
     }
 
     /// Returns the record that stores settings for a name without a queue.

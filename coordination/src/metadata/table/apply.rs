@@ -425,6 +425,9 @@ impl MetadataTable {
             Kind::QueueChanged(record) => {
                 Arc::make_mut(&mut self.queues).change(record).map_err(|field| malformed(at, field))
             }
+            Kind::TableHeld(record) => {
+                Arc::make_mut(&mut self.queues).hold_for_table(record).map_err(|field| malformed(at, field))
+            }
             Kind::QueueRemoved(record) => {
                 Arc::make_mut(&mut self.queues).remove(&record.name);
                 Ok(())

@@ -37,7 +37,14 @@ impl Work {
         if due::must_replace(state.cleanness, &state.catalog, state.log_start) {
             return None;
         }
-        due::pass(&state.catalog, &config, last_stable, state.wants_clean_to, self.uploader.env.earliest()?)
+        // A partition that cannot forget its aborts would soon refuse transactions, so that goes before a hold.
+        let end = match state.held_from.filter(|_| state.wants_clean_to.is_none()) {
+            // A pass would remove the tombstones of the clean part.
+            Some(held) if held < state.catalog.clean_to() => return None,
+            Some(held) => held.min(last_stable),
+            None => last_stable,
+        };
+        due::pass(&state.catalog, &config, end, state.wants_clean_to, self.uploader.env.earliest()?)
     }
 
     /// Begins a pass that removes tombstones by the earliest clock, and none while deletion by age is paused.

@@ -30,15 +30,18 @@ impl Partition {
     }
 
     /// Looks for erased records among the open ones, so that none stays for its delay, or blocks its key. A held record
-    /// is found when its lock ends, and a dying one before its letter is written.
+    /// is found when its lock ends, and a dying one before its letter is written, if it gets one.
     pub(super) fn sweep(&mut self, context: &mut Context<'_>) {
         while !self.is_standby
             && let Choice::Cached(offset) = self.blocks.choose(&self.unchecked, context.random)
         {
             self.unchecked.remove(&offset);
             let phase = self.open.get(offset).map(|open| &open.record.phase);
-            if matches!(phase, Some(Phase::Available | Phase::Waiting { .. })) {
-                self.find_or_finish(offset, context);
+            let is_kept = self.is_dying(offset) && context.rules.keeps_failed();
+            if (is_kept || matches!(phase, Some(Phase::Available | Phase::Waiting { .. })))
+                && self.find_or_finish(offset, context).is_some()
+            {
+                self.restore_reason(offset, context);
             }
         }
     }

@@ -104,9 +104,10 @@ impl Partition {
         }
         let Some(open) = self.open.get(offset) else { return Some(Verdict::Finished) };
         let state = self.open.state(offset, open);
+        let is_kept = state == JobState::Dying && context.rules.keeps_failed() && !self.letters.is_writing(offset);
         match &handling.action {
             _ if open.record.phase.transaction().is_some() => return Some(Verdict::InTransaction),
-            Action::RunNow if state != JobState::Waiting => return Some(Verdict::Unchanged(state)),
+            Action::RunNow if state != JobState::Waiting && !is_kept => return Some(Verdict::Unchanged(state)),
             Action::DeadLetter(_) if state == JobState::Dying => return Some(Verdict::Unchanged(state)),
             _ if handling.is_dry_run => {}
             Action::Drop => {
@@ -119,6 +120,7 @@ impl Partition {
                 self.rounds.withdraw(|job| job.offset() == offset, context.workers);
                 self.give_up(offset, Some(short_reason(reason)), context);
             }
+            Action::RunNow if is_kept => self.revive(offset, context),
             Action::RunNow => self.change(offset, context, Open::make_available),
             Action::SendBack => unreachable!("a job that is sent back is not unfinished"),
         }

@@ -1,9 +1,11 @@
 //! Dead letters. A record is committed as dying, then copied, then finished. A crash in between repeats the copy.
+//!
+//! Without a dead-letter topic, the record stays dying.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flowstone_deliveries::Phase;
+use flowstone_deliveries::{OpenRecord, Phase};
 use flowstone_protocol::{Error, Offset};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
@@ -47,6 +49,10 @@ impl Letters {
         self.error.as_ref()
     }
 
+    pub(super) fn due_count(&self) -> usize {
+        self.due.len()
+    }
+
     pub(super) fn retry_at(&self) -> Option<Duration> {
         self.retry_at
     }
@@ -68,8 +74,15 @@ impl Partition {
         if self.letters.due.is_empty() || !self.letters.writing.is_empty() || self.letters.retry_at.is_some() {
             return;
         }
+        if context.rules.keeps_failed() {
+            self.letters.error = None;
+            while let Some(&offset) = self.letters.due.first().filter(|offset| **offset < self.log_start) {
+                self.finish_removed(offset, context);
+            }
+            return;
+        }
         if !context.rules.has_dead_letters {
-            // The queue's dead-letter topic was unset.
+            // The queue was told to drop these records after they were given up.
             for offset in std::mem::take(&mut self.letters).due {
                 self.finish_dropped(offset, context);
             }
@@ -138,6 +151,13 @@ impl Partition {
             self.finish(offset, context);
             self.rounds.counts().dead_letters += 1;
         }
+    }
+
+    /// Gives a dying record all its attempts again. Its letter must not be being written.
+    pub(super) fn revive(&mut self, offset: Offset, context: &mut Context<'_>) {
+        self.letters.remove(offset);
+        self.withheld_reasons.remove(&offset);
+        self.change(offset, context, |open| open.record = OpenRecord { key: open.record.key, ..OpenRecord::default() });
     }
 
     /// Finishes a record that a queue without a dead-letter topic has given up.

@@ -20,8 +20,8 @@ use crate::workers::{Holder, WorkerId, WorkerKind};
 /// one queue stop no other.
 const UNLOCKED_MIN: usize = 100;
 
-/// A producer whose clock is ahead by up to this much may still ask for the longest delay.
-const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(3600);
+/// The reason with which a record is given up if nobody can tell when it is due.
+const BAD_DELAY: &str = "the header `flowstone-deliver-at` is not a number of milliseconds since 1970";
 
 /// A delivery that is being filled.
 struct Basket {
@@ -142,7 +142,11 @@ impl Partition {
         let Some(place) = self.find_or_finish(offset, context) else { return };
         // The header of a record that was opened without a read is seen here for the first time.
         let is_unread = self.open.get(offset).is_some_and(|open| open.record.is_unread);
-        let delay = if is_unread { self.delay(place.entry(), context) } else { None };
+        if is_unread && matches!(place.entry().due, Due::Malformed) {
+            self.change(offset, context, |open| open.record.is_unread = false);
+            return self.give_up_undatable(offset, context);
+        }
+        let delay = if is_unread { delay(place.entry(), context) } else { None };
         let now = context.now;
         self.change(offset, context, |open| {
             open.record.is_unread = false;
@@ -178,7 +182,7 @@ impl Partition {
         let mut end = block.offsets.end;
         let mut has_waits = false;
         for index in block.index_from(self.next)..block.records.len() {
-            let Entry { offset, key, .. } = block.records[index];
+            let Entry { offset, key, due, .. } = block.records[index];
             let is_done = match &purpose {
                 Purpose::Fill(basket) => basket.is_full(),
                 Purpose::Reach(last) => offset > *last,
@@ -193,17 +197,23 @@ impl Partition {
                 continue;
             }
             let mut open = Open::new(OpenRecord { key, ..OpenRecord::default() });
-            match (self.delay(place.entry(), context), &mut purpose) {
+            let is_undatable = matches!(due, Due::Malformed);
+            match (delay(place.entry(), context), &mut purpose) {
                 (Some(delay), _) => {
                     open.wait(delay, context.now);
                     has_waits = true;
                 }
-                (None, Purpose::Fill(basket)) if !self.open.has_key(key) => basket.add(place, &mut open),
+                (None, Purpose::Fill(basket)) if !is_undatable && !self.open.has_key(key) => {
+                    basket.add(place, &mut open)
+                }
                 // It stays available: an earlier record has its key, or no worker has asked.
                 (None, _) => {}
             }
             self.open.insert(offset, open, context.rules);
             self.rounds.changed(offset);
+            if is_undatable {
+                self.give_up_undatable(offset, context);
+            }
         }
         if has_waits && is_packing_due(self.open.len(), self.next, end) {
             self.open.pack();
@@ -254,19 +264,10 @@ impl Partition {
         self.next = to;
     }
 
-    /// Returns how long the record's header makes it wait.
-    fn delay(&mut self, entry: &Entry, context: &Context<'_>) -> Option<Duration> {
-        let delay = match entry.due {
-            Due::Now => return None,
-            Due::At(due) if due <= context.now.wall => return None,
-            Due::At(due) => Some(Duration::from_millis(due.get().abs_diff(context.now.wall.get()))),
-            Due::Malformed => None,
-        };
-        let delay = delay.filter(|delay| *delay <= DELAY_MAX + CLOCK_AHEAD_MAX);
-        if delay.is_none() {
-            self.rounds.counts().bad_delay_at.get_or_insert(entry.offset);
-        }
-        delay.map(|delay| delay.min(DELAY_MAX))
+    /// Gives up a record whose delay header is malformed. Delivering it could run it early.
+    fn give_up_undatable(&mut self, offset: Offset, context: &mut Context<'_>) {
+        self.rounds.counts().bad_delay_at.get_or_insert(offset);
+        self.give_up(offset, Some(BAD_DELAY.into()), context);
     }
 
     /// Holds the basket's records until their locks are committed. Returns false if it has none.
@@ -295,5 +296,15 @@ impl Partition {
     /// Frees the blocks around `offsets` that have neither open nor unread records.
     pub(super) fn free_blocks(&mut self, offsets: std::ops::Range<Offset>) {
         self.blocks.free(offsets, |block| block.end > self.next || self.open.range(block).next().is_some());
+    }
+}
+
+/// Returns how long the record's header makes it wait.
+fn delay(entry: &Entry, context: &Context<'_>) -> Option<Duration> {
+    match entry.due {
+        Due::At(due) if due > context.now.wall => {
+            Some(Duration::from_millis(due.get().abs_diff(context.now.wall.get())).min(DELAY_MAX))
+        }
+        _ => None,
     }
 }

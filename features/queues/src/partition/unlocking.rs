@@ -290,13 +290,14 @@ impl Partition {
     }
 
     pub(super) fn give_up(&mut self, offset: Offset, rejection: Option<Arc<str>>, context: &mut Context<'_>) {
-        if !context.rules.has_dead_letters {
+        if !context.rules.has_dead_letters && context.rules.drops_failed {
             return self.finish_dropped(offset, context);
         }
         self.end_lock(offset, context, |open| open.record.phase = Phase::Dying { rejection });
         // It may have been erased while its worker had it.
         if self.erasures.reaches(offset) {
             self.withhold_reason(offset, context);
+            self.unchecked.extend(context.rules.keeps_failed().then_some(offset));
         }
         self.rounds.dying(offset);
     }

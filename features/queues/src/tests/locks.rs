@@ -135,8 +135,21 @@ fn record_that_is_given_back_comes_at_once_and_uncounted() {
 }
 
 #[test]
-fn rejected_record_is_counted_as_dropped_without_a_dead_letter_topic() {
+fn rejected_record_without_a_dead_letter_topic_stays_until_it_gets_one() {
     let mut rig = three(Rules { has_dead_letters: false, ..RULES });
+    let job = rig.ask(1, 2)[1];
+    rig.settle(job, Outcome::Reject(String::new()));
+    rig.fail_over(true);
+    assert_eq!((rig.status().counts.dying, rig.status().stall), (1, Some(Stall::Failed(1))));
+    assert!(rig.letters.is_empty() && rig.counts.iter().all(|counts| counts.dropped == 0));
+    rig.dispatcher.set_rules(RULES);
+    rig.run();
+    assert_eq!((rig.status().counts.dying, rig.letters.len()), (0, 1));
+}
+
+#[test]
+fn rejected_record_is_counted_as_dropped_if_the_queue_asks_for_that() {
+    let mut rig = three(Rules { has_dead_letters: false, drops_failed: true, ..RULES });
     let job = rig.ask(1, 2)[1];
     rig.settle(job, Outcome::Reject(String::new()));
     let counts = rig.counts.last().unwrap();
@@ -144,16 +157,22 @@ fn rejected_record_is_counted_as_dropped_without_a_dead_letter_topic() {
 }
 
 #[test]
-fn delay_header_holds_back_only_its_record_and_a_bad_one_is_reported() {
+fn delay_header_of_any_length_holds_back_only_its_record_and_a_bad_one_is_given_up() {
     let mut rig = Rig::new(RULES, 1);
     let now = rig.now.wall.get();
-    let too_late = now + 2 * DELAY_MAX.as_millis() as i64;
-    for due in [(now + 5000).to_string(), "soon".to_owned(), too_late.to_string(), (now - 1).to_string()] {
+    let fortnight = Duration::from_hours(14 * 24);
+    let distant = now + fortnight.as_millis() as i64;
+    for due in
+        [(now + 5000).to_string(), "soon".to_owned(), distant.to_string(), (now - 1).to_string(), i64::MAX.to_string()]
+    {
         rig.produce_with(0, ["-"], Some(&due));
     }
     rig.join(1, WorkerKind::Stream);
-    assert_eq!(offsets(&rig.ask(1, 10)), [1, 2, 3]);
-    assert_eq!(rig.counts[0].bad_delay_at, Some(Offset::new(1)));
+    assert_eq!(offsets(&rig.ask(1, 10)), [3]);
+    assert_eq!((rig.counts[0].bad_delay_at, rig.letters.len()), (Some(Offset::new(1)), 1));
+    let waits =
+        rig.status().jobs.into_iter().filter(|job| job.offset == Offset::new(2) || job.offset == Offset::new(4));
+    assert_eq!(Vec::from_iter(waits.map(|job| job.remaining)), [Some(fortnight), Some(DELAY_MAX)]);
     assert_eq!(rig.pass(MILLI * 4999), []);
     assert_eq!(offsets(&rig.pass(MILLI)), [0]);
 }

@@ -31,6 +31,7 @@ const RULES: Rules = Rules {
     backoff: Duration::ZERO,
     is_ordered: false,
     has_dead_letters: true,
+    drops_failed: false,
     is_paused: false,
     delivers_erasures: false,
     has_queue_control: true,

@@ -8,6 +8,7 @@ use flowstone_broker_node::admin::config::Changes;
 use flowstone_broker_node::names::repeated;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::config::parcels::REPLICATION;
+use flowstone_coordination::config::topic::OVERDUE_BYTES;
 use flowstone_coordination::config::units::did_you_mean;
 use flowstone_coordination::config::{given, validation};
 use flowstone_kafka::messages::IncrementalAlterableConfig;
@@ -132,6 +133,7 @@ impl<'a> Translator<'a> {
             || setting == validation::FORMATS && !gates::SCHEMA_OPTIONS.is_open_at(level())
             || setting == PROTECTED && !gates::PROTECTION.is_open_at(level())
             || setting == REPLICATION && !gates::PARCELS.is_open_at(level())
+            || setting == OVERDUE_BYTES && !gates::KEPT_WORK.is_open_at(level())
         {
             return None;
         }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use flowstone_broker_node::names::repeated;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_queues::admin::share::configure;
-use flowstone_coordination::config::queue::{CONTROL_KEYS, HOLD_BYTES, QUEUE_KEYS, QueueConfigs, QueueKey, effective};
+use flowstone_coordination::config::queue::{
+    CONTROL_KEYS, HOLD_BYTES, OF_SUBSCRIPTION, QUEUE_KEYS, QueueConfigs, QueueKey, effective,
+};
 
 use super::changes::{DELETE, Edit, SET, check_form};
 use super::entry::{Entry, Source, entry, synonym};
@@ -21,7 +23,9 @@ pub(super) fn entries(node: &Node, name: &str) -> Vec<Entry> {
     let configs = stored(node, name);
     // A queue has got the cluster's defaults at its creation.
     let defaults = node.table.with(|table| table.queue(name).is_none().then(|| table.config().queue_defaults()));
-    let defaults = defaults.unwrap_or_default();
+    let of_subscription = (OF_SUBSCRIPTION.0.to_owned(), OF_SUBSCRIPTION.1.to_owned());
+    let defaults: QueueConfigs =
+        defaults.into_iter().flat_map(|own| [of_subscription.clone()].into_iter().chain(own)).collect();
     let listed = QUEUE_KEYS.iter().filter(|key| configs.contains_key(key.name) || !CONTROL_KEYS.contains(&key.name));
     listed.map(|key| describe(key, &configs, effective(&defaults, key.name))).collect()
 }
@@ -46,7 +50,14 @@ pub(super) async fn alter(
     }
     // As in Kafka, any name can be deleted.
     let is_reset = |key: &String| !set.contains_key(key) && (replaces || edits.iter().any(|edit| edit.name == **key));
-    let unset: Vec<_> = stored(&call.node, name).into_keys().filter(is_reset).collect();
+    let mut unset: Vec<_> = stored(&call.node, name).into_keys().filter(is_reset).collect();
+    // A queue returns to the value that a new one gets. The built-in default would deliver aborted records.
+    let (key, value) = OF_SUBSCRIPTION;
+    if unset.iter().any(|it| it == key) && call.node.table.with(|table| table.queue(name).is_some()) {
+        unset.retain(|it| it != key);
+        let of_cluster = call.node.table.with(|table| table.config().queue_defaults().remove(key));
+        set.insert(key.to_owned(), of_cluster.unwrap_or_else(|| value.to_owned()));
+    }
     if set.is_empty() && unset.is_empty() {
         return Ok(());
     }

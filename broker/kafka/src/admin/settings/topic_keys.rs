@@ -6,6 +6,7 @@ use flowstone_coordination::config::archive::{ENABLE, LOCAL_BYTES, LOCAL_MS};
 use flowstone_coordination::config::cluster::{NUM_PARTITIONS, REPLICATION_FACTOR};
 use flowstone_coordination::config::guards::{self, Guard};
 use flowstone_coordination::config::parcels::REPLICATION;
+use flowstone_coordination::config::topic::OVERDUE_BYTES;
 use flowstone_coordination::config::topic::{KEY_INDEX, TOPIC_KEYS, TopicKey, is_listed_if_set};
 use flowstone_coordination::config::validation::{self, CONFLUENT_KEY, CONFLUENT_VALUE};
 use flowstone_protocol::partitioner::KEY_PARTITIONER;
@@ -70,7 +71,7 @@ fn of_topics(key: &'static TopicKey) -> Key {
         "segment.ms" => ("log.roll.ms", Long),
         same => (same, Text),
     };
-    let is_own = [ENABLE, KEY_INDEX, KEY_PARTITIONER, PROTECTED, REPLICATION].contains(&key.name)
+    let is_own = [ENABLE, KEY_INDEX, KEY_PARTITIONER, OVERDUE_BYTES, PROTECTED, REPLICATION].contains(&key.name)
         || validation::is_key(key.name);
     Key {
         in_topic: Some(key.name),

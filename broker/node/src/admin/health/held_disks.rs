@@ -12,7 +12,8 @@ pub(super) fn remedy(table: &MetadataTable, broker: BrokerId) -> Option<Advice> 
         let mut entries = table.topic_named(topic).into_iter().flat_map(|topic| topic.entries());
         entries.any(|(_, entry)| entry.places().any(|place| place.broker == broker))
     };
-    let holding: Vec<_> = table.queues().filter(|queue| queue.held_topics().any(is_there)).collect();
+    let holding = table.queues().filter(|queue| queue.settings.holds_jobs() && queue.topics.keys().any(is_there));
+    let holding: Vec<_> = holding.collect();
     let name = match holding[..] {
         [] => return None,
         [only] => shell::quoted(&only.name),

@@ -3,13 +3,20 @@
 use std::sync::Arc;
 
 use flowstone_deliveries::QueueId;
+use flowstone_levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{QueuePurged, QueueRequest};
-use flowstone_protocol::{Error, ErrorCode, Timestamp};
+use flowstone_protocol::pb::FormerQueueName;
+use flowstone_protocol::{Error, ErrorCode, Timestamp, shell};
 
 use crate::metadata::deletion::Deletion;
+use crate::metadata::queues::in_topics::shared_ends;
 use crate::metadata::queues::{DeletedQueue, QUEUES_PER_TOPIC_MAX, Queue};
-use crate::metadata::table::MetadataTable;
+use crate::metadata::table::{DeletedTopic, MetadataTable};
+use crate::metadata::upgrade::level_refusal;
+
+/// Maximum number of former names that a queue remembers.
+const FORMER_NAMES_MAX: usize = 16;
 
 /// Returns the error for a deleted queue that is not kept.
 pub fn unknown_deleted_queue(name: &str) -> Error {
@@ -42,11 +49,16 @@ pub(super) fn returning(table: &MetadataTable, id: QueueId, name: &str) -> Resul
     if name != deleted.queue.name {
         // The mirror's source has no queue with this name, so its copier would delete it again.
         queue.mirror = None;
+        if gates::KEPT_WORK.is_open_at(table.feature_level()) {
+            queue.former_names.push(former_name(deleted));
+            queue.former_names.drain(..queue.former_names.len().saturating_sub(FORMER_NAMES_MAX));
+        }
     }
     // A topic may have come back under another name meanwhile.
     for starts in deleted.queue.topics.values() {
-        if let Some(topic) = table.topic(starts.topic) {
-            queue.topics.entry(topic.name.clone()).or_insert_with(|| Arc::clone(starts));
+        if let Some(topic) = table.topic(starts.topic).filter(|topic| !queue.reads(&topic.name)) {
+            let own = queue.returning_topic(table, topic.id, starts);
+            queue.topics.insert(topic.name.clone(), own);
         }
     }
     let is_full = |topic: &&String| table.queue_table().reading(topic).count() >= QUEUES_PER_TOPIC_MAX;
@@ -55,4 +67,52 @@ pub(super) fn returning(table: &MetadataTable, id: QueueId, name: &str) -> Resul
         return Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(topic.as_str()));
     }
     Ok(queue)
+}
+
+fn former_name(DeletedQueue { queue, deletion }: &DeletedQueue) -> FormerQueueName {
+    // A standby's copy is younger than its letters.
+    let created_ms = if queue.mirror.is_some() { 0 } else { queue.created_at.get() };
+    let from_ms = queue.former_names.last().map_or(created_ms, |before| before.until_ms);
+    FormerQueueName { name: queue.name.clone(), from_ms, until_ms: deletion.at.get() }
+}
+
+/// Returns a refusal if a queue of a deleted topic would lose or repeat jobs when it comes back under `name`.
+pub(in crate::metadata::commands) fn why_topic_may_not_return(
+    table: &MetadataTable,
+    deleted: &DeletedTopic,
+    name: &str,
+) -> Option<String> {
+    let (topic, level) = (&deleted.topic, table.feature_level());
+    for queue in deleted.queues(table) {
+        let shown = queue.name.escape_debug();
+        let is_deleted = table.queue_table().deleted_with_id(queue.id).is_some();
+        if is_deleted && queue.settings.holds_jobs() && !queue.has_read(name, topic.id) {
+            return Some(format!(
+                "the deleted queue `{shown}` has jobs in this topic, which it could not find under the new name; first \
+                 run `flowstone queue undelete {0}`, or give its jobs up with `flowstone queue purge {0}`",
+                shell::quoted(&queue.name)
+            ));
+        }
+        let reads_copy = queue.topics_in(table).any(|copy| !shared_ends(copy, topic.id).is_empty());
+        if reads_copy && !gates::KEPT_WORK.is_open_at(level) {
+            return Some(level_refusal(
+                level,
+                gates::KEPT_WORK,
+                "undeleting a topic whose restored copy a queue reads",
+            ));
+        }
+        // Only the copy's own log knows which of the jobs were finished there.
+        let is_read_copy = |copy: &&Arc<DeletedTopic>| {
+            copy.readers.contains_key(&queue.id) && !shared_ends(&copy.topic, topic.id).is_empty()
+        };
+        if let Some(copy) = table.deleted_topics().all().find(is_read_copy) {
+            let (copy, id) = (&copy.topic.name, copy.topic.id);
+            return Some(format!(
+                "queue `{shown}` has read a restored copy of this topic, and would run the jobs again that it has \
+                 finished there; first run `flowstone topic undelete {copy} --id {id}`, or accept that with `flowstone \
+                 topic purge {copy} --id {id}`"
+            ));
+        }
+    }
+    None
 }

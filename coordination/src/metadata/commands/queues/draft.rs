@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flowstone_deliveries::{Generation, QueueId, check_copy_order};
+use flowstone_levels::gates;
 use flowstone_protocol::internal::{self, ConfigValue, QueueRequest};
-use flowstone_protocol::{ControlFormat, Error, ErrorCode, PartitionId, Timestamp, TopicPartition};
+use flowstone_protocol::{ControlFormat, Error, ErrorCode, Offset, PartitionId, Timestamp, TopicPartition};
 
 use super::dead_letters;
 use crate::config::queue::{self, QueueConfigs, QueueSettings};
@@ -42,6 +43,7 @@ impl<'a> Draft<'a> {
             created_at: now,
             mirror: None,
             copied_at: Timestamp::new(0),
+            former_names: Vec::new(),
         };
         Ok(Self::of(table, &queue, now))
     }
@@ -70,12 +72,42 @@ impl<'a> Draft<'a> {
                 return Err(Error::new(ErrorCode::InvalidConfig, text));
             }
         }
-        for key in unset {
+        // Kafka's tools replace all settings by unsetting each stored key.
+        for key in unset.iter().filter(|key| *key != queue::LETTER_WRITER) {
             self.queue.configs.remove(queue::known_key(key)?.name);
         }
         self.queue.configs.extend(given);
         self.queue.settings = resolve(&self.queue.configs)?;
         Ok(())
+    }
+
+    /// Lets the letters in a newly named dead-letter topic have their records, unless the user has decided that. A letter
+    /// without its record is lost once retention has deleted the original.
+    pub(super) fn copy_dead_records(&mut self, request: &QueueRequest) -> Result<(), Error> {
+        let key = queue::COPIES_DEAD_RECORDS;
+        let names_topic =
+            request.set.iter().any(|it| it.key == queue::DEAD_LETTER_TOPIC && !it.value.trim().is_empty());
+        if !names_topic || self.queue.configs.contains_key(key) || request.unset.iter().any(|unset| unset == key) {
+            return Ok(());
+        }
+        self.configure(&[ConfigValue { key: key.to_owned(), value: "true".to_owned() }], &[])
+    }
+
+    /// Stores who answers for the dead letters, if `request` has set or removed their topic. Other changes leave that,
+    /// so that an administrator who pauses the queue does not lend it any rights.
+    pub(super) fn note_letter_writer(&mut self, request: &QueueRequest) {
+        let has_topic = self.queue.settings.dead_letter_topic.is_some();
+        if has_topic && request.set.iter().all(|config| config.key != queue::DEAD_LETTER_TOPIC) {
+            return;
+        }
+        self.queue.configs.remove(queue::LETTER_WRITER);
+        if has_topic && !request.letter_writer.is_empty() && self.stores_rights() {
+            self.queue.configs.insert(queue::LETTER_WRITER.to_owned(), request.letter_writer.clone());
+        }
+    }
+
+    fn stores_rights(&self) -> bool {
+        gates::KEPT_WORK.is_open_at(self.table.feature_level())
     }
 
     /// Gives a new queue the cluster's defaults for the keys that it lacks. A queue that reads the default
@@ -85,6 +117,8 @@ impl<'a> Draft<'a> {
         for (key, value) in self.table.config().queue_defaults() {
             self.queue.configs.entry(key).or_insert(value);
         }
+        let (key, value) = queue::OF_SUBSCRIPTION;
+        self.queue.configs.entry(key.to_owned()).or_insert_with(|| value.to_owned());
         self.queue.settings = resolve(&self.queue.configs)?;
         let reads_letters = self.queue.settings.dead_letter_topic.as_deref().is_some_and(|it| self.queue.reads(it));
         if reads_letters && !has_own_topic {
@@ -118,7 +152,14 @@ impl<'a> Draft<'a> {
         if others.count() >= QUEUES_PER_TOPIC_MAX {
             return refuse(format!("has {QUEUES_PER_TOPIC_MAX} queues, which is the limit; delete one of them"));
         }
-        let added = QueueTopic { topic: topic.id, generation: self.generation, starts };
+        let may_stop_producers = wanted.may_stop_producers && self.stores_rights();
+        let added = QueueTopic {
+            topic: topic.id,
+            generation: self.generation,
+            starts,
+            may_stop_producers,
+            copied_to: Vec::new(),
+        };
         self.queue.topics.insert(topic.name.clone(), Arc::new(added));
         Ok(())
     }
@@ -135,6 +176,10 @@ impl<'a> Draft<'a> {
             let old = moved.starts.get(&partition);
             if !old.is_some_and(|old| old.offset == start.offset && old.generation.0 > known) {
                 moved.starts.insert(partition, start);
+                // Who seeks asks for all jobs from there on.
+                if let Some(copied_to) = moved.copied_to.get_mut(partition.get() as usize) {
+                    *copied_to = Offset::ZERO;
+                }
             }
         }
         *own = Arc::new(moved);

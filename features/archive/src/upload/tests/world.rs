@@ -76,6 +76,7 @@ impl Log {
             pending_since: (pending_bytes > 0).then_some(TestEnv::START),
             cleanness: self.cleanness,
             wants_clean_to: None,
+            held_from: None,
             config: self.config.clone(),
             control_format: ControlFormat::WithoutOffset,
         }

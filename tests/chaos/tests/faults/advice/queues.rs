@@ -56,3 +56,27 @@ fn stalled_and_full_queue_goes_on() {
     operator.follows(&advice.replace("SIZE", "1GiB"), "queue alter");
     operator.is_mended();
 }
+
+#[test]
+#[ignore = "long: waits for several reports about holds"]
+fn overdue_records_get_more_room() {
+    let mut operator = Operator::of(1);
+    let small = "-p 1 -c flowstone.hold.overdue.bytes=1MiB";
+    for topic in ["jobs", "orders", "dead"] {
+        operator.ok(&format!("topic create {topic} {small} -c segment.bytes=65536"));
+    }
+    operator.ok("queue create mail --topic jobs --dead-letters dead");
+    operator.ok("group seek tables.orders --topic orders --to start");
+    for topic in ["jobs", "orders", "dead"] {
+        operator.ok(&format!("bench produce --topic {topic} --records 800 --size 1000"));
+    }
+    operator.ok("cluster config set topic.retention.ms=1000 --yes");
+
+    let advice = operator.is_told(HEALTH, "or allow more with");
+    operator.follows(&advice.replace("SIZE", "1GiB"), "topic alter");
+    let advice = operator.is_told(HEALTH, "say how long the letters stay");
+    operator.follows(&advice.replace("SPAN", "30d"), "topic alter");
+    let advice = operator.is_told(HEALTH, "or give the table up with");
+    operator.follows(&advice, "group delete");
+    operator.is_mended();
+}

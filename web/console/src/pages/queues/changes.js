@@ -58,7 +58,7 @@ export async function createQueue() {
     fields: () => [
       field('Name', 'name', { required: true }),
       field('Topics', 'topics', { required: true, hint: 'Separated by commas.' }),
-      field('Topic for dead letters', 'dead', { hint: 'An existing topic. Without one, records that are given up are dropped.' }),
+      field('Topic for dead letters', 'dead', { hint: 'An existing topic. Without one, failed jobs stay in the queue.' }),
       h('div.row',
         choice('Order', 'order', [['', 'None'], ['key', 'By key']]),
         choice('Begin at', 'start', [['', 'The oldest record'], ['latest', 'The end']])),
@@ -109,7 +109,8 @@ export function changeTopics({ queue: { name, topics } }) {
 }
 
 /** The tab Settings lists these two keys only once they are set. @param {Queue} described */
-export function changeKeeping({ queue: { name, hold_bytes: hold, configs } }) {
+export function changeKeeping({ queue: { name, hold_bytes: bound, holds_jobs: holdsJobs, configs } }) {
+  const hold = holdsJobs ? bound : 0;
   const delivers = configs.some(({ key, value }) => key === ERASURES && value === 'true');
   /** @param {Values} values */
   const difference = (values) => {
@@ -196,7 +197,7 @@ export async function deleteQueue({ queue: { name, queue_id: id } }) {
     title: `Delete queue ${name}`,
     verb: 'Delete queue',
     danger: true,
-    intro: 'Deletes its settings, and what it knows of finished and open records. No record is deleted, but the queue holds none back from retention any more.',
+    intro: 'Deletes its settings, and what it knows of finished and open records. No record is deleted. Retention keeps its unfinished jobs while it can come back.',
     fields: () => [plan ? h('p', undoOutlook('queue', plan)) : loading(), forceField()],
     confirm: name,
     command: ({ force }) => commandLine('queue delete', [name], { force: Boolean(force) }),
@@ -208,8 +209,8 @@ export async function deleteQueue({ queue: { name, queue_id: id } }) {
 
 /** @param {number | null} bytes */
 function holdField(bytes) {
-  const hint = 'A size for each partition, such as 10GiB. Retention then keeps unfinished jobs, and producers are refused beyond it.';
-  return field('Hold jobs up to', 'hold', { value: String(bytes ?? ''), placeholder: 'Retention does not wait', hint });
+  const hint = 'A size for each partition, such as 10GiB. Producers are refused beyond it. With 0, retention deletes unfinished jobs.';
+  return field('Hold jobs up to', 'hold', { value: String(bytes ?? ''), placeholder: 'As much as the topic allows', hint });
 }
 
 /** The field begins with the present bound in bytes, which has no unit. @param {Values} values @param {number | null} bytes */

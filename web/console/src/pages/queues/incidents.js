@@ -28,9 +28,9 @@ const REFUSALS_MAX = 3;
 const PARTITIONS_PER_FILTER = 16;
 
 /** @param {Queue} queue */
-export function pauseOrResume({ name, is_paused: isPaused, hold_bytes: hold }) {
+export function pauseOrResume({ name, is_paused: isPaused, holds_jobs: holdsJobs }) {
   const [verb, path] = [isPaused ? 'Resume' : 'Pause', { queue: name }];
-  const retention = hold === null ? 'Retention still deletes jobs that wait too long.' : 'Producers are refused once the queue holds all that it may.';
+  const retention = holdsJobs ? 'Producers are refused once the queue holds all that it may.' : 'Retention still deletes jobs that wait too long.';
   return change({
     title: `${verb} queue ${name}`,
     verb,

@@ -84,6 +84,8 @@ function overview(described) {
   const { dead_letter_topic: dead, hidden_topics: hidden, hold_bytes: hold } = queue;
   const held = all.map(({ progress }) => progress?.held_bytes ?? null);
   const fullest = held.includes(null) ? null : Math.max(0, ...held.map(Number));
+  const bound = hold === null ? 'beyond the retention' : `of ${bytes(hold)}`;
+  const dropsFailed = queue.configs.some(({ key, value }) => key === 'flowstone.drop.failed' && value === 'true');
   const topics = [...queue.topics.map(({ name }) => topicLink(name)), ...(hidden ? [`${plural(hidden, 'topic')} that you may not see`] : [])];
   return card(null, h('div.pad', facts([
     ['State', stateOf(figures, queue, fullPartitions(described).length > 0)],
@@ -91,10 +93,10 @@ function overview(described) {
     ['Of these', lag !== null && open ? lagParts(lag, open) || h('span.dim', 'None') : '–'],
     ['Oldest', ageOf(figures)],
     ['Topics', topics.map((topic, index) => [index > 0 && ', ', topic])],
-    ['Dead letters', dead === null ? 'None: records that are given up are dropped' : [
+    ['Dead letters', dead === null ? `None: failed jobs ${dropsFailed ? 'are dropped' : 'stay in the queue'}` : [
       letters === null ? 'An unknown number' : count(letters), ' in ', topicLink(dead), Boolean(letters) && h('span.dim', ', including any that were retried'),
     ]],
-    ['Held', hold === null ? h('span.dim', 'Nothing: retention does not wait for this queue') : `${bytes(fullest)} of ${bytes(hold)} in the fullest partition`],
+    ['Held', queue.holds_jobs ? `${bytes(fullest)} ${bound} in the fullest partition` : h('span.dim', 'Nothing: retention does not wait for this queue')],
   ])));
 }
 
