@@ -45,6 +45,10 @@ struct Report {
 }
 
 pub(super) async fn run(args: &RetryArgs, common: &Common) -> Outcome {
+    // As from a variable that is not set. It would select every letter.
+    if args.filter.as_deref().is_some_and(|filter| filter.trim().is_empty()) {
+        return Err(Failure::usage("--filter is empty; leave it out to retry all dead letters"));
+    }
     let selector = Selector::new(args.filter.as_deref().unwrap_or_default(), false, ALL_TIMES, moment::now_ms())
         .map_err(|error| Failure::usage(format!("the filter is not valid {error}")))?;
     let client = connect(common).await?;

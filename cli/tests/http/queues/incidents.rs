@@ -45,3 +45,25 @@ async fn paused_queue_has_its_jobs_changed_and_retried_and_its_history_shows_tha
         |hour: Value| hour["dead_letters"].as_array().expect("points").iter().any(|it| it.as_f64() > Some(0.0));
     until("the dead letter in the hour", async || has_letter(series("hour").await)).await;
 }
+
+#[tokio::test]
+async fn ticket_of_a_preview_retries_no_later_letter() {
+    let cluster = Cluster::open();
+    let (api, dead) = (cluster.api(1), unique("dead"));
+    api.post("topics", json!({"name": dead, "partitions": 2})).await.ok();
+    let queue = Queue::create(&api, 1, json!({"errors.deadletterqueue.topic.name": dead})).await;
+    let post = async |route: &str, body: Value| api.post(&format!("{}/{route}", queue.path), body).await;
+    let reject = async |offset: u32| {
+        post("job", json!({"action": "reject", "partition": 0, "offset": offset})).await.ok();
+        queue.once(|it| it["figures"]["lag"] == 1 - offset).await;
+    };
+    queue.fill(&["previewed", "later"]).await;
+    reject(0).await;
+    let ticket = post("retry?dry_run=true", json!({})).await.ok()["ticket"].clone();
+    reject(1).await;
+
+    post("retry", json!({"ticket": "other"})).await.fails(400, "INVALID_REQUEST");
+    post("retry", json!({"ticket": ticket, "filter": "later"})).await.fails(400, "INVALID_REQUEST");
+    let done = post("retry", json!({"ticket": ticket})).await.ok();
+    assert_eq!((&done["retried"], column(&done["sample"], "value")), (&json!(1), json!(["previewed"])));
+}
