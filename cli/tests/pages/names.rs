@@ -111,11 +111,12 @@ const OWN_TOPIC_KEYS: [&str; 12] = [
     "confluent.value.subject.name.strategy",
 ];
 /// Settings of a queue.
-const QUEUE_KEYS: [&str; 13] = [
+const QUEUE_KEYS: [&str; 14] = [
     "errors.deadletterqueue.copy.record.enable",
     "errors.deadletterqueue.topic.name",
     "flowstone.backoff.ms",
     "flowstone.deliver.erasures",
+    "flowstone.drop.failed",
     "flowstone.hold.bytes",
     "flowstone.order",
     "flowstone.paused",

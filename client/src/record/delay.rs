@@ -11,7 +11,7 @@ use crate::error::{Error, ErrorCode, Result};
 /// Header with the time before which a queue does not deliver a record: milliseconds since 1970, as text.
 pub const DELIVER_AT_HEADER: &str = flowstone_protocol::record::delay::DELIVER_AT_HEADER;
 
-/// Longest delay of a record or of a released job: 7 days.
+/// Longest delay that [`Record::delay`] takes: 7 days.
 pub const DELAY_MAX: Duration = flowstone_protocol::record::delay::DELAY_MAX;
 
 impl Record<'_> {
@@ -41,7 +41,7 @@ impl Record<'_> {
 }
 
 /// Checks a value of the header [`DELIVER_AT_HEADER`], such as one that a person has typed. The producer does not check
-/// a value from [`Record::header`], and a queue ignores an invalid one.
+/// a value from [`Record::header`], and a queue gives up a record with a malformed one.
 ///
 /// # Errors
 /// `INVALID_RECORD` if the value is not a number, or is more than 7 days ahead.

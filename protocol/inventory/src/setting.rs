@@ -39,6 +39,7 @@ pub const TOPIC_SETTINGS: &[(SettingGroup, &[&str])] = &[
         SettingGroup::Tuning,
         &[
             "compression.type",
+            "flowstone.hold.overdue.bytes",
             "max.compaction.lag.ms",
             "message.timestamp.after.max.ms",
             "message.timestamp.before.max.ms",

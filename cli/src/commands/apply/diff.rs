@@ -236,7 +236,7 @@ impl Diff {
             let had_dead_letters = change.before.as_ref().is_none_or(Queue::has_dead_letters);
             if had_dead_letters && !change.after.has_dead_letters() {
                 self.warnings.push(format!(
-                    "queue {name} drops the records that are rejected or use up their attempts; to keep them, name a \
+                    "queue {name} has no dead letters for the jobs that are rejected or use up their attempts; name a \
                      topic in `config.{DEAD_LETTERS}`"
                 ));
             }

@@ -101,7 +101,8 @@ fn newest_schema_counts_from_its_first_record_and_a_dropped_column_stays_dropped
 #[ignore = "long: waits for two compactions, which run every 15 seconds"]
 fn deletion_that_compaction_has_removed_is_reported_until_it_is_repeated() {
     let site = Site::new(
-        "-p 1 -c cleanup.policy=compact -c delete.retention.ms=1 -c segment.ms=100 -c min.cleanable.dirty.ratio=0.01",
+        "-p 1 -c cleanup.policy=compact -c delete.retention.ms=1 -c segment.ms=100 -c min.cleanable.dirty.ratio=0.01 \
+         -c flowstone.hold.overdue.bytes=0",
     );
     site.feed("produce t -k =", "gone=1\nkept=1\n").ok();
     site.copy();
