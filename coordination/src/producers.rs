@@ -28,7 +28,7 @@
 //! The summary lets the partition tell a returning producer that its state has expired. It also lets a producer that
 //! uses transaction protocol version 1 continue.
 //!
-//! The machine also keeps who may append ([`WritersState`]). A mirror's batches are copies, and leave no state here.
+//! The machine also keeps who may append ([`WritersState`]). A mirror's batches are copies, and open no transaction.
 //! It remembers the batches of [`Requests`], which have no producer.
 //! It also holds what queues have delivered of the partition ([`QueueStates`]), because they share its checkpoint.
 //!

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_levels::gates;
-use flowstone_protocol::{Error, Offset, Timestamp};
+use flowstone_protocol::{Error, Offset};
 use flowstone_storage::{Excerpt, ExcerptTicket, Fingerprints, ReadError};
 
 use super::Shard;
@@ -238,12 +238,7 @@ impl<M: Machine> Shard<M> {
 
     fn give_up_replica(&mut self, index: u32, offset: Offset) {
         self.apply_skipped_heartbeats(index);
-        let slot = &mut self.slots[index as usize];
-        let State::Running(replica) = &mut slot.state else { return };
-        let mut fx = replica.fail(Ended::Outvoted { offset });
-        // Events that waited for a step get the same error.
-        fx.answers.append(&mut replica.step(std::mem::take(&mut slot.events), Timestamp::NONE).answers);
-        self.perform(index, fx);
+        self.stop_in_doubt(index, Ended::Outvoted { offset });
     }
 
     /// Makes the replica at `index` compare its records from `from` on again, because a majority may have others.

@@ -84,7 +84,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    fn stop_in_doubt(&mut self, index: u32, ended: Ended) {
+    pub(super) fn stop_in_doubt(&mut self, index: u32, ended: Ended) {
         let slot = &mut self.slots[index as usize];
         let State::Running(replica) = &mut slot.state else { return };
         let mut fx = replica.fail(ended);
