@@ -57,7 +57,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::PATCH, "topics/{topic}", DRY_RUN, topics::alter),
         Route::new(Method::DELETE, "topics/{topic}", &["dry_run", "now"], topics::delete),
         Route::new(Method::GET, "topics/{topic}/index", NONE, topics::key_index),
-        Route::new(Method::GET, "topics/{topic}/clients", &["days"], usage::topic_clients),
+        Route::new(Method::GET, "topics/{topic}/clients", &["days", "partial"], usage::topic_clients),
         Route::new(Method::POST, "topics/{topic}/trim", DRY_RUN, trim::trim),
         Route::new(Method::POST, "topics/{topic}/acknowledge-loss", &["dry_run", "partition"], losses::acknowledge),
         Route::new(Method::POST, "topics/{topic}/restore", DRY_RUN, archive::restore_topic),
