@@ -241,7 +241,7 @@ async fn get_prints_committed_values_of_each_kind_of_store() {
     fails(&brokers, "get shop names ann", 2, "whose keys are `i64`; write a whole number");
     fails(&brokers, "get shop seen ann", 2, "write a JSON array");
     fails(&brokers, "get shop prices 0xf", 2, "two hexadecimal digits");
-    fails(&brokers, "get shop w\u{1b}rds a", 3, r"has no store `w\u001brds`");
+    fails(&brokers, "get shop w\u{1b}rds a", 3, r"has no store `w\u{1b}rds`");
 
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);

@@ -80,7 +80,8 @@ async fn grpc_and_lag_count_minus_2_as_the_start_and_others_as_no_commit() {
     assert_eq!(through_grpc(channel(&world.broker).await).await, [[(0, 2)], [(0, 2)]]);
     until("the lag", async || {
         let (_, metrics) = get(world.broker.admin_addr, "/metrics").await;
-        metrics.lines().any(|line| line.contains("group=\"readers\"") && line.ends_with(" 3")).then_some(())
+        // Three records behind the start, and all five of the partition without a commit.
+        metrics.lines().any(|line| line.contains("group=\"readers\"") && line.ends_with(" 8")).then_some(())
     })
     .await;
 }
