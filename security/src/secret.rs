@@ -50,7 +50,8 @@ impl Secret {
         let text = flowstone_text::decode(bytes)
             .map_err(|_| "the file is not UTF-8, nor UTF-16 with its byte order mark; save it as UTF-8")?;
         let text = Zeroizing::new(text.into_owned());
-        let text = text.as_str();
+        // A file that was converted to UTF-16 may still have its earlier mark.
+        let text = flowstone_text::unmarked(&text);
         if text.trim().is_empty() {
             return Err("the file is empty; write the password or token into it");
         }

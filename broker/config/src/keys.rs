@@ -1053,6 +1053,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.scrub_interval",
+        since = "0.6.0",
         "7d",
         limits.scrub_interval,
         positive_duration,

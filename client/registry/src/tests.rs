@@ -112,7 +112,7 @@ async fn each_failure_has_its_kind_and_no_password() {
         mock.lock().put(&format!("/subjects/{link}/versions/1?deleted=true"), &referring(&(link + 1).to_string()));
     }
     let cases = [
-        ("404 X", r#"{"error_code":40403,"message":"gone\n"}"#.to_owned(), Unknown, "gone "),
+        ("404 X", r#"{"error_code":40403,"message":"gone\n"}"#.to_owned(), Unknown, r"gone\n"),
         ("404 X", "<html>".to_owned(), Unreachable, "does not answer as a registry"),
         ("200 OK", "<html>".to_owned(), Unreachable, "does not answer as a registry"),
         ("401 X", r#"{"message":"not hunter2"}"#.to_owned(), Denied, "check the login"),

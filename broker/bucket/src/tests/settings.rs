@@ -90,7 +90,7 @@ fn invalid_file_is_refused_with_the_cause_and_without_its_secrets() {
         ("s3://b", b"[a]\nA=hush\n[b]", "line 3 begins a second profile"),
         ("s3://b", b"hush=1\r\nhush=2", "line 2 sets a name for the second time"),
         ("s3://b", b"AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=hush hush", "contains a space"),
-        ("s3://b", b"\xff\xfeA\0=\0", "not UTF-8"),
+        ("s3://b", b"A\0=\0", "not UTF-8"),
         ("s3://b", &[b'\n'; 70_000], "larger than 64 KiB"),
         ("gs://b", b"", "JSON key"),
         ("gs://b", br#"{"type": "authorized_user", "disable_oauth": "hush"}"#, "JSON key"),

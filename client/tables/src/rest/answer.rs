@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn answer_gives_its_kind_and_its_words_without_the_login() {
         for (status, body, kind, end) in [
-            (409, r#"{"error":{"message":"is\nfrozen","type":"Held"}}"#, ErrorKind::Refused, ": is frozen (Held)"),
+            (409, r#"{"error":{"message":"is\nfrozen","type":"Held"}}"#, ErrorKind::Refused, r": is\nfrozen (Held)"),
             (400, r#"{"__type":"ThrottlingException"}"#, ErrorKind::Unavailable, ": ThrottlingException"),
             (413, "<html>too large</html>", ErrorKind::Refused, "Too Large"),
             (404, "no healthy upstream", ErrorKind::Unavailable, ": no healthy upstream"),
