@@ -133,14 +133,27 @@ pub(super) async fn append(args: AppendArgs, common: &Common) -> Outcome {
 pub(super) async fn delete(args: DeleteArgs, common: &Common) -> Outcome {
     let (target, key) = (&args.target, args.target.key()?);
     let keys = connect(common).await?.keys(&target.topic);
-    let last = keys.get_current(&key).await?.version().last_offset();
-    if args.only.if_last.is_some_and(|condition| condition != Condition::LastOffset(last)) {
-        let state = last.map_or("no record".to_owned(), |offset| format!("its newest record at offset {offset}"));
-        return Err(Failure::new(Exit::Changed, format!("{} has {state}; nothing was deleted", target.shown())));
-    }
-    let last = last.ok_or_else(|| target.not_found())?;
+    let place = match keys.get_current(&key).await {
+        // The key has a value only in a wrong partition, or else the topic has no index, and the second read fails too.
+        Err(error) if error.code() == ErrorCode::InvalidConfig && args.only.if_last.is_none() => {
+            keys.clone().own_partition_only().get(&key).await?;
+            "in a wrong partition".to_owned()
+        }
+        newest => {
+            let last = newest?.version().last_offset();
+            if args.only.if_last.is_some_and(|condition| condition != Condition::LastOffset(last)) {
+                let state =
+                    last.map_or("no record".to_owned(), |offset| format!("its newest record at offset {offset}"));
+                return Err(Failure::new(
+                    Exit::Changed,
+                    format!("{} has {state}; nothing was deleted", target.shown()),
+                ));
+            }
+            format!("at offset {}", last.ok_or_else(|| target.not_found())?)
+        }
+    };
     if args.dry_run {
-        say(format_args!("{} would be deleted; its newest record is at offset {last}", target.shown()));
+        say(format_args!("{} would be deleted; its newest record is {place}", target.shown()));
         return output::print(common.output, &Written { topic: &target.topic, offset: None, dry_run: true });
     }
     report(target, keys.delete(&key, args.only.if_last.unwrap_or(Condition::Any)).await, common)

@@ -303,3 +303,28 @@ async fn search_for_a_key_reads_only_its_records_unless_some_are_misplaced() {
     let described = cluster.run(&["topic", "describe", name(&old)]);
     assert!(described.stderr.contains("1 misplaced record"), "{}", described.stderr);
 }
+
+#[tokio::test]
+async fn key_that_is_only_in_a_wrong_partition_is_deleted_there() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let old = topic(&api, 2).await;
+    let (keys, mut records) = (cluster.client().await.keys(name(&old)), Vec::new());
+    for key in ["by-http", "by-command"] {
+        let wrong = 1 - keys.partition(key).await.expect("a partition");
+        records.push(json!({"key": key, "value": 1, "partition": wrong}));
+    }
+    api.post(&format!("{old}/records"), json!({"records": records})).await.ok();
+    api.send_json("PATCH", &old, json!({"set": {"flowstone.key.index": "true"}})).await.ok();
+    for key in ["by-http", "by-command"] {
+        let is_misplaced = async || keys.get(key).await.is_err_and(|error| error.message().contains("has records in"));
+        until("the indexes", is_misplaced).await;
+    }
+
+    api.send("DELETE", &format!("{old}/keys/by-http?dry_run=true"), "").await.ok();
+    api.send("DELETE", &format!("{old}/keys/by-http"), "").await.ok();
+    cluster.run(&["key", "delete", name(&old), "by-command"]).ok();
+    for key in ["by-http", "by-command"] {
+        until("the deletion", async || keys.get(key).await.is_ok_and(|newest| newest.record().is_none())).await;
+    }
+}

@@ -76,9 +76,12 @@ pub(super) async fn delete(call: Call) -> Answer {
     call.has_no_body().await?;
     let tombstone = Parsed { has_value: true, ..Parsed::default() };
     let mut append = Append::of(&call, target, vec![tombstone], [b"DELETE", b""]).await?;
-    append.needs_key = true;
+    append.needs_key = !append.finds_only_misplaced_values().await?;
     if !dry_run {
         return append.answer().await;
+    }
+    if !append.needs_key {
+        append.target.keys = append.target.keys.clone().own_partition_only();
     }
     read(append.target.keys.get_current(&append.target.key)).await?;
     if let Seen::Key { version, is_certain } = append.look(0).await? {
@@ -121,6 +124,18 @@ impl Append {
         let events = records.into_iter().enumerate().map(event).collect::<Result<_, _>>()?;
         let target = Target { keys: target.keys.timeout(DELIVERY_TIMEOUT), ..target };
         Ok(Self { target, wanted, events, repeatable, needs_key: false, searched_max: u32::MAX })
+    }
+
+    /// Returns whether this is a plain request for a key whose values are all in wrong partitions, so that reads fail.
+    /// It is also true if the topic has no index, which the next call reports.
+    async fn finds_only_misplaced_values(&self) -> Result<bool, Failure> {
+        if self.wanted != Wanted::Any || self.repeatable.is_some() {
+            return Ok(false);
+        }
+        match read(self.target.keys.get(&self.target.key)).await {
+            Err(failure) if failure.code() == ErrorCode::InvalidConfig => Ok(true),
+            found => found.map(|_| false),
+        }
     }
 
     async fn answer(self) -> Answer {
