@@ -1,4 +1,5 @@
-//! Decides whether one version of a schema reads the records of another, with Confluent's verdicts.
+//! Decides whether one version of a schema reads the records of another, with Confluent's verdicts, and whether it gets
+//! the same values.
 //!
 //! Messages match by name, and fields by number. Enums are numbers, so their values do not count. Options, services
 //! and extensions do not count either.
@@ -10,9 +11,18 @@ use super::types::{Field, Message, MessageId, Target, Types};
 use crate::dialect::Newer;
 use crate::limits::REASONS_MAX;
 
-pub(super) fn reasons(reader: &Types, writer: &Types, newer: Newer, steps_max: usize) -> Vec<String> {
+/// What a reader must get of a writer's records.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Demand {
+    /// It parses them, which is all that Confluent asks for.
+    Parses,
+    /// It also gets each value as it was written. Protobuf's libraries cut a number that does not fit, without an error.
+    SameValues,
+}
+
+pub(super) fn reasons(reader: &Types, writer: &Types, newer: Newer, demand: Demand, steps_max: usize) -> Vec<String> {
     let (seen, waiting, reasons) = Default::default();
-    let mut it = Comparison { reader, writer, newer, seen, waiting, reasons };
+    let mut it = Comparison { reader, writer, newer, demand, seen, waiting, reasons };
     if reader.package != writer.package {
         let (old, new) = it.old_and_new(&reader.package, &writer.package);
         return vec![format!("the package changes from `{old}` to `{new}`; keep it, or use another subject")];
@@ -37,6 +47,7 @@ struct Comparison<'a> {
     reader: &'a Types,
     writer: &'a Types,
     newer: Newer,
+    demand: Demand,
     /// Pairs of the reader's and the writer's message.
     seen: HashSet<(MessageId, MessageId)>,
     waiting: VecDeque<(MessageId, MessageId)>,
@@ -125,13 +136,14 @@ impl Comparison<'_> {
 
     fn field(&mut self, message: &Message, read: &Field, written: &Field) {
         let (old, new) = self.old_and_new((self.reader, read), (self.writer, written));
-        let (old, new) = if !self.has_same_encoding(read, written) {
-            (type_name(old.0, old.1), type_name(new.0, new.1))
-        } else if read.is_label_written
+        let is_list_cut = written.label == Label::Repeated && read.label != Label::Repeated;
+        let is_relabeled = read.is_label_written
             && written.is_label_written
             && read.label != written.label
-            && !matches!(read.kind, Type::String | Type::Bytes | Type::Message | Type::Group)
-        {
+            && !matches!(read.kind, Type::String | Type::Bytes | Type::Message | Type::Group);
+        let (old, new) = if !self.reads_type(read, written) {
+            (type_name(old.0, old.1), type_name(new.0, new.1))
+        } else if is_relabeled || (is_list_cut && self.demand == Demand::SameValues) {
             let label = |it: &Field| it.label.as_str_name().trim_start_matches("LABEL_").to_ascii_lowercase();
             (label(old.1), label(new.1))
         } else {
@@ -142,9 +154,12 @@ impl Comparison<'_> {
         self.reasons.push(format!("{change}; keep `{old}`, or give the field a new number"));
     }
 
-    fn has_same_encoding(&mut self, read: &Field, written: &Field) -> bool {
+    fn reads_type(&mut self, read: &Field, written: &Field) -> bool {
         let (reader, writer) = (self.reader, self.writer);
         if read.is_map != written.is_map || encoding(read.kind) != encoding(written.kind) {
+            return false;
+        }
+        if self.demand == Demand::SameValues && !has_all_values(read.kind, written.kind) {
             return false;
         }
         let (Target::Message(read_id), Target::Message(written_id)) = (read.target, written.target) else {
@@ -152,7 +167,7 @@ impl Comparison<'_> {
         };
         if read.is_map {
             let mut pairs = reader[read_id].fields.iter().zip(&writer[written_id].fields);
-            return pairs.all(|(read, written)| self.has_same_encoding(read, written));
+            return pairs.all(|(read, written)| self.reads_type(read, written));
         }
         let has_same_name = reader[read_id].local_name() == writer[written_id].local_name();
         if has_same_name {
@@ -173,6 +188,19 @@ fn encoding(kind: Type) -> Type {
         Type::String => Type::Bytes,
         other => other,
     }
+}
+
+/// Returns whether the type `read` has every value of `written`, which has the same encoding.
+fn has_all_values(read: Type, written: Type) -> bool {
+    read == written
+        || matches!(
+            (written, read),
+            (Type::Bool, _)
+                | (Type::Int32 | Type::Enum, Type::Int32 | Type::Enum | Type::Int64)
+                | (Type::Uint32, Type::Uint64 | Type::Int64)
+                | (Type::Sint32, Type::Sint64)
+                | (Type::String, Type::Bytes)
+        )
 }
 
 fn declared(message: &Message) -> impl Iterator<Item = &Field> {

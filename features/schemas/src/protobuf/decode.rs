@@ -29,26 +29,34 @@ pub(super) enum Longs {
     Numbers,
 }
 
-pub(super) fn record(types: &Types, message: MessageId, body: &[u8], longs: Longs) -> Result<String, Misfit> {
+pub(super) fn record(types: &Types, message: MessageId, body: &[u8]) -> Result<String, Misfit> {
     check::encoding(types, message, body, LEVELS_MAX)?;
-    Ok(json(types, message, &[Value::Bytes(body)], longs))
+    Ok(part(types, message, &[Value::Bytes(body)]))
+}
+
+/// Returns the JSON for a program, and the name of the first field whose type is too narrow for the stored number.
+pub(super) fn for_reader(types: &Types, message: MessageId, body: &[u8]) -> Result<(String, Option<String>), Misfit> {
+    check::encoding(types, message, body, LEVELS_MAX)?;
+    // The caller deserializes the result with `serde`, which does not read integers from strings.
+    let Writer { out, cut, .. } = json(types, message, &[Value::Bytes(body)], Longs::Numbers);
+    Ok((out, cut))
 }
 
 /// Returns the JSON of a message inside a record whose encoding has been checked.
 pub(super) fn part(types: &Types, message: MessageId, parts: &[Value<'_>]) -> String {
-    json(types, message, parts, Longs::Strings)
+    json(types, message, parts, Longs::Strings).out
 }
 
-fn json(types: &Types, message: MessageId, parts: &[Value<'_>], longs: Longs) -> String {
+fn json<'a>(types: &'a Types, message: MessageId, parts: &[Value<'_>], longs: Longs) -> Writer<'a> {
     let size: usize = parts.iter().map(|part| part.bytes().len()).sum();
     let write = |defaults_left| {
-        let mut writer = Writer { types, longs, defaults_left, out: String::with_capacity(2 * size) };
+        let mut writer = Writer { types, longs, defaults_left, cut: None, out: String::with_capacity(2 * size) };
         writer.message(message, parts, LEVELS_MAX);
         writer
     };
     // Only defaults take no bytes. A record with too many is written without any, which the mapping allows.
     let writer = write(Some(values_max(size)));
-    if writer.defaults_left.is_some() { writer.out } else { write(None).out }
+    if writer.defaults_left.is_some() { writer } else { write(None) }
 }
 
 struct Writer<'a> {
@@ -56,6 +64,8 @@ struct Writer<'a> {
     longs: Longs,
     /// How many more fields may be looked at for their default. `None` once that is exceeded.
     defaults_left: Option<usize>,
+    /// The name of the first field whose number was cut to fit its type.
+    cut: Option<String>,
     out: String,
 }
 
@@ -115,6 +125,9 @@ impl Writer<'_> {
     }
 
     fn map(&mut self, entry: &Message, entries: &[Value<'_>], levels_left: usize) {
+        if self.longs == Longs::Numbers {
+            entries.chunks(1).for_each(|part| self.note_cut(&entry.fields[0], of(&entry.values(part), 0)));
+        }
         self.out.push('{');
         for ((_, key), value) in sorted_entries(entry, entries) {
             self.comma();
@@ -129,8 +142,22 @@ impl Writer<'_> {
         if let Target::Message(id) = field.target {
             return self.message(id, values, levels_left);
         }
+        self.note_cut(field, values);
         let value = values.last().copied().unwrap_or_else(|| self.types.default_of(field));
         self.out.push_str(&scalar(self.types, field, value, self.longs));
+    }
+
+    fn note_cut(&mut self, field: &Field, values: &[Value<'_>]) {
+        let Some(&Value::Number(bits)) = values.last() else { return };
+        let fits = match field.kind {
+            Type::Bool => bits <= 1,
+            Type::Int32 | Type::Enum => i32::try_from(bits as i64).is_ok(),
+            Type::Uint32 | Type::Sint32 => u32::try_from(bits).is_ok(),
+            _ => true,
+        };
+        if !fits && self.cut.is_none() {
+            self.cut = Some(field.name.clone());
+        }
     }
 
     /// Returns whether it has written the message.

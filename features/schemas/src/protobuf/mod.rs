@@ -40,7 +40,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use prost::Message as _;
 
-use self::decode::Longs;
+use self::compatibility::Demand;
 use self::link::Linker;
 use self::source::Source;
 use self::types::{MessageId, Types};
@@ -133,8 +133,8 @@ impl Protobuf {
         other.downcast_ref().expect("both schemas have the same format")
     }
 
-    fn json(&self, message: MessageId, body: &[u8], longs: Longs) -> Result<String, RecordError> {
-        Ok(decode::record(&self.types, message, body, longs)?)
+    fn json(&self, message: MessageId, body: &[u8]) -> Result<String, RecordError> {
+        Ok(decode::record(&self.types, message, body)?)
     }
 }
 
@@ -152,7 +152,11 @@ impl Dialect for Protobuf {
     }
 
     fn cannot_read(&self, writer: &dyn Any, newer: Newer) -> Vec<String> {
-        compatibility::reasons(&self.types, &Self::of(writer).types, newer, COMPARISON_STEPS_MAX)
+        compatibility::reasons(&self.types, &Self::of(writer).types, newer, Demand::Parses, COMPARISON_STEPS_MAX)
+    }
+
+    fn misreads(&self, writer: &dyn Any, newer: Newer) -> Vec<String> {
+        compatibility::reasons(&self.types, &Self::of(writer).types, newer, Demand::SameValues, COMPARISON_STEPS_MAX)
     }
 
     fn record_name(&self, payload: Payload<'_>) -> Result<Option<String>, RecordError> {
@@ -182,7 +186,7 @@ impl Dialect for Protobuf {
 
     fn decode(&self, payload: Payload<'_>) -> Result<String, RecordError> {
         let (message, body) = indexes::read(&self.types, payload)?;
-        self.json(message, body, Longs::Strings).map_err(|error| match self.other_record_name(payload) {
+        self.json(message, body).map_err(|error| match self.other_record_name(payload) {
             Some(other) => RecordError::new(format!("{error}; if Java or Go wrote it, it may be a `{other}`")),
             None => error,
         })
@@ -197,8 +201,13 @@ impl Dialect for Protobuf {
         let (message, body) = indexes::read(&self.types, payload)?;
         let (reader, name) = (Self::of(reader), &self.types[message].name);
         let missing = || RecordError::new(format!("the record is a `{name}`, which the reader's schema lacks"));
-        // The caller deserializes the result with `serde`, which does not read integers from strings.
-        reader.json(reader.types.message(name).ok_or_else(missing)?, body, Longs::Numbers)
+        match decode::for_reader(&reader.types, reader.types.message(name).ok_or_else(missing)?, body)? {
+            // By the writer's own schema, the cut number is the value.
+            (_, Some(field)) if !std::ptr::eq(self, reader) => {
+                Err(RecordError::new(format!("`{field}` has a number that does not fit the reader's type; widen that")))
+            }
+            (json, _) => Ok(json),
+        }
     }
 
     fn encode(&self, json: &str, message: Option<&str>, out: &mut Vec<u8>) -> Result<(), RecordError> {

@@ -2,6 +2,7 @@
 
 use super::{parse, schema};
 use crate::Newer;
+use crate::protobuf::compatibility::{self, Demand};
 
 /// Returns the reasons against backward and against forward compatibility.
 fn reasons(old: &str, new: &str) -> (String, String) {
@@ -61,6 +62,35 @@ fn changes_get_confluents_verdicts() {
 }
 
 #[test]
+fn reader_misreads_a_field_unless_its_type_has_all_values() {
+    let with = |kind: &str| schema(&format!("syntax = 'proto3'; message M {{ {kind} a = 1; }} enum E {{ Z = 0; }}"));
+    let misreads = |written: &str, read: &str| {
+        let (writer, reader) = (with(written), with(read));
+        assert_eq!(reader.cannot_read(&writer, Newer::Reader), [""; 0], "{written} as {read}");
+        reader.misreads(&writer, Newer::Reader).concat()
+    };
+    for (narrow, wide) in [
+        ("int32", "int64"),
+        ("uint32", "uint64"),
+        ("uint32", "int64"),
+        ("sint32", "sint64"),
+        ("bool", "int32"),
+        ("E", "int64"),
+        ("string", "bytes"),
+        ("map<int32, bool>", "map<int64, bool>"),
+        ("int32", "repeated int32"),
+        ("string", "repeated string"),
+    ] {
+        assert_eq!(misreads(narrow, wide), "", "{narrow} as {wide}");
+        assert!(misreads(wide, narrow).starts_with("`M.a` (number 1) changes from"), "{wide} as {narrow}");
+    }
+    for (signed, unsigned) in [("int32", "uint32"), ("int32", "uint64"), ("int64", "uint64"), ("sfixed32", "fixed32")] {
+        assert!(!misreads(signed, unsigned).is_empty() && !misreads(unsigned, signed).is_empty(), "{signed}");
+    }
+    assert_eq!(misreads("int32", "E") + &misreads("E", "int32"), "");
+}
+
+#[test]
 fn reasons_tell_how_to_change_the_newer_schema() {
     let both = |reason: &str| (reason.to_owned(), reason.to_owned());
     assert_eq!(
@@ -96,7 +126,7 @@ fn changed_reference_counts_where_it_is_used() {
 fn comparison_stops_at_the_limit_of_steps() {
     let text = "message M { optional int32 a = 1; optional int32 b = 2; optional int32 c = 3; }";
     let types = crate::protobuf::parse(text, &[], crate::Strictness::Strict).unwrap().types;
-    let reasons = |steps_max| crate::protobuf::compatibility::reasons(&types, &types, Newer::Reader, steps_max);
+    let reasons = |steps_max| compatibility::reasons(&types, &types, Newer::Reader, Demand::Parses, steps_max);
     assert_eq!(reasons(7), [""; 0]);
     assert_eq!(reasons(6), ["the comparison needs more than 6 steps; split the schema"]);
 }

@@ -83,7 +83,7 @@ fn compatible_reader_decodes_the_writers_records() {
         let json = writer.example().replace(":0,", ":77,").replace(":\"\"", ":\"text\"").replace("false", "true");
         let record = encode(&writer, &json).unwrap();
         assert_eq!(encode(&writer, &decode(&writer, &record).unwrap()).as_ref(), Ok(&record), "seed {seed}");
-        if is_compatible {
+        if is_compatible && reader.misreads(&writer, Newer::Reader).is_empty() {
             writer.decode_for(&reader, Payload::new(&record)).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         }
     }

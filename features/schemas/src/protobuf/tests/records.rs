@@ -131,6 +131,25 @@ fn reader_gives_its_names_and_defaults() {
 }
 
 #[test]
+fn reader_refuses_a_number_that_its_type_would_cut() {
+    let with = |kind: &str| schema(&format!("message M {{ {kind} a = 1; }}"));
+    for (written, read, fitting, too_large) in [
+        ("int64", "int32", "-2147483648", "2147483648"),
+        ("uint64", "uint32", "4294967295", "4294967296"),
+        ("sint64", "sint32", "-2147483648", "-2147483649"),
+        ("repeated int64", "repeated int32", "[1]", "[4294967297,1]"),
+        ("map<int64, bool>", "map<int32, bool>", r#"{"1":true}"#, r#"{"4294967297":true}"#),
+    ] {
+        let (writer, reader) = (with(written), with(read));
+        let through = |json: &str| writer.decode_for(&reader, Payload::new(&encode(&writer, json).unwrap()));
+        let fitting = format!(r#"{{"a":{fitting}}}"#);
+        assert_eq!(through(&fitting).unwrap(), fitting);
+        let error = through(&format!(r#"{{"a":{too_large}}}"#)).unwrap_err();
+        assert!(error.to_string().contains("does not fit the reader's type"), "{written}: {error}");
+    }
+}
+
+#[test]
 fn too_many_defaults_are_left_out() {
     let fields: String = (2..100).map(|number| format!("int32 f{number} = {number};")).collect();
     let it = schema(&format!("message M {{ repeated M m = 1; {fields} }}"));
