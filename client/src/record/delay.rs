@@ -44,10 +44,14 @@ impl Record<'_> {
 /// a value from [`Record::header`], and a queue gives up a record with a malformed one.
 ///
 /// # Errors
-/// `INVALID_RECORD` if the value is not a number, or is more than 7 days ahead.
+/// `INVALID_RECORD` if the value is not a number, is in seconds, or is more than 7 days ahead.
 pub fn check_deliver_at(value: &[u8]) -> Result<()> {
     match str::from_utf8(value).ok().and_then(|text| text.trim().parse().ok()) {
         Some(at) if is_too_far(at, unix_millis(SystemTime::now())) => Err(too_far()),
+        Some(1_000_000_000..10_000_000_000) => Err(Error::new(
+            ErrorCode::InvalidRecord,
+            format!("the header `{DELIVER_AT_HEADER}` is a time in seconds; write milliseconds since 1970"),
+        )),
         Some(_) => Ok(()),
         None => Err(Error::new(
             ErrorCode::InvalidRecord,
@@ -87,7 +91,7 @@ mod tests {
         for good in ["0", " 1700000000000 ", "-9223372036854775808"] {
             assert!(check_deliver_at(good.as_bytes()).is_ok(), "{good}");
         }
-        for bad in [&b""[..], b"1.5", b"10m", b"\xff", b"9223372036854775807", b"9223372036854775808"] {
+        for bad in [&b""[..], b"1.5", b"10m", b"1700000000", b"\xff", b"9223372036854775807", b"9223372036854775808"] {
             assert_eq!(check_deliver_at(bad).unwrap_err().code(), ErrorCode::InvalidRecord);
         }
     }

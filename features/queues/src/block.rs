@@ -15,6 +15,9 @@ use flowstone_protocol::{BatchError, BatchHeader, Error, ErrorCode, Offset, Prod
 /// Header with the time before which a queue does not deliver a record: milliseconds since 1970, as text.
 pub const DELIVER_AT_HEADER: &str = flowstone_protocol::record::delay::DELIVER_AT_HEADER;
 
+/// Times of ten digits, which are in seconds by mistake. As milliseconds they would lie in 1970, and delay nothing.
+const SECONDS: Range<i64> = 1_000_000_000..10_000_000_000;
+
 /// How to parse a [`Block`].
 #[derive(Clone, Copy, Debug)]
 pub struct Parsing<'a> {
@@ -248,8 +251,8 @@ fn due<'a>(headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>) -> Due {
     let Some((_, value)) = headers.filter(|(name, _)| *name == DELIVER_AT_HEADER.as_bytes()).last() else {
         return Due::Now;
     };
-    let millis = value.and_then(|bytes| str::from_utf8(bytes).ok()?.trim().parse().ok());
-    millis.map_or(Due::Malformed, |millis| Due::At(Timestamp::new(millis)))
+    let millis: Option<i64> = value.and_then(|bytes| str::from_utf8(bytes).ok()?.trim().parse().ok());
+    millis.filter(|millis| !SECONDS.contains(millis)).map_or(Due::Malformed, |millis| Due::At(Timestamp::new(millis)))
 }
 
 fn unreadable(offset: Offset, error: &BatchError) -> Error {

@@ -178,6 +178,18 @@ fn delay_header_of_any_length_holds_back_only_its_record_and_a_bad_one_is_given_
 }
 
 #[test]
+fn delay_header_in_seconds_does_not_run_its_job_at_once() {
+    let mut rig = Rig::new(RULES, 1);
+    let tomorrow = rig.now.wall.get() / 1000 + 86_400;
+    for due in [tomorrow, 0] {
+        rig.produce_with(0, ["-"], Some(&due.to_string()));
+    }
+    rig.join(1, WorkerKind::Stream);
+    assert_eq!(offsets(&rig.ask(1, 10)), [1]);
+    assert_eq!((rig.counts[0].bad_delay_at, rig.letters.len()), (Some(Offset::ZERO), 1));
+}
+
+#[test]
 fn wait_is_no_longer_than_it_was_at_a_leader_whose_clock_is_behind() {
     for (skew_ms, remaining) in [(-1_000_000_000, LOCK), (10_000, Duration::from_secs(20))] {
         let mut rig = three(RULES);
