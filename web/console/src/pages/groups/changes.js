@@ -104,7 +104,7 @@ export function deleteOffsets({ group, offsets }) {
     fields: () => [choice('Topic', 'topic', topics.map((topic) => [topic, shown(topic)]))],
     confirm: group,
     command: ({ topic }) => commandLine('group delete', [group], { topic }),
-    run: ({ topic }) => api.delete('/groups/{group}/offsets/{topic}', { path: { group, topic } }),
+    run: ({ topic = '' }) => api.delete('/groups/{group}/offsets/{topic}', { path: { group, topic } }),
     done: () => 'The offsets were deleted',
   });
 }
