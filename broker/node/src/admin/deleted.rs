@@ -111,9 +111,9 @@ pub(super) async fn purge_ids(node: &Node, ids: Vec<TopicId>) -> Result<Vec<Arc<
 /// Returns whether the caller's permissions for `name` also hold for the topic or queue of this `deletion`. They come with
 /// the name, so a new owner would otherwise get what the former one has deleted.
 pub fn may_reach(table: &MetadataTable, caller: &Caller, name: &str, deletion: &Deletion) -> bool {
-    !table.has_changed_hands(name, deletion)
-        || deletion.by == caller.principal()
-        || caller.may(Operation::Alter, Resource::Cluster)
+    // The new owner can create a user with the name that one of the former owner's has had.
+    let is_deleter = || deletion.by == caller.principal() && table.access().space_of_user(&deletion.by).is_none();
+    !table.has_changed_hands(name, deletion) || is_deleter() || caller.may(Operation::Alter, Resource::Cluster)
 }
 
 /// Returns the deleted topics that had `name` and that the caller may reach, the newest first; only the one with `id`,

@@ -177,3 +177,24 @@ fn owner_restores_no_backup_from_before_its_time() {
     teams.admin("backup create").ok();
     teams.user("ads", &format!("topic restore {SECRET} --as pay.copy")).ok();
 }
+
+#[test]
+fn new_owner_reaches_no_deleted_topic_by_a_group_or_by_the_name_of_its_deleter() {
+    let teams = Teams::start();
+    let create_user = |owner| {
+        teams.keep("pay.ci", teams.user(owner, "user create pay.ci"));
+        teams.user(owner, "acl allow pay.ci all --topic pay.*").ok();
+    };
+    teams.write("records", "one\n");
+    teams.user("pay", &format!("produce {SECRET} records")).ok();
+    teams.user("pay", &format!("consume {SECRET} -e -g pay.reader")).ok();
+    create_user("pay");
+    teams.user("pay.ci", &format!("topic delete {SECRET} --yes")).ok();
+    assert!(teams.user("pay", "group describe pay.reader").text().contains(SECRET));
+
+    teams.admin("space alter pay --owner Role:team-ads").ok();
+    assert!(!teams.user("ads", "group describe pay.reader").text().contains(SECRET));
+    create_user("ads");
+    assert!(!teams.user("pay.ci", "topic list --deleted").text().contains(SECRET));
+    teams.user("pay.ci", &format!("topic undelete {SECRET} --as pay.taken")).fails(3, &["no deleted topic"]);
+}

@@ -13,6 +13,7 @@ use flowstone_protocol::{Error, Timestamp};
 use super::offsets::{Fetched, may_describe};
 use super::{caught_up, coordinated_or_unnamed, led_groups, read};
 use crate::access::{Caller, Operation, Resource};
+use crate::admin::deleted::may_reach;
 use crate::coordinator_routing::{coordinator, elected_here};
 use crate::groups::classic::Machine;
 use crate::names::repeated;
@@ -178,9 +179,10 @@ pub fn offsets_in_deleted_topics(node: &Node, caller: &Caller, name: &str) -> Re
     let (name, partition) = coordinated_or_unnamed(node, caller, Operation::Describe, name)?;
     let Some(group) = read(&partition, |table| table.shared_group(&name))? else { return Ok(Vec::new()) };
     let former_name = |id| {
-        let is_deleted = node.table.with(|table| table.deleted_topics().get(id).is_some());
-        let topic = node.table.with(|table| table.topic_or_deleted(id).cloned())?;
-        (is_deleted && caller.may(Operation::Describe, Resource::Topic(&topic.name))).then(|| topic.name.clone())
+        let deleted = node.table.with(|table| table.deleted_topics().get(id).cloned())?;
+        let name = &deleted.topic.name;
+        let is_reachable = node.table.with(|table| may_reach(table, caller, name, &deleted.deletion));
+        (is_reachable && caller.may(Operation::Describe, Resource::Topic(name))).then(|| name.clone())
     };
     let offsets = group.offsets.iter();
     Ok(offsets.filter_map(|(tp, it)| Some((former_name(tp.topic)?, (*tp, Ok(Some(it.clone())))))).collect())
