@@ -125,7 +125,7 @@ impl AccessRules {
     /// 3. Nobody else may read the metadata log.
     /// 4. If a matching ACL denies the operation, it is denied. A denial of `User:*` also matches an anonymous client.
     ///    If `principals` ends with [`UNKNOWN_GROUPS`], the denials of all groups and of their roles match.
-    ///    An administrator's denials of an owner also match the users whose passwords that owner has set.
+    ///    An administrator's denials of an owner also match the users of its space, and those whose passwords it has set.
     /// 5. If a matching ACL allows the operation, it is allowed.
     /// 6. The owner of a space may do everything in it.
     /// 7. A viewer may describe everything.
@@ -151,9 +151,14 @@ impl AccessRules {
         let host = host.map(|host| host.to_canonical());
         let resources = [Some(resource), resource.topic_of_subject().map(Resource::Topic)].into_iter().flatten();
         let own = resources.clone().filter_map(|it| self.deciding_acl(principals, host, operation, it, |_| true));
-        let user = principals.first().and_then(|user| self.principal(user)).filter(|user| user.is_of_space());
+        let name = principals.first().map_or("", String::as_str);
+        let made_by = self.principal(name).filter(|user| user.is_of_space()).map(|user| user.made_by.as_slice());
+        // Whoever has set the password may have lost the role by which it has owned the space.
+        let owner = made_by.and_then(|_| self.owner_of_user(name)).map(|owner| std::slice::from_ref(&owner.principal));
         let binds_owner = |acl: &Acl| acl.denies && !self.owners_denials.contains(acl);
-        let inherited = resources.filter_map(|it| self.deciding_acl(&user?.made_by, host, operation, it, binds_owner));
+        let inherited = made_by.into_iter().chain(owner).flat_map(|login| {
+            resources.clone().filter_map(move |it| self.deciding_acl(login, host, operation, it, binds_owner))
+        });
         if let Some(acl) = own.chain(inherited).min_by_key(|acl| !acl.denies) {
             return Decision::ByAcl(acl);
         }

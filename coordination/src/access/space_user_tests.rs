@@ -84,6 +84,15 @@ fn administrators_denial_of_an_owner_binds_its_users_and_its_own_does_not() {
 }
 
 #[test]
+fn denial_of_the_owning_role_binds_a_user_whose_maker_has_left() {
+    let mut cluster = granted();
+    cluster.principals(Authority::Local, [delete("User:ada")]).expect("deleted");
+    assert!(may_read(&cluster, "ads.app", "ads.clicks"));
+    cluster.acls(&[pb::Acl { denies: true, ..allow("Role:ads", Read, "ads.clicks") }], &[]).expect("added");
+    assert!(!may_read(&cluster, "ads.app", "ads.clicks"));
+}
+
+#[test]
 fn grants_of_an_owner_end_when_it_loses_their_names() {
     let deletion = MetadataCommand::Space(Box::new(SpaceCommand::Delete("ads".into())));
     let new_owner = |takes_over| alter("ads", |it| (it.owner, it.takes_over) = (Some("User:eve".into()), takes_over));
