@@ -59,9 +59,11 @@ pub(crate) fn lists_own_topic(caller: &Caller, request: &pb::ListBackupsRequest)
         && request.retention_ms.is_none()
 }
 
-/// Removes the names of other teams' topics.
+/// Removes the names, the number and the size of other teams' topics.
 pub(crate) fn hide_others<'a>(caller: &Caller, backups: impl Iterator<Item = &'a mut pb::Backup>) {
     for backup in backups {
+        let own = backup.topic.as_ref().map(|topic| (1, topic.partitions.unsigned_abs(), topic.bytes));
+        (backup.topics, backup.partitions, backup.bytes) = own.unwrap_or_default();
         if !backup.partial_reason.is_empty() {
             "some partitions of the cluster have missed it".clone_into(&mut backup.partial_reason);
         }

@@ -198,3 +198,28 @@ fn new_owner_reaches_no_deleted_topic_by_a_group_or_by_the_name_of_its_deleter()
     assert!(!teams.user("pay.ci", "topic list --deleted").text().contains(SECRET));
     teams.user("pay.ci", &format!("topic undelete {SECRET} --as pay.taken")).fails(3, &["no deleted topic"]);
 }
+
+#[test]
+fn owners_restore_names_nothing_of_the_teams_that_read_its_topic() {
+    let teams = Teams::start();
+    teams.admin("archive enable").ok();
+    teams.write("records", "one\n");
+    for line in [
+        "topic create ads.t -p 1",
+        "produce ads.t records",
+        "consume ads.t -e -g ads.reader",
+        "queue create ads.queue --topic ads.t",
+        "acl allow pay consume --topic ads.t",
+    ] {
+        teams.user("ads", line).ok();
+    }
+    teams.user("pay", &format!("consume ads.t -e -g {SECRET}-reader")).ok();
+    teams.user("pay", &format!("queue create {SECRET}-queue --topic ads.t")).ok();
+    teams.admin("backup create").ok();
+
+    let restored = teams.user("ads", "topic restore ads.t --as ads.copy --with-groups");
+    let said = format!("{}{}", String::from_utf8_lossy(&restored.stdout), restored.stderr);
+    restored.ok();
+    assert!(said.contains("ads.reader") && said.contains("ads.queue") && !said.contains(SECRET), "{said}");
+    assert_eq!(teams.user("ads", "backup list --topic ads.t -o json").json()[0]["topics"], 1);
+}

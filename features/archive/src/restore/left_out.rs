@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flowstone_coordination::access::Acl;
+use flowstone_coordination::access::{Acl, Resource};
 use flowstone_coordination::config::cluster::{ClusterConfig, SECURITY_ACCESS};
 use flowstone_coordination::internal_topics::AUDIT_TOPIC;
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
@@ -68,9 +68,18 @@ pub(super) fn of_cluster(table: &MetadataTable, old: &MetadataTable, settings: &
     })
 }
 
-/// Returns the warnings for a restore of the backup's topic `old` into `table`, as `name`.
-pub(super) fn of_topic(table: &MetadataTable, loaded: &Loaded, old: &Topic, name: &str) -> Vec<String> {
-    let queues = || loaded.table.queues().filter(|queue| queue.reads(&old.name));
+/// Returns the warnings for a restore of the backup's topic `old` into `table`, as `name`. If the `owner` of a space
+/// restores it, they name only its own queues and ACLs.
+pub(super) fn of_topic(
+    table: &MetadataTable,
+    loaded: &Loaded,
+    old: &Topic,
+    name: &str,
+    owner: Option<&[String]>,
+) -> Vec<String> {
+    let rules = table.access();
+    let is_shown = |queue: &str| owner.is_none_or(|owner| rules.owns_resource(owner, Resource::Group(queue)));
+    let queues = || loaded.table.queues().filter(|queue| queue.reads(&old.name) && is_shown(&queue.name));
     let reader = |queue: &str| table.queue(queue).filter(|queue| queue.reads(name));
     warnings(Way::TopicRestore, |kind| match kind {
         Kind::Queues => some_of(queues().map(|queue| &queue.name).filter(|queue| reader(queue).is_none())),
@@ -96,6 +105,7 @@ pub(super) fn of_topic(table: &MetadataTable, loaded: &Loaded, old: &Topic, name
             let here: BTreeSet<_> = acls_on(table, name).map(effect).collect();
             let mut lacking: Vec<_> =
                 acls_on(&loaded.table, &old.name).filter(|acl| !here.contains(&effect(acl))).collect();
+            lacking.retain(|acl| owner.is_none_or(|owner| rules.owns_acl(owner, acl)));
             // A missing denial exposes the records, so denials are named first.
             lacking.sort_by_key(|acl| !acl.denies);
             some_of(lacking.iter().map(|acl| acl.to_string().replace('`', "")))

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flowstone_coordination::access::Resource;
 use flowstone_coordination::metadata::archive::{BackupId, HoldId};
 use flowstone_coordination::metadata::commands::{MetadataCommand, RestoreCommand, RestoreTopic, check_keeps_denials};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
@@ -156,7 +157,11 @@ impl Restorer {
             offsets: offsets::shown(loaded, old.id),
             ..plan.summary()
         };
-        summary.warnings.extend(left_out::of_topic(table, loaded, old, target.name));
+        let owner = (!target.request.owner.is_empty()).then(|| std::slice::from_ref(&target.request.owner));
+        if let Some(owner) = owner {
+            summary.offsets.retain(|it| table.access().owns_resource(owner, Resource::Group(&it.group)));
+        }
+        summary.warnings.extend(left_out::of_topic(table, loaded, old, target.name, owner));
         summary.warnings.extend(table.deleted_topics().get(old.id).map(|deleted| {
             format!(
                 "the cluster still keeps the deleted topic, which also has the records from after the backup; \
