@@ -11,7 +11,7 @@ mod plan;
 mod queues;
 mod read;
 mod rehearsal;
-mod scope;
+pub(crate) mod scope;
 mod spaces;
 pub(crate) mod state;
 #[cfg(test)]
@@ -110,6 +110,7 @@ pub(crate) async fn run(args: ApplyArgs, common: &Common) -> Outcome {
         file.state.names(section, name) || (args.prune.iter().any(|kind| kind.section() == section) && scope.has(name))
     };
     let (mut cluster, described) = state::fetch(&client, &file.state.sections, is_wanted).await?;
+    scope.tell_what_is_pruned();
     scope.confine(&mut cluster, &file.state);
     if let copies @ 1.. = cluster.forget_copies(&client.security(), &file.state).await? {
         say(format_args!(

@@ -223,3 +223,18 @@ fn owners_restore_names_nothing_of_the_teams_that_read_its_topic() {
     assert!(said.contains("ads.reader") && said.contains("ads.queue") && !said.contains(SECRET), "{said}");
     assert_eq!(teams.user("ads", "backup list --topic ads.t -o json").json()[0]["topics"], 1);
 }
+
+#[test]
+fn owners_file_has_all_of_its_space_and_nothing_that_others_share() {
+    let teams = Teams::start();
+    teams.user("pay", &format!("acl allow ads consume --topic {SECRET}")).ok();
+    teams.user("ads", "topic create ads.t -p 1").ok();
+    teams.user("ads", "acl allow writer read --group tables.ads.t").ok();
+    let exported = teams.user("ads", "export").text();
+    assert!(exported.contains("[topics.\"ads.t\"]") && exported.contains("tables.ads.t"), "{exported}");
+    assert!(!exported.contains(SECRET), "{exported}");
+
+    teams.write("ads.toml", "[acls]\n");
+    teams.user("ads", "apply -f ads.toml --prune acls --yes").ok();
+    assert!(!teams.user("ads", "acl list").text().contains("tables.ads.t"));
+}
