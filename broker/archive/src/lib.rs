@@ -32,13 +32,15 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use flowstone_archive::erasures::Keepers;
-use flowstone_archive::{DirectoryStore, Env, Store, UploadSettings, Uploads};
+use flowstone_archive::{DirectoryStore, Env, Store, UploadSettings, Uploads, backup};
 use flowstone_broker_config::ArchiveConfig;
 use flowstone_broker_node::metrics::Metrics;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::restored;
+use flowstone_coordination::coordinator::Published;
+use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::PartitionMachine;
-use flowstone_protocol::{Error, ErrorCode};
+use flowstone_protocol::{ClusterId, Error, ErrorCode};
 use flowstone_replication::Shards;
 use flowstone_storage::Disk;
 use futures::future::{BoxFuture, FutureExt};
@@ -76,16 +78,24 @@ impl Connection {
         Self { store: Arc::new(Metered::new(store.unwrap_or_else(|| Arc::new(Absent)), metrics)), env, has_store }
     }
 
-    /// Returns the number of the newest backup of `cluster`; 0 if it has none.
+    /// Returns whether a later state of `table` has taken one of the backups of `cluster`. A clone that has parted from
+    /// the cluster earlier takes backups with higher numbers too, but it does not know the last one that `table` has begun.
     ///
     /// # Errors
-    /// The archive cannot be read.
-    pub async fn newest_backup(
-        &self,
-        cluster: flowstone_protocol::ClusterId,
-    ) -> Result<u64, flowstone_protocol::Error> {
-        let backups = flowstone_archive::backup::list(&*self.store, cluster).await?;
-        Ok(backups.first().map_or(0, |newest| newest.id.number))
+    /// The archive cannot be listed.
+    pub async fn has_later_backup(&self, cluster: ClusterId, table: &Published<MetadataTable>) -> Result<bool, Error> {
+        let mut backups = backup::list(&*self.store, cluster).await?;
+        let (reached, begun) = table.with(|table| (table.archive().last_backup(), table.archive().begun().max()));
+        backups.retain(|it| it.id.number > reached);
+        let Some((number, random)) = begun else { return Ok(!backups.is_empty()) };
+        for later in backups.into_iter().rev() {
+            // A backup that cannot be read may be the cluster's own.
+            let saved = backup::read_metadata(&*self.store, later.id).await;
+            if !saved.is_ok_and(|saved| saved.archive().is_foreign_backup(number, random)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the source from which restored replicas get their first state.

@@ -82,18 +82,18 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Lets the archive show that the whole cluster has gone back, where no anchor can. Only a later state of the cluster
-    /// can have taken a backup with a number that the metadata has not reached.
+    /// Lets the archive show that the whole cluster has gone back, where no anchor can.
     pub(super) async fn compare_with_archive(&self, standing: Standing, archive: &Connection) {
         let table = &self.metadata.table;
         if standing != Standing::Unproven || table.with(|table| table.archive().id().is_none()) {
             return;
         }
-        match tokio::time::timeout(ARCHIVE_MAX, archive.newest_backup(self.identity.bootstrap_record.cluster)).await {
-            Ok(Ok(newest)) if newest > table.with(|table| table.archive().last_backup()) => {
+        let has_later = archive.has_later_backup(self.identity.bootstrap_record.cluster, table);
+        match tokio::time::timeout(ARCHIVE_MAX, has_later).await {
+            Ok(Ok(true)) => {
                 doubt::go_back_with_all(&self.control.book.generations().doubt, &self.identity, "the newest backup");
             }
-            Ok(Ok(_)) => {}
+            Ok(Ok(false)) => {}
             Ok(Err(_)) | Err(_) => {
                 tracing::warn!("cannot read the archive, so an older copy of the data directory would go unnoticed");
             }

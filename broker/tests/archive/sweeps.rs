@@ -185,6 +185,35 @@ async fn later_backup_exposes_the_older_disk_of_a_lone_broker_after_a_reboot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn later_backup_of_a_clone_does_not_stop_the_original_after_a_reboot() {
+    let archive = TestArchive::new();
+    let (mut world, _) = archive.enabled(1).await;
+    let topic = create(&world, "events", 1, &[]).await.expect("created");
+    world.stop(1).await;
+    let (original, clone) = (world.places[&1].dir.clone(), world.home.path().join("clone"));
+    let copied = std::process::Command::new("cp").arg("-a").args([&original, &clone]).status();
+    assert!(copied.expect("cp runs").success());
+    world.start(1).await;
+    let first = world.produce(&topic, 0, "first").await;
+    backup(&world).await;
+    world.stop(1).await;
+
+    // A start at another path also takes the anchor from the original, as a reboot does.
+    world.places.get_mut(&1).expect("a place").dir = clone;
+    world.start(1).await;
+    until("a backup of the clone", async || {
+        let created = calls(&world).create_backup(pb::CreateBackupRequest::default()).await;
+        created.map(drop).map_err(|status| status.to_string())
+    })
+    .await;
+    world.stop(1).await;
+
+    world.places.get_mut(&1).expect("a place").dir = original;
+    world.start(1).await;
+    assert!(world.produce(&topic, 0, "second").await > first);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn manifest_that_the_metadata_does_not_know_stops_sweeps_until_the_cluster_adopts_itself() {
     let archive = TestArchive::new();
     let (world, store) = archive.enabled(1).await;

@@ -43,7 +43,7 @@ pub use controller::Status;
 pub use hold::{HoldFile, delete_hold, delete_hold_in, holds, read_hold, write_hold};
 pub use index::{clusters, list, list_own, unfinished};
 pub use manifest::{Manifest, Part, Summary};
-pub use reading::{Loaded, check_kept, cuts_of, load, manifest};
+pub use reading::{Loaded, check_kept, cuts_of, load, manifest, read_metadata};
 pub use schedule::Backups;
 pub use timed_store::TimedStore;
 pub use verify::{Verified, verify, verify_backup};

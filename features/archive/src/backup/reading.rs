@@ -166,7 +166,11 @@ pub(crate) async fn read_manifest(store: &dyn Store, id: BackupId) -> Result<Man
     Manifest::decode(&key, &store.get(&key).await?)
 }
 
-pub(crate) async fn read_metadata(store: &dyn Store, id: BackupId) -> Result<MetadataTable, Error> {
+/// Reads the cluster's metadata as the backup `id` has it.
+///
+/// # Errors
+/// The file cannot be read, or is damaged.
+pub async fn read_metadata(store: &dyn Store, id: BackupId) -> Result<MetadataTable, Error> {
     let key = keys::metadata(id);
     decode_metadata(&key, &store.get(&key).await?)
 }
