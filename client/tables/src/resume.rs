@@ -1,13 +1,15 @@
 //! Moves a stopped table's positions, as a person has chosen. No row is removed.
 
+mod compaction;
 mod parting;
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use flowstone_client::{Client, OffsetInfo};
-use flowstone_tables::{Advance, Change, Edit, ErrorKind, Expiry, Position, Progress, Result, Table};
+use flowstone_tables::{Advance, Change, Edit, Error, ErrorKind, Expiry, Position, Progress, Refusal, Result, Table};
 
+pub use self::compaction::{accept_removed_tombstones, removed_tombstones};
 use crate::patience::Patience;
 use crate::topic::{self, Topic};
 
@@ -154,8 +156,11 @@ async fn commit_advances(table: &Table, topic: &Topic, advances: Vec<Advance>, p
     let described = &topic.description;
     let edit = Edit::Resume { topic: described.name.clone(), topic_id: described.topic_id.clone(), advances };
     let change = Change::new(edit, Expiry::Nothing, rand::random());
-    let refused = |why| ErrorKind::Stopped.because(format!("{why}; look at `flowstone table describe`, and try again"));
     patience.commit(table, &change).await?.map(drop).map_err(refused)
+}
+
+fn refused(why: Refusal) -> Error {
+    ErrorKind::Stopped.because(format!("{why}; look at `flowstone table describe`, and try again"))
 }
 
 impl FromStr for ResumeAt {

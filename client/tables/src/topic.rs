@@ -121,6 +121,11 @@ pub(crate) async fn scan(
     Ok(())
 }
 
+/// Returns whether a table at `position` has yet to begin with a partition whose first offset is `start`.
+pub(crate) fn is_unread(position: Position, start: i64) -> bool {
+    position.epoch < 0 && position.offset <= start
+}
+
 pub(crate) fn cursor(position: Position) -> Cursor {
     Cursor { offset: position.offset, leader_epoch: position.epoch }
 }

@@ -94,6 +94,7 @@ pub async fn run(
     let goals = topic.offsets.iter().map(|offsets| (offsets.partition, offsets.last_stable_offset)).collect();
     let starts = topic.offsets.iter().map(|offsets| (offsets.partition, offsets.log_start)).collect();
     let topic_id = topic.description.topic_id.clone();
+    let is_compacted = topic.may_be_compacted();
     drop(topic);
     let erasures = Erasures::new(client.clone(), table.clone(), settings.clone(), monitor.clone(), topic_id);
     let (erasing, partitions) = watch::channel(Vec::new());
@@ -108,6 +109,7 @@ pub async fn run(
         patience,
         goals,
         starts,
+        is_compacted,
         upkeep,
         erasing,
         erased,

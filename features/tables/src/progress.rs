@@ -62,6 +62,7 @@ pub struct Progress {
     pub missed_deletions: BTreeMap<i32, i64>,
     /// For a partition that is still copied for the first time: below this offset, compaction had removed tombstones
     /// before that copy began. It had then removed their keys' records too, so the table has missed nothing there.
+    /// `table resume` also sets it, to the end of the missed deletions that a person has accepted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub clean_to: BTreeMap<i32, i64>,
     /// For a partition that has erased keys: how far the table has done the same.

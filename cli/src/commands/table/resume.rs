@@ -14,7 +14,7 @@ use serde::Serialize;
 
 const EXAMPLES: &str = "\
 Examples:
-  flowstone table resume orders --in ./lake --skip                   Retention has passed the table
+  flowstone table resume orders --in ./lake --skip                   Retention or compaction has passed it
   flowstone table resume orders --in ./lake --at backup              The topic was restored
   flowstone table resume orders --in ./lake --at same                A standby was promoted
   flowstone table resume orders --in ./lake --at 2=1500 --dry-run    Partition 2 has lost its end";
@@ -26,7 +26,7 @@ pub(crate) struct ResumeArgs {
     #[command(flatten)]
     target: Existing,
 
-    /// Accept the gap that retention has left
+    /// Accept the gap that retention or compaction has left
     #[arg(long, group = "choice")]
     skip: bool,
 
@@ -100,6 +100,13 @@ pub(super) async fn run(args: &ResumeArgs, common: &Common) -> Outcome {
     let client = connect(common).await?;
     let topic = Topic::look_up(&client, args.topic.as_ref().unwrap_or(&version.progress.topic)).await?;
     let steps = resume::plan(&client, &version.progress, &topic, args.at.as_ref().unwrap_or(&ResumeAt::Skip)).await?;
+    let removed = if args.skip {
+        // Only this needs the permission to read. If it fails, the moves still help, and the writer stops at the rest.
+        let found = resume::removed_tombstones(&client, &version.progress, &topic).await;
+        if steps.is_empty() { found? } else { found.unwrap_or_default() }
+    } else {
+        Default::default()
+    };
 
     output::print(common.output, &List(steps.iter().map(Move::of).collect()))?;
     if steps.iter().any(|step| step.shared_to.is_none()) {
@@ -109,8 +116,14 @@ pub(super) async fn run(args: &ResumeArgs, common: &Common) -> Outcome {
             topic.description.name
         ));
     }
+    for (partition, below) in &removed {
+        say(format_args!(
+            "partition {partition} goes on where it is, without the tombstones that compaction has removed below offset \
+             {below}; the table's present state may then show deleted keys"
+        ));
+    }
 
-    if steps.is_empty() {
+    if steps.is_empty() && removed.is_empty() {
         say(format_args!("retention has not passed the table {name}, so nothing was changed"));
     } else if args.dry_run {
         say(format_args!("dry run: the table {name} would go on at these offsets"));
@@ -120,7 +133,12 @@ pub(super) async fn run(args: &ResumeArgs, common: &Common) -> Outcome {
         ));
     } else {
         confirm(&format!("Let the table {name} go on at these offsets?"), args.yes)?;
-        resume::commit(&table, &topic, &steps, &patience(common)).await?;
+        if !steps.is_empty() {
+            resume::commit(&table, &topic, &steps, &patience(common)).await?;
+        }
+        if !removed.is_empty() {
+            resume::accept_removed_tombstones(&table, &removed, &patience(common)).await?;
+        }
         say(format_args!("`flowstone table run` now goes on at these offsets"));
     }
     Ok(())

@@ -99,7 +99,7 @@ fn newest_schema_counts_from_its_first_record_and_a_dropped_column_stays_dropped
 
 #[test]
 #[ignore = "long: waits for two compactions, which run every 15 seconds"]
-fn deletion_that_compaction_has_removed_is_reported_until_it_is_repeated() {
+fn deletion_that_compaction_has_removed_stops_the_writer_and_is_reported_until_it_is_repeated() {
     let site = Site::new(
         "-p 1 -c cleanup.policy=compact -c delete.retention.ms=1 -c segment.ms=100 -c min.cleanable.dirty.ratio=0.01 \
          -c flowstone.hold.overdue.bytes=0",
@@ -116,7 +116,14 @@ fn deletion_that_compaction_has_removed_is_reported_until_it_is_repeated() {
         });
     }
 
-    site.run("table run t --once").fails(0, &["tombstones"]);
+    site.run("table run t --once").fails(1, &["removed tombstones", "--skip"]);
+    site.run("table run t --once --table fresh").ok();
+    site.run("table resume t --skip --dry-run").fails(0, &["without the tombstones"]);
+    site.run("table run t --once").fails(1, &["removed tombstones"]);
+    assert_eq!(site.describe()["rows"], 2);
+
+    site.run("table resume t --skip").ok();
+    site.run("table run t --once").ok();
     site.run("table describe t").fails(0, &["may show deleted keys"]);
     site.run("table describe t --sql").fails(0, &["may show deleted keys"]);
     site.run("table verify t").fails(1, &["lacks the deletion of 1 key", "offset 0 of partition 0"]);

@@ -62,12 +62,21 @@ impl<'a> Pending<'a> {
     }
 
     /// Adds the records. The inner error is a record that the writer cannot pass; the rows before it can be committed.
-    pub(super) async fn add(&mut self, fetched: &Fetched, patience: &Patience) -> Result<Result<()>> {
+    pub(super) async fn add(
+        &mut self,
+        fetched: &Fetched,
+        is_compacted: bool,
+        patience: &Patience,
+    ) -> Result<Result<()>> {
         let partition = fetched.batch.partition();
         if let Some(advance) = self.advances.get(&partition) {
             let read = advance.to.offset..fetched.next.offset;
             let offsets = fetched.batch.iter().map(|record| record.offset());
             self.tombstones.note(partition, read, offsets, fetched.tombstones_removed_to);
+            // Without compaction it is erasures that remove tombstones, and the table repeats those from their list.
+            if is_compacted && let Err(gap) = self.tombstones.refuse_miss(partition) {
+                return Ok(Err(gap));
+            }
         }
 
         self.converter.begin_batch();

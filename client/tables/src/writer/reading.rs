@@ -40,6 +40,8 @@ pub(super) struct Writer<'a> {
     pub(super) goals: BTreeMap<i32, i64>,
     /// The first offset of each partition at the start.
     pub(super) starts: BTreeMap<i32, i64>,
+    /// Whether the topic was compacted at the last look, or its settings were hidden.
+    pub(super) is_compacted: bool,
     /// Starts a round of upkeep.
     pub(super) upkeep: watch::Sender<()>,
     /// The partitions whose erasures this writer repeats.
@@ -212,6 +214,7 @@ impl Writer<'_> {
             topic => topic?,
         };
         topic.check(&version.progress, is_own)?;
+        self.is_compacted = topic.may_be_compacted();
         data::follow_feature_level(&self.client, &self.table, version).await;
         for loss in topic.losses_ahead(&version.progress, partitions) {
             self.warn_once(loss);
@@ -249,7 +252,7 @@ impl Writer<'_> {
                 fetched = reader.next(), if !is_finished => fetched,
             };
             let added = match fetched {
-                Ok(fetched) => pending.add(&fetched, &self.patience).await?,
+                Ok(fetched) => pending.add(&fetched, self.is_compacted, &self.patience).await?,
                 Err(error) => Err(of_cluster(error)),
             };
             if added.is_err() {

@@ -1,9 +1,11 @@
-//! Notices when compaction has removed tombstones that a table never got. The table then keeps rows of deleted keys.
+//! Notices when compaction has removed tombstones that a table never got. The table would keep rows of deleted keys.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use flowstone_tables::Progress;
+use flowstone_tables::{ErrorKind, Progress, Result};
+
+use crate::topic::is_unread;
 
 /// What the fetches since the last commit say about removed tombstones.
 #[derive(Debug, Default)]
@@ -20,8 +22,9 @@ impl Tombstones {
         let mut clean_to = BTreeMap::new();
         for partition in partitions {
             let position = progress.position(*partition);
-            let is_unread = position.epoch < 0 && position.offset <= starts.get(partition).copied().unwrap_or(0);
-            let known = if is_unread { Some(i64::MAX) } else { progress.clean_to.get(partition).copied() };
+            let start = starts.get(partition).copied().unwrap_or(0);
+            let known =
+                if is_unread(position, start) { Some(i64::MAX) } else { progress.clean_to.get(partition).copied() };
             clean_to.extend(known.map(|offset| (*partition, offset)));
         }
         Self { clean_to, missed: BTreeMap::new() }
@@ -51,6 +54,16 @@ impl Tombstones {
         if present < doubtful.end - doubtful.start {
             self.missed.insert(partition, doubtful.end);
         }
+    }
+
+    /// Fails if the partition's last fetch has missed deletions. That fetch must then be dropped, and so is its note.
+    pub(super) fn refuse_miss(&mut self, partition: i32) -> Result<()> {
+        let Some(below) = self.missed.remove(&partition) else { return Ok(()) };
+        Err(ErrorKind::Stopped.because(format!(
+            "compaction may have removed tombstones below offset {below} of partition {partition} before the table read \
+             them, so its present state would keep deleted keys; write a new table with `--table`, or accept the gap by \
+             `flowstone table resume` with `--skip`"
+        )))
     }
 
     /// Returns the entries for [`Progress::clean_to`].
@@ -92,6 +105,18 @@ mod tests {
             let mut tombstones = at(5, 1, &[]);
             tombstones.note(0, 5..8, offsets.iter().copied(), removed_to);
             assert_eq!(tombstones.missed.get(&0).copied(), missed, "{offsets:?} with {removed_to}");
+        }
+    }
+
+    #[test]
+    fn miss_is_refused_until_resume_has_accepted_it() {
+        for (mut tombstones, from, is_refused) in
+            [(at(5, 1, &[]), 5, true), (at(5, 1, &[(0, 7)]), 5, false), (at(2, -1, &[]), 2, false)]
+        {
+            tombstones.note(0, from..8, [7].into_iter(), 7);
+            let refusal = tombstones.refuse_miss(0).err().map(|error| error.kind());
+            assert_eq!(refusal, is_refused.then_some(ErrorKind::Stopped));
+            assert!(tombstones.missed.is_empty());
         }
     }
 

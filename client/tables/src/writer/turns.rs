@@ -159,7 +159,7 @@ impl Writer<'_> {
                 () = sleep(WAIT_MAX) => None,
             };
             let added = match fetched {
-                Some(Ok(fetched)) => pending.add(&fetched, patience).await?,
+                Some(Ok(fetched)) => pending.add(&fetched, self.is_compacted, patience).await?,
                 Some(Err(error)) => Err(of_cluster(error)),
                 None => Err(stalled(reader)),
             };
