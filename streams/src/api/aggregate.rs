@@ -109,6 +109,7 @@ impl<K: Key, V: Value> Stream<K, V> {
         V: Data,
     {
         let (step, f) = (self.step(name), Arc::new(f));
+        self.lineage.add_counter(step);
         let change = move |sum: &mut Option<A>, value| f(sum.get_or_insert_default(), value);
         self.in_place(name, step).changing(name, "fold", step, change)
     }
@@ -190,6 +191,7 @@ impl<K: Key, V: Value> Stream<K, V> {
         adder: &Adder<V, A>,
         combine: Combine,
     ) -> Stream<K, Piece<V, A>> {
+        self.lineage.add_counter(step);
         let negate = adder.inverse.as_ref().map(|inverse| inverse.negate);
         let (first, adder) = (adder.first.clone(), adder.clone());
         let piece_of = move |scope: &Scope, moment: Moment, value| match negate {

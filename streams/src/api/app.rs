@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use flowstone_client::Client;
 
+use super::followers::{Followers, Treatment, refuse};
 use super::lineage::{Lineage, TimeUse};
 use super::{Everywhere, Sink, Stream, Table};
-use crate::engine::Notice;
+use crate::engine::{Moment, Notice, Standing, result_id};
 use crate::error::Result;
 use crate::key::{self, Key};
 use crate::locked;
@@ -139,6 +140,9 @@ impl App {
     }
 
     /// Reads the committed records of a topic, from its start. It skips tombstones.
+    ///
+    /// A [correction](crate::RecordInfo::is_correction) in the topic is a bad record if a later step would count it as one
+    /// more record, as aggregations, windows, joins, patterns and processors would.
     #[track_caller]
     pub fn stream<K: Key, V: Value>(&self, topic: Topic<K, V>) -> Stream<K, V> {
         self.read(topic, |value| value)
@@ -162,16 +166,44 @@ impl App {
         let input = plan.source(topic.name(), step);
         let mut stream = Stream::new(Lineage::of(self.plan.clone(), topic.name(), input));
         (stream.lineage.source, stream.lineage.is_moved) = (Some(input), key::is_absent::<K>());
+        let followers = Arc::new(Followers::default());
+        stream.lineage.followers.push(followers.clone());
         #[cfg(feature = "registry")]
-        {
+        let wire = {
             let role = Role::Source(input, plan.inputs[input].decoders.len());
-            plan.catalog.add(topic.name(), topic.schemas(), role);
             stream.lineage.is_moved |= topic.schemas().key.is_some();
-        }
+            plan.catalog.add(topic.name(), topic.schemas(), role)
+        };
         let (out, codec) = (stream.outlet.clone(), topic.codec);
         plan.inputs[input].decoders.push(Box::new(move |scope, raw| {
             scope.step = step;
             let value = raw.value.map(|bytes| codec.of_record(bytes)).transpose().map(&keep);
+            match followers.treatment(scope) {
+                Treatment::Plain => {}
+                Treatment::Refuse(step) => return refuse(scope, step),
+                Treatment::PassOn => {
+                    let earlier = scope.corrected().flatten();
+                    #[cfg(feature = "registry")]
+                    let earlier = match super::registered::plain_earlier(scope, wire.as_deref(), earlier) {
+                        Ok(earlier) => earlier,
+                        Err(reason) => return scope.reject(reason),
+                    };
+                    let earlier = earlier.as_deref().map(|bytes| codec.of_record(bytes)).transpose().map(&keep);
+                    let (key, earlier, value) =
+                        match key::of_record::<K>(raw.key).and_then(|key| Ok((key, earlier?, value?))) {
+                            Ok(decoded) => decoded,
+                            Err(reason) => return scope.reject(reason),
+                        };
+                    let id = result_id(&scope.layout.plan.inputs[input].topic, &[], &[raw.offset]);
+                    // A tombstone only withdraws.
+                    let value = raw.value.and(value);
+                    for (standing, value) in [(Standing::Withdrawal(id), earlier), (Standing::Correction(id), value)] {
+                        let Some(value) = value else { continue };
+                        scope.at(Moment { standing, ..scope.moment }, |scope| out.push(scope, key.clone(), value))?;
+                    }
+                    return Ok(());
+                }
+            }
             let Some(value) = value.transpose() else {
                 scope.note(Notice::Tombstone, |scope| {
                     format!("{} is a tombstone, and is skipped; `stream_with_tombstones` passes it on", scope.place())

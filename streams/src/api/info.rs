@@ -70,7 +70,11 @@ impl<K: Key, V: Value> Stream<K, V> {
     /// Puts each record's time, topic, partition, offset and headers before its value.
     #[track_caller]
     pub fn with_info(&self) -> Stream<K, (RecordInfo, V)> {
-        self.then(self.step("with_info"), |scope, key, value, out| out.push(scope, key, (RecordInfo::of(scope), value)))
+        let mut next = self.then(self.step("with_info"), |scope, key, value, out| {
+            out.push(scope, key, (RecordInfo::of(scope), value))
+        });
+        next.lineage.shows_corrections = true;
+        next
     }
 
     /// Gives each record a header, in the place of all that have this name.

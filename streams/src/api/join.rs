@@ -102,6 +102,7 @@ impl<K: Key, V: Value> Stream<K, V> {
         let left = self.with_patience(step, patience, || false).in_place(&format!("{name}.left"), step);
         let right = other.with_patience(step, patience, || false).in_place(&format!("{name}.right"), step);
         let lineage = left.lineage.with(&right.lineage);
+        lineage.add_counter(step);
         let sides = [(&self.lineage, short_name::<V>()), (&other.lineage, short_name::<W>())];
         let sides = sides.map(|(of, value)| Side { name: of.name.clone(), feeds: of.feeds.clone(), value });
         lineage.plan().sides.insert(name.to_owned(), sides);

@@ -3,6 +3,7 @@
 use std::any::TypeId;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use super::followers::Followers;
 use crate::engine::{Operator, State};
 use crate::error::Result;
 use crate::key::Key;
@@ -27,6 +28,10 @@ pub(super) struct Lineage {
     pub(super) is_held_back: bool,
     /// The source, while the records have passed only steps without state.
     pub(super) source: Option<InputId>,
+    /// One for each source whose corrections would get here.
+    pub(super) followers: Vec<Arc<Followers>>,
+    /// Whether the last step is `with_info`.
+    pub(super) shows_corrections: bool,
 }
 
 /// The store of an operator.
@@ -53,7 +58,23 @@ impl Lineage {
         let clocks = vec![Clock { input, delay: 0, firm_delay: 0, lookups: Vec::new(), is_assigned: false }];
         let (is_moved, is_correctable, is_held_back, source) = Default::default();
         let (name, feeds) = (name.to_owned(), vec![input]);
-        Self { plan, name, feeds, clocks, is_moved, is_correctable, is_held_back, source }
+        let (followers, shows_corrections) = (Vec::new(), false);
+        Self { plan, name, feeds, clocks, is_moved, is_correctable, is_held_back, source, followers, shows_corrections }
+    }
+
+    /// Notes a step that would count both a source's record and its correction.
+    pub(super) fn add_counter(&self, step: StepId) {
+        self.followers.iter().for_each(|followers| followers.add_counter(step));
+    }
+
+    /// Notes a step that writes the records to a topic.
+    pub(super) fn add_writer(&self, step: StepId) {
+        self.followers.iter().for_each(|followers| followers.add_writer(step));
+    }
+
+    /// Notes a step that cannot take the withdrawal of a source's record.
+    pub(super) fn need_firm(&self) {
+        self.followers.iter().for_each(|followers| followers.need_firm());
     }
 
     pub(super) fn plan(&self) -> MutexGuard<'_, Plan> {
@@ -63,7 +84,8 @@ impl Lineage {
     /// Returns the lineage of the same records behind a shuffle.
     pub(super) fn behind(&self, input: InputId) -> Self {
         let Self { is_correctable, is_held_back, .. } = *self;
-        Self { is_correctable, is_held_back, ..Self::of(self.plan.clone(), &self.name, input) }
+        let followers = self.followers.clone();
+        Self { is_correctable, is_held_back, followers, ..Self::of(self.plan.clone(), &self.name, input) }
     }
 
     /// Returns the lineage of the records of both.
@@ -75,6 +97,7 @@ impl Lineage {
         assert!(Arc::ptr_eq(&self.plan, &other.plan), "`{}` and `{}` belong to different apps", self.name, other.name);
         let mut both = Self { is_moved: self.is_moved || other.is_moved, source: None, ..self.clone() };
         both.is_correctable |= other.is_correctable;
+        both.followers.extend(other.followers.iter().cloned());
         both.is_held_back |= other.is_held_back;
         both.feeds.extend(other.feeds.iter().filter(|feed| !self.feeds.contains(feed)));
         both.clocks.extend(other.clocks.iter().filter(|clock| !self.clocks.contains(clock)).cloned());
@@ -83,7 +106,7 @@ impl Lineage {
 
     /// Returns the lineage of the firm results of a named step.
     pub(super) fn after(&self, name: &str) -> Self {
-        Self { name: name.to_owned(), is_correctable: false, source: None, ..self.clone() }
+        Self { name: name.to_owned(), is_correctable: false, source: None, followers: Vec::new(), ..self.clone() }
     }
 
     /// Returns the lineage of results that may be corrected. They usually lie `delay` behind the step's time, and at

@@ -120,6 +120,7 @@ impl<K: Key, V: Value> Stream<K, V> {
     where
         V: Data,
     {
+        self.lineage.need_firm();
         let placed = self.in_place(&format!("{}.{}", self.lineage.name, table.lineage.name), step);
         let mut next = Stream::new(placed.lineage.with(&table.lineage));
         // The table's time does not matter to later steps: its records give no results of their own.

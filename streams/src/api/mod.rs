@@ -4,6 +4,7 @@ mod aggregate;
 mod app;
 mod everywhere;
 mod expiry;
+mod followers;
 mod info;
 mod join;
 mod lineage;

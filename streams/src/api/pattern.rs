@@ -122,6 +122,7 @@ impl<K: Key, V: Value> Stream<K, V> {
         if !(1..=STEPS_MAX).contains(&pattern.steps.len()) {
             self.lineage.plan().mistakes.push(format!("the pattern of `{name}` must have 1 to {STEPS_MAX} events"));
         }
+        self.lineage.add_counter(step);
         let (matters, whole) = (pattern.matters(), pattern.clone());
         let events = self.then(step, move |scope, key, event, out| {
             if scope.is_guarded {

@@ -109,6 +109,7 @@ impl<K: Key, V: Value> Stream<K, V> {
         V: Data,
     {
         let (step, processor) = (self.step(name), Arc::new(processor));
+        self.lineage.add_counter(step);
         let placed = self.in_place(name, step).paired(step);
         let results = Stream::new(placed.lineage.after(name).delayed(0, 0));
         let (query, out) = (Some(keyed_query::<P::State>()), results.outlet.clone());

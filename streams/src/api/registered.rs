@@ -2,8 +2,20 @@
 
 use std::rc::Rc;
 
+use crate::engine::Scope;
 use crate::plan::{Decoder, Plan};
-use crate::registry::Role;
+use crate::registry::{Role, Wire};
+
+/// Returns the plain form of the value that the current record corrects.
+pub(super) fn plain_earlier(
+    scope: &Scope,
+    wire: Option<&Wire>,
+    earlier: Option<Vec<u8>>,
+) -> Result<Option<Vec<u8>>, String> {
+    let (Some(wire), Some(origin)) = (wire, &scope.origin) else { return Ok(earlier) };
+    let (_, plain) = wire.read((None, earlier.as_deref()), &mut origin.records.headers(origin.index))?;
+    Ok(plain)
+}
 
 /// Makes the decoders of sources with schemas get plain records. It comes last, because `Table::shuffle` moves a
 /// decoder behind a shuffle, where records are plain already.

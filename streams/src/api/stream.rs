@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::{FutureExt, TryFutureExt};
 
+use super::followers::{Followers, Treatment, refuse};
 use super::lineage::Lineage;
 use crate::engine::{Outlet, Scope, shuffle};
 use crate::error::{BoxError, Result};
@@ -46,7 +47,8 @@ impl<K: Key, V: Value> Stream<K, V> {
         step: StepId,
         work: impl Fn(&mut Scope, K, V, &Outlet<L, U>) -> Result<()> + Send + Sync + 'static,
     ) -> Stream<L, U> {
-        let next = Stream::new(self.lineage.clone());
+        let mut next = Stream::new(self.lineage.clone());
+        next.lineage.shows_corrections = false;
         let out = next.outlet.clone();
         self.outlet.add(move |scope, key, value| {
             scope.step = step;
@@ -91,6 +93,7 @@ impl<K: Key, V: Value> Stream<K, V> {
     #[track_caller]
     fn timed(&self, what: &str, kind: TimeSource, time: impl Fn(&Scope, &V) -> i64 + Send + Sync + 'static) -> Self {
         let step = self.step(what);
+        self.lineage.need_firm();
         let mut plan = self.lineage.plan();
         let Some(source) =
             self.lineage.source.filter(|source| plan.inputs[*source].time == TimeSource::RecordTimestamp)
@@ -158,7 +161,23 @@ impl<K: Key, V: Value> Stream<K, V> {
     #[track_caller]
     pub fn filter(&self, keep: impl Fn(&V) -> bool + Send + Sync + 'static) -> Self {
         let step = self.step("filter");
-        self.then(step, move |scope, key, value, out| if keep(&value) { out.push(scope, key, value) } else { Ok(()) })
+        let kept = self
+            .then(step, move |scope, key, value, out| if keep(&value) { out.push(scope, key, value) } else { Ok(()) });
+        if self.lineage.shows_corrections && self.lineage.source.is_some() { kept.judged_again(step) } else { kept }
+    }
+
+    /// Returns the same records, behind a filter that may drop a source's corrections. Later steps refuse only the rest.
+    fn judged_again(&self, step: StepId) -> Self {
+        self.lineage.need_firm();
+        let followers = Arc::new(Followers::default());
+        let later = followers.clone();
+        followers.need_firm();
+        let mut next = self.then(step, move |scope, key, value, out| match later.treatment(scope) {
+            Treatment::Refuse(step) => refuse(scope, step),
+            Treatment::Plain | Treatment::PassOn => out.push(scope, key, value),
+        });
+        next.lineage.followers = vec![followers];
+        next
     }
 
     /// Replaces each value by any number of values, with the same key and time.
@@ -219,6 +238,7 @@ impl<K: Key, V: Value> Stream<K, V> {
     #[track_caller]
     pub fn to(&self, topic: Topic<K, V>) {
         let writer = Writer::new(&mut self.lineage.plan(), &topic);
+        self.lineage.add_writer(writer.step);
         self.outlet.add(move |scope, key, value| writer.write(scope, &key, Some(&value)));
     }
 }
@@ -228,6 +248,7 @@ impl<K: Key, V: Value> Stream<K, Option<V>> {
     #[track_caller]
     pub fn to_with_tombstones(&self, topic: Topic<K, V>) {
         let writer = Writer::new(&mut self.lineage.plan(), &topic);
+        self.lineage.add_writer(writer.step);
         self.outlet.add(move |scope, key, value| writer.write(scope, &key, value.as_ref()));
     }
 }
@@ -255,6 +276,7 @@ impl<K: Key, V: Value> Stream<K, V> {
     where
         V: Data,
     {
+        self.lineage.need_firm();
         let mut plan = self.lineage.plan();
         let topic = format!("{}.{name}.shuffle", plan.name);
         let (key, value) = (crate::key::exact_name::<K>(), Some(crate::topic::short_name::<V>()));

@@ -6,6 +6,7 @@
 
 mod calendars;
 mod calls;
+mod chains;
 mod corrections;
 mod dead_letters;
 mod expiry;

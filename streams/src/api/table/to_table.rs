@@ -55,6 +55,7 @@ impl<K: Key, V: Data> Stream<K, Row<V>> {
     }
 
     fn newest(&self, name: &str, step: StepId) -> Table<K, V> {
+        self.lineage.need_firm();
         let (rows, reroute) = self.in_place(name, step).with_switch();
         let table = match rows.lineage.is_correctable {
             true => rows.latest(name, step),

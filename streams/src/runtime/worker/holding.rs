@@ -7,6 +7,7 @@ use flowstone_client::Fetched;
 use tokio::sync::oneshot;
 
 use super::{Answer, Worker};
+use crate::engine::CORRECTION;
 use crate::error::Result;
 use crate::layout::TaskId;
 use crate::registry::Role;
@@ -32,7 +33,7 @@ impl Worker {
         }
         let (plan, topic, mut ids) = (&self.layout.plan, fetched.batch.topic(), BTreeSet::new());
         for wire in plan.catalog.wires.iter().filter(|it| matches!(it.role, Role::Source(..)) && it.topic == topic) {
-            wire.add_missing(&fetched.batch, None, &mut ids);
+            wire.add_missing(&fetched.batch, Some(CORRECTION), &mut ids);
         }
         if ids.is_empty() {
             return Some(fetched);
