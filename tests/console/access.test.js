@@ -78,7 +78,7 @@ for (const way of WAYS) {
     await finish(page, cluster, 'Grant role anyway', way);
     await step('Set quota…', { 'Written per second': '1.5MB', Connections: '20' }, 'Set quota');
     await step('Disable…', {}, 'Disable user');
-    assert.deepEqual(await listed(), { user: name, principal: `User:${name}`, mechanisms: [], roles: ['on-call'], disabled: true });
+    assert.deepEqual(await listed(), { user: name, principal: `User:${name}`, mechanisms: [], old_password: false, roles: ['on-call'], disabled: true });
     const { bytes_in: bytes, connections } = await quota();
     assert.deepEqual([bytes, connections], [1_500_000, 20]);
 
