@@ -482,7 +482,7 @@ impl Producer {
     /// It needs feature level 7. It is no part of this crate's interface.
     ///
     /// A record fails with `PRODUCER_FENCED` if the request's id was used for other records. After an outer error,
-    /// nothing was sent.
+    /// nothing was sent. That is `PRODUCER_FENCED` if an earlier attempt may have chosen other partitions.
     #[doc(hidden)]
     #[inline(never)]
     pub fn send_request<'a>(
@@ -503,6 +503,28 @@ impl Producer {
             }
             let (writer, deadline) = (&self.handle.batch_writer, tokio::time::Instant::now() + timeout);
             requests::Attempt { writer, topic: &topic, request, records, deadline }.send(strays).await
+        })
+    }
+
+    /// Returns whether the topic was rearranged, and the partition of `key` has an attempt of `request`. It is no part of
+    /// this crate's interface.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn has_earlier_request<'a>(
+        &'a self,
+        request: Request,
+        topic: &'a str,
+        key: bytes::Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let records = [Record::to(topic).key(Some(key))];
+            let topic = self.handle.core.cluster.topic(topic).await?;
+            if !topic.was_rearranged || topic.leaders.is_empty() {
+                return Ok(false);
+            }
+            let (writer, deadline) = (&self.handle.batch_writer, tokio::time::Instant::now() + timeout);
+            requests::Attempt { writer, topic: &topic, request, records: &records, deadline }.is_known().await
         })
     }
 

@@ -5,10 +5,16 @@
 //! | field | has |
 //! |---|---|
 //! | producer id | the request's id |
-//! | producer epoch | the fingerprint of its records. It is below -1, which no producer's epoch is |
+//! | producer epoch | the fingerprint of its records and their partitions. It is below -1, which no producer's epoch is |
 //! | base sequence | the number of its records for this partition that come before the batch |
 
 use crate::ids::{ProducerEpoch, ProducerId};
+
+/// The base sequence of a batch that only asks whether a partition has a request. No such batch can be stored.
+///
+/// The answer is the offset of the request's first record there, or -1. It is `PRODUCER_FENCED` if the partition has the
+/// request with another fingerprint.
+pub const QUESTION_SEQUENCE: i32 = i32::MAX;
 
 /// What all attempts of one request have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

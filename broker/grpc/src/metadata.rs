@@ -48,6 +48,7 @@ pub(super) async fn metadata(
                 relaxed: false,
                 uses_parcels: false,
                 compacted: false,
+                rearranged: false,
             },
         };
         request.topics.iter().map(named).collect()
@@ -91,6 +92,7 @@ fn topic_metadata(node: &Node, view: &ClusterView, topic: &Topic) -> pb::TopicMe
         relaxed: flush == FlushPolicy::Relaxed,
         uses_parcels: uses_parcels(&topic.overrides),
         compacted,
+        rearranged: topic.was_rearranged,
     }
 }
 

@@ -36,6 +36,8 @@ pub(crate) struct TopicInfo {
     /// Whether a write may wait for a parcel, which takes some hundred milliseconds.
     pub(crate) uses_parcels: bool,
     pub(crate) is_compacted: bool,
+    /// Whether the topic has got more partitions, another partitioner or the key index.
+    pub(crate) was_rearranged: bool,
 }
 
 impl TopicInfo {
@@ -56,6 +58,7 @@ impl TopicInfo {
             answers_at_once: topic.relaxed && topic.partitions.iter().all(|partition| partition.replicas.len() == 1),
             uses_parcels: topic.uses_parcels && topic.partitions.iter().any(|partition| partition.replicas.len() > 1),
             is_compacted: topic.compacted,
+            was_rearranged: topic.rearranged,
         };
         for partition in &topic.partitions {
             let place = usize::try_from(partition.partition).ok().filter(|number| *number < count);
@@ -280,6 +283,7 @@ impl Snapshot {
             relaxed: false,
             uses_parcels: topic.configs.iter().any(|it| it.key == "flowstone.replication" && it.value == "bucket"),
             compacted: topic.configs.iter().any(|it| it.key == "cleanup.policy" && it.value.contains("compact")),
+            rearranged: false,
         };
         let mut info = TopicInfo::from_pb(&told);
         if let Some(known) = self.topics.get(&info.name) {

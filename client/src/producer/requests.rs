@@ -1,12 +1,15 @@
 //! Stores the records of a [request](flowstone_protocol::requests) once, however often and by whom it is sent.
 //!
 //! Every attempt gives a record the same partition and the same sequence number. The batches may differ.
+//!
+//! That ends when the topic gets more partitions or another partitioner. So the fingerprint covers the records' partitions,
+//! and in such a topic an attempt first asks all partitions whether they have the request with another fingerprint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use flowstone_protocol::requests::Request;
+use flowstone_protocol::requests::{QUESTION_SEQUENCE, Request};
 use flowstone_protocol::{Compression, RecordBatchBuilder, Sequence, Timestamp, pb};
 use futures::{StreamExt, stream};
 use tokio::time::Instant;
@@ -20,6 +23,9 @@ use crate::record::{Record, RecordMetadata, unix_millis};
 /// Size above which records are not sent as one batch. It is below the default of `max.message.bytes`.
 const BATCH_BYTES_MAX: usize = 1_000_000;
 const PARTITIONS_AT_ONCE: usize = 16;
+const QUESTIONS_AT_ONCE: usize = 64;
+/// The multiplier of the hash FNV-1a. Fingerprints are stored, so it never changes.
+const FNV_PRIME: u64 = 0x0100_0000_01b3;
 
 /// The result of each record of a request, and a broker's first warning about them.
 pub(super) type Sent = (Vec<Result<RecordMetadata>>, Option<String>);
@@ -44,8 +50,13 @@ pub(super) struct Attempt<'a> {
 impl Attempt<'_> {
     /// Sends all records. `strays` has the further partitions of each, which only a tombstone may have. After an outer
     /// error, nothing was sent.
-    pub(super) async fn send(&self, strays: Vec<BTreeSet<i32>>) -> Result<Sent> {
+    pub(super) async fn send(mut self, strays: Vec<BTreeSet<i32>>) -> Result<Sent> {
         let (now, own) = (unix_millis(SystemTime::now()), self.own_partitions()?);
+        let add = |hash: u64, partition: &i32| (hash ^ *partition as u64).wrapping_mul(FNV_PRIME);
+        self.request.fingerprint = own.iter().fold(self.request.fingerprint, add);
+        if self.topic.was_rearranged {
+            self.check_not_moved().await?;
+        }
         let mut writes = Vec::new();
         for (partition, runs) in self.runs(&own, strays) {
             writes.push(self.write(partition, runs, now));
@@ -75,6 +86,43 @@ impl Attempt<'_> {
         }
         assert_eq!(results.len(), self.records.len(), "each record has a result");
         Ok((results.into_values().collect(), warning))
+    }
+
+    /// Returns whether one of the records' partitions has the request, with whatever fingerprint.
+    pub(super) async fn is_known(&self) -> Result<bool> {
+        for partition in self.own_partitions()? {
+            match self.ask(partition).await {
+                Ok(false) => {}
+                Err(error) if error.code() != ErrorCode::ProducerFenced => return Err(error),
+                _ => return Ok(true),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Fails with `PRODUCER_FENCED` if an earlier attempt had other records, or has put them into other partitions.
+    async fn check_not_moved(&self) -> Result<()> {
+        let mut questions = Vec::new();
+        for partition in 0..self.topic.partition_count() {
+            questions.push(self.ask(partition));
+        }
+        let mut answers = stream::iter(questions).buffer_unordered(QUESTIONS_AT_ONCE);
+        while let Some(answer) = answers.next().await {
+            answer?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether `partition` has the request's first record for it. Stores nothing.
+    async fn ask(&self, partition: i32) -> Result<bool> {
+        let question = {
+            let ((id, epoch), sequence) = (self.request.as_producer(), Sequence::new(QUESTION_SEQUENCE));
+            let mut builder = RecordBatchBuilder::new(Compression::None).producer(id, epoch, sequence);
+            builder.append(Timestamp::new(0), None, None, []).expect("an empty record fits a batch");
+            builder.build()
+        };
+        let answer = self.writer.write(self.topic, partition, question, self.deadline).await;
+        Ok(answer.map_err(|error| error.at(&self.topic.name, partition))?.base_offset >= 0)
     }
 
     /// Returns the partition of each record. Those without a key share one that the request's id chooses.

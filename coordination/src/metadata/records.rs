@@ -199,6 +199,7 @@ fn show_created_with(topic: &Topic, show_entry: impl Fn(&PartitionEntry) -> Part
         partitions: topic.partitions.iter().map(show_entry).collect(),
         control_format: show_control_format(topic.control_format),
         had_local_limit: topic.had_local_limit,
+        was_rearranged: topic.was_rearranged,
         origins: topic.origins.iter().map(Origin::show).collect(),
         former_names: topic.former_names.to_vec(),
         returns: topic.returns,

@@ -139,6 +139,9 @@ pub struct Topic {
     pub changed_at: Offset,
     /// Whether the archive may have the only copy of some records: the topic was restored, or has had a local limit.
     pub had_local_limit: bool,
+    /// Whether the topic has got more partitions, another partitioner or the key index since partitions remember
+    /// requests. The retry of a request may then take another way than its first attempt.
+    pub was_rearranged: bool,
     /// The topics that this one continues, newest first. Empty unless it was restored from a backup.
     pub origins: Arc<[Origin]>,
     /// The names under which the topic was deleted, the latest first. Empty unless it was undeleted.

@@ -201,7 +201,7 @@ async fn send(call: &Call, records: &[Parsed], request: Option<Request>) -> Resu
     // The producer outlives requests, so it may still have known a deleted topic of this name.
     let is_unknown = |result: &Result<_, Error>| result.as_ref().is_err_and(|it| it.code() == ErrorCode::UnknownTopic);
     if results.iter().all(is_unknown) && connected.client.partition_count(topic).await.is_ok() {
-        return Ok(send_with(producer, topic, records, request).await?);
+        return send_with(producer, topic, records, request).await;
     }
     Ok((results, warning))
 }
@@ -211,10 +211,18 @@ async fn send_with(
     topic: &str,
     records: &[Parsed],
     request: Option<Request>,
-) -> Result<(Results, Warning), Error> {
+) -> Result<(Results, Warning), Failure> {
     let Some(request) = request else { return Ok(send_each(producer, topic, records).await) };
     let records: Vec<_> = records.iter().map(|record| to_record(topic, record)).collect();
-    producer.send_request(request, topic, &records, DELIVERY_TIMEOUT).await
+    producer.send_request(request, topic, &records, DELIVERY_TIMEOUT).await.map_err(|error| {
+        if error.code() != ErrorCode::ProducerFenced {
+            return Failure::from(error);
+        }
+        let message = "nothing was written now, since an earlier request with this `Idempotency-Key` has stored records: \
+                       either it came before the topic got more partitions or another partitioner, or it had other \
+                       records; read the topic to see which are stored";
+        Failure::new(ErrorCode::TimedOut, message).with_status(StatusCode::CONFLICT)
+    })
 }
 
 async fn send_each(producer: &Producer, topic: &str, records: &[Parsed]) -> (Results, Warning) {
@@ -250,7 +258,7 @@ async fn send_each(producer: &Producer, topic: &str, records: &[Parsed]) -> (Res
     (results, acks.iter().find_map(|ack| ack.warning()).map(str::to_owned))
 }
 
-async fn producer(connected: &Connected, request_bytes: usize) -> Result<&Producer, Error> {
+pub(super) async fn producer(connected: &Connected, request_bytes: usize) -> Result<&Producer, Error> {
     let build = || {
         // A record's size is estimated generously, so it may exceed that of the body. The topic's limit decides.
         let record_bytes = request_bytes.saturating_mul(2).min(1 << 30);

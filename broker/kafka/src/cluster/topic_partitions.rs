@@ -195,6 +195,7 @@ mod tests {
             partitions: (0..partitions).map(|_| PartitionEntry::new(Assignment::new(Vec::new()))).collect(),
             changed_at: Offset::ZERO,
             had_local_limit: false,
+            was_rearranged: false,
             origins: Arc::default(),
             former_names: Arc::default(),
             returns: 0,

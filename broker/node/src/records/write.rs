@@ -290,6 +290,16 @@ impl<T: Send + 'static> Writer<T> {
             Ok(target) => target,
             Err(error) => return self.refuse(sender, error),
         };
+        if self.is_own_client
+            && let Some(header) = stored_before::question(&batch)
+        {
+            let node = Arc::clone(&self.node);
+            self.preparing = Some(Preparing::Check(Box::pin(async move {
+                let answer = stored_before::answer_question(&partition, header).await;
+                Err((sender, answer.map_err(|error| Refused::from(node.explain(error, &partition)))))
+            })));
+            return;
+        }
         let passes_holds = !transactional_id.is_empty()
             && queue_rules::passes_holds(&self.node, &self.caller, &partition.topic, &accepted_queues);
         let mut rules = Rules::new(&self.node, &partition, self.knows_only_murmur2, received);

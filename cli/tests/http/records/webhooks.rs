@@ -103,6 +103,47 @@ async fn request_for_several_partitions_gets_its_first_answer_from_other_brokers
 }
 
 #[tokio::test]
+async fn retry_at_another_broker_stores_nothing_after_the_topic_was_rearranged() {
+    let cluster = Cluster::open();
+    let (api, other) = (cluster.api(1), cluster.api(2));
+    let records: Vec<_> = (0..20).map(|number| json!({"key": number.to_string(), "value": "v"})).collect();
+    let body = json!({"records": records});
+    for change in [json!({"partitions": 5}), json!({"set": {"flowstone.key.partitioner": "crc32"}})] {
+        let topic = topic(&api, 2).await;
+        let path = format!("{topic}/records");
+        let post = async |api: &Api, id: &str| api.header("idempotency-key", id).post(&path, body.clone()).await;
+        let before = post(&api, "old").await.ok();
+        api.send_json("PATCH", &topic, change).await.ok();
+        // A broker would remember an attempt that it has got before it has heard of the change.
+        let partitions = |answer: &Value| Vec::from_iter((0..20).map(|at| answer["results"][at]["partition"].clone()));
+        let fresh = std::cell::Cell::new(0_usize);
+        flowstone_test_support::until("the new placement", async || {
+            fresh.set(fresh.get() + 1);
+            partitions(&post(&other, &fresh.get().to_string()).await.ok()) != partitions(&before)
+        })
+        .await;
+        post(&other, "old").await.fails(409, "more partitions or another partitioner");
+        let page = read(&other, &topic, "limit=1000").await;
+        assert_eq!(page["records"].as_array().map(Vec::len), Some(20 * (1 + fresh.get())));
+    }
+}
+
+#[tokio::test]
+async fn retry_at_another_broker_gets_its_first_answer_after_the_index_was_turned_on() {
+    let cluster = Cluster::open();
+    let (api, other) = (cluster.api(1), cluster.api(2));
+    let topic = topic_with(&api, 2, json!({"retention.ms": "-1"})).await;
+    let path = format!("{topic}/value?key=k");
+    let post = async |api: &Api| api.header("idempotency-key", "k").send("POST", &path, "paid").await.ok();
+    let first = post(&api).await;
+    api.send_json("PATCH", &topic, json!({"set": {"flowstone.key.index": "true"}})).await.ok();
+    let key = format!("{topic}/keys/k");
+    flowstone_test_support::until("the index", async || other.get(&key).await.status == 200).await;
+    assert_eq!(post(&other).await, first);
+    assert_eq!(values(&other, &topic).await, json!(["paid"]));
+}
+
+#[tokio::test]
 async fn repetition_sends_only_the_records_that_failed() {
     let cluster = Cluster::open();
     let api = cluster.api(1).header("idempotency-key", "batch");

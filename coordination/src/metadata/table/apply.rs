@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_deliveries::QueueId;
+use flowstone_levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{
     BrokerRegistered, ClusterConfigChanged, ClusterFounded, LeadersChanged, MirrorEnded, PartitionReassigned,
@@ -27,7 +28,7 @@ use super::{
     MetadataTable, RECOVERIES_MAX, Recovery, Topic,
 };
 use crate::config::cluster::ClusterConfig;
-use crate::config::topic::{TopicOverrides, has_local_limit};
+use crate::config::topic::{TopicOverrides, has_key_index, has_local_limit, key_partitioner};
 use crate::internal_topics::InternalTopic;
 use crate::metadata::absence::Absence;
 use crate::spaces::Space;
@@ -51,6 +52,7 @@ impl MetadataTable {
             partitions: [PartitionEntry::new(Assignment::new(voters.clone()))].into_iter().collect(),
             changed_at: at,
             had_local_limit: false,
+            was_rearranged: false,
             origins: Arc::default(),
             former_names: Arc::default(),
             returns: 0,
@@ -116,6 +118,13 @@ impl MetadataTable {
         self.touch(id, at)
     }
 
+    /// Notes that the retry of a request to a topic may take another way than its first attempt.
+    fn rearranged(&mut self, id: TopicId, at: Offset) -> Result<(), Error> {
+        let remembers_requests = gates::STORED_REQUESTS.is_open_at(self.feature_level());
+        self.topic_mut(id, at)?.was_rearranged |= remembers_requests;
+        Ok(())
+    }
+
     fn change_broker(&mut self, id: i32, at: Offset, change: impl FnOnce(&mut BrokerEntry)) -> Result<(), Error> {
         let broker = self
             .brokers
@@ -147,6 +156,7 @@ impl MetadataTable {
             writers_version: record.writers_version,
             lost: record.lost.iter().map(|lost| records::parse_lost(lost, at)).collect::<Result<_, _>>()?,
             had_local_limit: record.had_local_limit,
+            was_rearranged: record.was_rearranged,
             origins: origins.map_err(|field| malformed(at, field))?,
             former_names: record.former_names.into(),
             returns: record.returns,
@@ -438,11 +448,17 @@ impl MetadataTable {
                 let id = records::parse_topic(&record.topic_id, at)?;
                 let added = record.partitions.iter().map(|partition| self.parse_entry(partition, at));
                 let added = added.collect::<Result<Vec<_>, Error>>()?;
+                self.rearranged(id, at)?;
                 self.add_partitions(id, added, at)
             }
             Kind::TopicConfigChanged(record) => {
                 let id = records::parse_topic(&record.topic_id, at)?;
-                records::change_configs(&mut self.topic_mut(id, at)?.overrides, record.set, &record.unset);
+                let overrides = &mut self.topic_mut(id, at)?.overrides;
+                let before = (key_partitioner(overrides), has_key_index(overrides));
+                records::change_configs(overrides, record.set, &record.unset);
+                if key_partitioner(overrides) != before.0 || (has_key_index(overrides) && !before.1) {
+                    self.rearranged(id, at)?;
+                }
                 self.reconfigured(id, at)
             }
             Kind::TopicDeleted(record) => self.delete(&record.topic_id, at),

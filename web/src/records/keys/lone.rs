@@ -12,7 +12,9 @@ use super::write::Append;
 use crate::admin::read;
 use crate::call::Call;
 use crate::failure::Failure;
+use crate::records::body::DELIVERY_TIMEOUT;
 use crate::records::once::Once;
+use crate::records::produce::producer;
 use crate::visitor::Sharing;
 
 /// Number of the key's newest records among which a repetition is searched. All of a sender's events may have one key.
@@ -34,6 +36,10 @@ pub(in crate::records) async fn append_lone(
     // An attempt from before the index was turned on has left no mark.
     let topic_id = connected.client.topic_id(topic).await?;
     if call.shared.records.remembered.knows(once, &topic_id) {
+        return Ok(None);
+    }
+    let producer = producer(&connected, call.shared.limits.request_bytes).await?;
+    if producer.has_earlier_request(once.request(), topic, key.clone(), DELIVERY_TIMEOUT).await? {
         return Ok(None);
     }
     let keys = connected.client.keys(topic);

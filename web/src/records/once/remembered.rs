@@ -1,7 +1,7 @@
 //! The latest requests with an `Idempotency-Key` that this broker has written without the key index.
 //!
-//! Partitions remember them too, from feature level 7 on. But each knows only its own part, so it misses an attempt that
-//! went elsewhere: before the topic got more partitions or its index, or with other records.
+//! Partitions remember them too, from feature level 7 on. But each knows only its own part, so they may miss an attempt
+//! with other records, and cannot give the first answer once the records belong in other partitions.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
