@@ -53,7 +53,9 @@ async fn new_owner_of_a_prefix_gets_nothing_that_was_deleted_before() {
 
     let removal = pb::DeleteSpaceRequest { name: "ads".into(), ..Default::default() };
     SpacesClient::new(secured.local.clone()).delete_space(removal).await.expect("deleted");
-    create_space(secured.local.clone(), "User:bob", None).await;
+    create_space(secured.local.clone(), "", None).await;
+    let handover = pb::AlterSpaceRequest { name: "ads".into(), owner: Some("User:bob".into()), ..Default::default() };
+    SpacesClient::new(secured.local.clone()).alter_space(handover).await.expect("handed over");
     let bob = secured.channel(Some("bob")).await;
     assert_eq!((seen(&bob).await, seen(&secured.local).await), ((0, 0), (1, 1)));
     let mut heir = AdminClient::new(bob.clone());

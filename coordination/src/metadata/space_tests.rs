@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flowstone_protocol::internal::{QueueAction, QueueRequest};
+use flowstone_protocol::internal::{QueueAction, QueueRequest, QueueTopic};
 use flowstone_protocol::{ClusterId, ControlFormat, Error, ErrorCode, TopicId, pb};
 
 use super::archive::{BackupId, HoldId};
@@ -120,6 +120,62 @@ fn new_prefix_gives_an_owner_no_topic_of_another_unless_the_change_asks_for_that
     ] {
         let error = cluster.run(MetadataCommand::Space(Box::new(command.clone()))).err();
         assert_eq!(error.as_ref().and_then(|error| error.message.split('`').nth(1)), refused_for, "{command:?}");
+    }
+}
+
+/// Runs `command`, and returns the first name in its refusal.
+fn refused_name(cluster: &mut Cluster, command: SpaceCommand) -> Option<String> {
+    let error = cluster.run(MetadataCommand::Space(Box::new(command))).err()?;
+    Some(error.message.split('`').nth(1).expect("a name").to_owned())
+}
+
+fn new_owner_of_ads(owner: &str, takes_over: bool) -> SpaceCommand {
+    let (name, owner) = ("ads".to_owned(), Some(owner.to_owned()));
+    SpaceCommand::Alter(pb::AlterSpaceRequest { name, owner, takes_over, ..Default::default() })
+}
+
+#[test]
+fn prefix_without_topics_goes_to_no_other_owner_by_accident() {
+    let space = |prefix: &str, owner: &str| {
+        let (prefix, owner) = (prefix.to_owned(), owner.to_owned());
+        SpaceCommand::Create(pb::Space { name: "new".into(), prefix, owner, ..Default::default() })
+    };
+    let mut cluster = with_ads(&[]);
+    for (command, refused_for) in [
+        (new_owner_of_ads("User:ada", false), None),
+        (SpaceCommand::Delete("ads".into()), None),
+        (space("other.", "User:eve"), None),
+        (SpaceCommand::Delete("new".into()), None),
+        (space("ads.", "User:eve"), Some("ads.")),
+        (space("ad", "User:eve"), Some("ads.")),
+        (space("ads.eu.", "User:eve"), Some("ads.")),
+        (space("ads.", "User:ada"), None),
+    ] {
+        assert_eq!(refused_name(&mut cluster, command.clone()).as_deref(), refused_for, "{command:?}");
+    }
+}
+
+#[test]
+fn new_owner_gets_no_topic_whose_producers_an_outside_queue_can_stop() {
+    for (queue, may_stop_producers, refused_for) in
+        [("outside", true, Some("outside")), ("outside", false, None), ("ads.inside", true, None)]
+    {
+        let mut cluster = with_ads(&[]);
+        cluster.create("ads.clicks", 1, 1);
+        let topic_id = cluster.topic("ads.clicks").id.to_bytes().to_vec().into();
+        let topics = vec![QueueTopic { name: "ads.clicks".into(), topic_id, may_stop_producers, ..Default::default() }];
+        let action = QueueAction::Create.into();
+        let request = QueueRequest { action, name: queue.into(), id: 1, topics, ..Default::default() };
+        cluster.run_all(vec![MetadataCommand::Queue(Box::new(request))]);
+        for (command, refused_for) in [
+            (new_owner_of_ads("User:ada", false), None),
+            (new_owner_of_ads("User:eve", false), refused_for),
+            (new_owner_of_ads("", false), None),
+            (new_owner_of_ads("User:eve", false), refused_for),
+            (new_owner_of_ads("User:eve", true), None),
+        ] {
+            assert_eq!(refused_name(&mut cluster, command.clone()).as_deref(), refused_for, "{queue}: {command:?}");
+        }
     }
 }
 

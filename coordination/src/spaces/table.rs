@@ -17,7 +17,7 @@ pub const SPACES_MAX: usize = 1_000;
 pub struct Spaces {
     by_name: BTreeMap<String, Arc<Space>>,
     by_prefix: Prefixes<Arc<Space>>,
-    /// The last owner of each prefix that has had topics or queues without an owner at the last change of a space.
+    /// The last owners of prefixes that had no owner after the last change of a space.
     former_owners: BTreeMap<String, String>,
 }
 
@@ -60,6 +60,11 @@ impl Spaces {
             let (prefix, owner) = starts.find_map(|start| self.former_owners.get_key_value(start))?;
             Some((prefix.as_str(), owner.as_str()))
         })
+    }
+
+    /// Returns the prefixes whose former owner is remembered.
+    pub(crate) fn former_prefixes(&self) -> impl Iterator<Item = &str> {
+        self.former_owners.keys().map(String::as_str)
     }
 
     /// Returns the record of the former owners; `None` if there are none.

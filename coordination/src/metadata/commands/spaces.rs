@@ -15,6 +15,8 @@ use crate::spaces::{CopyPlan, Fill, Space, Spaces, unknown_space};
 
 /// Maximum number of spaces that one step of a restore adds.
 const STEP_MAX: usize = 50;
+/// Maximum number of prefixes whose last owner is remembered although no topic or queue is left there.
+const VACATED_MAX: usize = 256;
 
 /// A change of the spaces. A command ignores the field `validate_only` of its request.
 #[derive(Clone, Debug)]
@@ -61,6 +63,7 @@ pub fn altered_space(table: &MetadataTable, request: &pb::AlterSpaceRequest) -> 
     check_stores(table, &space)?;
     if !request.takes_over {
         check_takes_nothing(table, &space, "add `--take-over`")?;
+        check_no_outside_queue_stops(table, &space)?;
         return Ok(space);
     }
     check_level(table, gates::OWNERS, "taking a space over")?;
@@ -93,22 +96,58 @@ fn check_stores(table: &MetadataTable, space: &Space) -> Result<(), Error> {
     check_gives_nothing_away(table, |spaces| spaces.put(space.clone()))
 }
 
-/// Refuses a `space` whose new prefixes would give its owner a topic or queue that has or last had another owner.
+/// Refuses a `space` whose new prefixes would give its owner a topic, queue or prefix that has or last had another owner.
 fn check_takes_nothing(table: &MetadataTable, space: &Space, remedy: &str) -> Result<(), Error> {
     if space.owner.is_empty() {
         return Ok(());
     }
     let (before, after) = (table.spaces(), replaced(table, &space.name, Some(space)));
     let is_inside = |spaces: &Spaces, name: &str| spaces.of(name).is_some_and(|own| own.name == space.name);
-    let new = names(table).filter(|name| is_inside(&after, name) && !is_inside(before, name));
-    let mut owned = new.filter_map(|name| Some((name, before.last_owner(name)?.1)));
-    let Some((name, former)) = owned.find(|(_, former)| *former != space.owner) else { return Ok(()) };
+    let of_another = |name: &str| {
+        let is_new = is_inside(&after, name) && !is_inside(before, name);
+        before.last_owner(name).filter(|(_, former)| is_new && *former != space.owner)
+    };
+    let owner = &space.owner;
+    if let Some((name, (_, former))) = names(table).find_map(|name| Some((name, of_another(name)?))) {
+        let text =
+            format!("this would give `{name}`, whose last owner is {former}, to {owner}; if that is meant, {remedy}");
+        return Err(Error::new(ErrorCode::InvalidRequest, text));
+    }
+    // The metadata knows neither groups nor subjects, so it assumes that a former owner has left some.
+    let mut taken = before.former_prefixes().chain(space.prefixes()).filter_map(of_another);
+    let Some((prefix, former)) = taken.find(|(prefix, _)| !prefix.is_empty()) else { return Ok(()) };
     let text = format!(
-        "this would give `{name}`, whose last owner is {former}, to {}; delete what {former} has left there, or, if \
-         that is meant, {remedy}",
-        space.owner
+        "this would give groups and subjects with the prefix `{prefix}`, whose last owner is {former}, to {owner}; if \
+         that is meant, {remedy}"
     );
     Err(Error::new(ErrorCode::InvalidRequest, text))
+}
+
+/// Refuses to hand a topic over to the owner of `space` while a queue that this owner cannot change may stop its
+/// producers. Ending the hold instead could lose jobs, and nothing says whether an administrator has asked for it.
+fn check_no_outside_queue_stops(table: &MetadataTable, space: &Space) -> Result<(), Error> {
+    if space.owner.is_empty() {
+        return Ok(());
+    }
+    let (before, after) = (table.spaces(), replaced(table, &space.name, Some(space)));
+    let is_handed_over = |topic: &str| {
+        after.of(topic).is_some_and(|own| own.name == space.name)
+            && before.last_owner(topic).is_some_and(|(_, former)| former != space.owner)
+    };
+    for queue in table.queues().filter(|queue| after.of_group(&queue.name).is_none_or(|own| own.owner != space.owner)) {
+        if let Some(topic) = queue.topics.keys().find(|topic| queue.may_stop_producers(topic) && is_handed_over(topic))
+        {
+            let text = format!(
+                "queue `{}` can stop the producers of `{topic}`, and {} could not change that; delete the queue, or run \
+                 `flowstone queue alter {} --hold 0`, or, if that is meant, add `--take-over`",
+                queue.name.escape_debug(),
+                space.owner,
+                shell::quoted(&queue.name)
+            );
+            return Err(Error::new(ErrorCode::InvalidRequest, text));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the names of the queues, and of the topics that are not internal.
@@ -150,8 +189,13 @@ fn aftermath(table: &MetadataTable, ended: &EndedGrants, after: &Spaces) -> Vec<
     if !gates::OWNERS.is_open_at(table.feature_level()) {
         return Vec::new();
     }
-    let unowned = names(table).filter(|name| after.of(name).is_none_or(|space| space.owner.is_empty()));
-    let former = BTreeMap::from_iter(unowned.filter_map(|name| table.spaces().last_owner(name)));
+    let before = table.spaces();
+    let is_unowned = |name: &&str| after.of(name).is_none_or(|space| space.owner.is_empty());
+    let mut former = BTreeMap::from_iter(names(table).filter(is_unowned).filter_map(|name| before.last_owner(name)));
+    // Groups and subjects may be left too. The prefixes that lose their owner now come first.
+    let prefixes = before.owners().map(|(_, prefix, _)| prefix).chain(before.former_prefixes());
+    let vacated = prefixes.filter(is_unowned).filter_map(|prefix| before.last_owner(prefix));
+    former.extend(vacated.filter(|(prefix, _)| !prefix.is_empty()).take(VACATED_MAX));
     let shown = |(prefix, owner): (&str, &str)| FormerOwner { prefix: prefix.to_owned(), owner: owner.to_owned() };
     let record = FormerOwnersChanged { owners: former.into_iter().map(shown).collect() };
     let mut records = table.access().remove_ended(ended, table.applied());
