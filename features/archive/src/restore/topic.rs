@@ -24,6 +24,13 @@ struct Target<'a> {
 }
 
 impl Target<'_> {
+    /// Keeps from an owner why the backup is partial, because that can name another team's topic.
+    fn hide_reason(&self, source: &Salvage, text: &mut String) {
+        if !self.request.owner.is_empty() {
+            hide_reason(&source.loaded.manifest.summary.partial, text);
+        }
+    }
+
     fn old(&self, source: &Salvage) -> Result<Arc<Topic>, Error> {
         let name = &self.request.topic;
         let owner = source.loaded.table.space_of_topic(name).map_or("", |space| space.owner.as_str());
@@ -103,7 +110,10 @@ impl Restorer {
         plan::rehearse(table.clone(), vec![MetadataCommand::Restore(held(self.plan(target, &source, &old).0))])?;
         let (scope, care) = target.scope(&old);
         self.examine(&mut source, (scope, care), request.validate_only, progress).await?;
-        self.check_is_complete(which, &source.loaded, Some(old.id)).await?;
+        self.check_is_complete(which, &source.loaded, Some(old.id)).await.map_err(|mut error| {
+            target.hide_reason(&source, &mut error.message);
+            error
+        })?;
         // Under another name it is another topic, in which nobody has a position.
         if *name == old.name {
             source.omissions.later_ends = self.later_ends(&source.loaded, Some(old.id)).await?;
@@ -157,6 +167,7 @@ impl Restorer {
             offsets: offsets::shown(loaded, old.id),
             ..plan.summary()
         };
+        summary.warnings.iter_mut().for_each(|warning| target.hide_reason(source, warning));
         let owner = (!target.request.owner.is_empty()).then(|| std::slice::from_ref(&target.request.owner));
         if let Some(owner) = owner {
             summary.offsets.retain(|it| table.access().owns_resource(owner, Resource::Group(&it.group)));
@@ -170,5 +181,24 @@ impl Restorer {
             )
         }));
         (command, summary)
+    }
+}
+
+fn hide_reason(reason: &str, text: &mut String) {
+    if !reason.is_empty() {
+        *text = text.replace(reason, "some partitions of the cluster have missed it");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::hide_reason;
+
+    #[test]
+    fn hidden_reason_names_no_topic() {
+        let mut text = "partial: the partition pay/0 missed it".to_owned();
+        hide_reason("", &mut text);
+        hide_reason("the partition pay/0 missed it", &mut text);
+        assert_eq!(text, "partial: some partitions of the cluster have missed it");
     }
 }
