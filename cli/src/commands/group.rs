@@ -576,7 +576,11 @@ async fn lag(admin: &Admin, group: &str, common: &Common) -> Outcome {
     };
     remark_unread(group, &lag.iter().filter(|lag| !lag.subscribed).map(|lag| lag.topic.clone()).collect());
     remark_beyond_end(group, &lag);
-    if lag.is_empty() && missing.is_none() {
+    let deleted = BTreeSet::from_iter(described.offsets_in_deleted_topics.iter().map(|it| it.topic.as_str()));
+    if !deleted.is_empty() {
+        let topics = Vec::from_iter(deleted).join(", ");
+        remark(format_args!("note: the group has offsets in deleted topics, which have no lag: {topics}"));
+    } else if lag.is_empty() && missing.is_none() {
         remark_hidden(common);
     }
     if !lag.is_empty() || missing.is_none() {

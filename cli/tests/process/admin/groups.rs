@@ -239,6 +239,7 @@ fn group_shows_its_offsets_in_a_deleted_topic() {
     let described = wait_for(&broker, &["group", "describe", "g"], |group| group["offsets"] == json!([]));
     let kept = &described["offsets_in_deleted_topics"][0];
     assert_eq!((&kept["topic"], &kept["offset"]), (&json!("t"), &json!(1)));
+    broker.run(&["group", "lag", "g"]).fails(0, &["deleted topics, which have no lag: t"]);
     broker.run(&["group", "delete", "g", "--dry-run"]).fails(0, &["an undelete of t would bring back"]);
 }
 
