@@ -15,6 +15,8 @@ pub(crate) enum Kinship {
     Unknown,
     /// It belongs only to other topics. This is one of their subjects.
     Foreign(String),
+    /// The topic is a mirror without its source's schemas, so its ids are not known to be this registry's.
+    Mirrored,
 }
 
 /// Judges `schema`, which the `subjects` have. `own` is the subject of `topic`, with its newest schema. It needs a stack

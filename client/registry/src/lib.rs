@@ -13,6 +13,7 @@ mod encoder;
 mod error;
 pub mod import;
 mod kinship;
+mod mirrored;
 mod part;
 mod registry;
 mod remote;

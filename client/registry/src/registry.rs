@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::cache::Cache;
 use crate::error::{Error, ErrorKind};
 use crate::kinship::{self, Kinship};
+use crate::mirrored;
 use crate::part::Part;
 use crate::remote::Remote;
 use crate::source::{Fetched, Source, Text};
@@ -39,6 +40,8 @@ static PARSERS: Semaphore = Semaphore::const_new(2);
 #[derive(Clone)]
 pub struct Registry {
     source: Arc<Source>,
+    /// The cluster whose own registry this is. A remote registry is the user's choice for all topics.
+    cluster: Option<Client>,
     answers: Arc<Mutex<Cache<Answer>>>,
     kinships: Arc<Mutex<Kinships>>,
     parsed: SchemaCache,
@@ -100,7 +103,7 @@ pub enum Version {
 impl Registry {
     /// Returns the registry of the cluster, with the permissions of `client`. Loading does not create its topic.
     pub fn of(client: &Client) -> Self {
-        Self::new(Source::Cluster(client.schemas()))
+        Self { cluster: Some(client.clone()), ..Self::new(Source::Cluster(client.schemas())) }
     }
 
     /// Returns another registry.
@@ -111,7 +114,7 @@ impl Registry {
     fn new(source: Source) -> Self {
         let (source, answers) = (Arc::new(source), Arc::new(Mutex::new(Cache::new(ANSWERS_MAX))));
         let kinships = Arc::new(Mutex::new(Cache::new(ANSWERS_MAX)));
-        Self { source, answers, kinships, parsed: SchemaCache::default(), runtime: None, timeout: None }
+        Self { source, cluster: None, answers, kinships, parsed: SchemaCache::default(), runtime: None, timeout: None }
     }
 
     /// Keeps parsed schemas in `cache`, instead of a cache of its own.
@@ -155,6 +158,7 @@ impl Registry {
     ///
     /// # Errors
     /// `InvalidRecord` if the topic has a subject, and the schema is of another type and belongs only to other topics.
+    /// Also if this is the cluster's registry, and a mirror fills the topic without importing its source's schemas.
     /// An [outage](Error::is_outage) if that is not known.
     #[inline(never)]
     pub fn check_place<'a>(
@@ -179,8 +183,17 @@ impl Registry {
             let SchemaId::Id(id) = id else { return Ok(()) };
             let (mut topic, part) = (place.topic, place.part);
             let mut kinship = self.kinship(outage, id, schema, (topic, part)).await?;
-            if let Some(origin) = place.origin.filter(|_| kinship != Kinship::Own) {
+            if let Some(origin) = place.origin.filter(|_| !matches!(kinship, Kinship::Own | Kinship::Mirrored)) {
                 (topic, kinship) = (origin, self.kinship(outage, id, schema, (origin, part)).await?);
+            }
+            if kinship == Kinship::Mirrored {
+                let message = format!(
+                    "it names schema {id} of another registry, since the mirror of {} imports no schemas. Set `registry` \
+                     in the copier's file, or name a registry that has the source's ids with `--registry` or \
+                     `http.registry`; after `flowstone schema import`, that can be this cluster's",
+                    topic.escape_debug()
+                );
+                return Err(Error::new(ErrorKind::InvalidRecord, message));
             }
             let Kinship::Foreign(other) = kinship else { return Ok(()) };
             let (other, own) = (other.escape_debug(), part.subject(topic));
@@ -219,6 +232,12 @@ impl Registry {
     }
 
     async fn ask_for_kinship(&self, id: i32, schema: &Schema, topic: &str, own: &str) -> Result<Kinship, Error> {
+        if let Some(client) = self.cluster.clone() {
+            let topic = topic.to_owned();
+            if self.run(Box::pin(async move { mirrored::lacks_schemas(&client, &topic).await })).await? {
+                return Ok(Kinship::Mirrored);
+            }
+        }
         let newest = self.load_version(own, Version::Latest).await?;
         if newest.id == Some(id) {
             return Ok(Kinship::Own);

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use flowstone_client::schemas::{Compatibility, DeleteVersions, Format, GetSchema, Mode, RegisterSchema, Source};
 use flowstone_client::{ErrorCode, NewTopic};
-use flowstone_registry::Remote;
 use flowstone_registry::import::{Importer, Item};
+use flowstone_registry::{Decoder, ErrorKind, Part, Registry, Remote};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
@@ -39,6 +39,8 @@ struct Model {
     denied: Option<&'static str>,
     /// Whether it hides subjects, if it tells that.
     has_hidden: Option<bool>,
+    /// The schema with which it answers for any id.
+    by_id: Option<&'static str>,
 }
 
 impl Model {
@@ -65,6 +67,7 @@ impl Model {
         match Vec::from_iter(path.split('/').skip(1))[..] {
             ["subjects"] => Some(page(shown.map(|it| it["subject"].clone()).collect())),
             ["schemas"] if self.dialect != Dialect::Plain => Some(page(shown.collect())),
+            ["schemas", "ids", _] if self.by_id.is_some() => Some(json!({"schema": self.by_id})),
             ["schemas", "ids", _] => Some(json!({"maxId": self.id_max})),
             ["subjects", name, "versions"] => {
                 let numbers = Vec::from_iter(shown.filter(|it| it["subject"] == name).map(|it| it["version"].clone()));
@@ -234,4 +237,32 @@ async fn copier_is_synced_only_with_the_schemas_and_a_conflict_stops_no_record()
     to.mirrors().end("m", &["t".to_owned()], false).await.unwrap();
     to.schemas().register(RegisterSchema::new("new", Source::new(Format::Avro, "\"float\""))).await.unwrap();
     assert_eq!(to.schemas().versions("new", false).await.unwrap()[0].id, 100_010);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mirror_without_its_schemas_is_decoded_only_with_a_named_registry() {
+    let (source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
+    let (from, to) = (client(&source).await, client(&destination).await);
+    from.admin().create_topic(NewTopic::new("t").partitions(1)).await.unwrap();
+    to.admin().create_topic(NewTopic::new("own").partitions(1)).await.unwrap();
+    from.schemas().register(RegisterSchema::new("t-value", Source::new(Format::Avro, "\"boolean\""))).await.unwrap();
+    to.schemas().register(RegisterSchema::new("own-value", Source::new(Format::Avro, "\"int\""))).await.unwrap();
+    let _copier = run(&file(&source, &destination, ""));
+    described(&to, "the omission", |mirror| mirror.left_out.iter().flatten().any(|it| it.kind == "schemas")).await;
+
+    // Schema 1 makes this `true` at the source, and -1 at the destination.
+    let value = [0, 0, 0, 0, 1, 1];
+    let decode = async |registry: Registry, topic: &str| {
+        let named = Part::Value.named(Some(&value), std::iter::empty()).unwrap().in_topic(topic);
+        let mut decoder = Decoder::new(registry);
+        decoder.note(named);
+        decoder.load().await.unwrap();
+        decoder.decode(named).json
+    };
+    let refusal = decode(Registry::of(&to), "t").await.unwrap_err();
+    assert!(refusal.kind() == ErrorKind::InvalidRecord && refusal.to_string().contains("--registry"), "{refusal}");
+    assert_eq!(decode(Registry::of(&to), "own").await.unwrap(), "-1");
+
+    let (url, _server) = serve(&Arc::new(Mutex::new(Model { by_id: Some("\"boolean\""), ..Model::default() }))).await;
+    assert_eq!(decode(Registry::remote(Remote::new(&url).unwrap()), "t").await.unwrap(), "true");
 }
