@@ -27,11 +27,11 @@ impl Counts {
     /// Returns the kinds of events that have not occurred: those of runs with the autopilot for the `prefix`
     /// `autopilot_`, those of runs with a queue for `queue_`, those of runs with all features for `combined_`, those of
     /// runs with erasures for `erasure_`, those of runs with undelete for `undelete_`, those of runs with parcels
-    /// for `parcel_`, and all others for an empty one.
+    /// for `parcel_`, those of runs with mixed groups for `mixed_`, and all others for an empty one.
     pub fn missing(&self, prefix: &str) -> Vec<&'static str> {
         let missing = self.all().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name);
         let prefix_of = |name: &str| {
-            ["autopilot_", "queue_", "combined_", "erasure_", "undelete_", "parcel_"]
+            ["autopilot_", "queue_", "combined_", "erasure_", "undelete_", "parcel_", "mixed_"]
                 .into_iter()
                 .find(|it| name.starts_with(it))
                 .unwrap_or("")
@@ -496,4 +496,18 @@ counts! {
     parcel_ends_without_bucket,
     /// Number of runs in which parcels were used again after the faults.
     parcel_ends_with_bucket,
+    /// Number of stored generations of a classic group.
+    mixed_generations,
+    /// Number of times that a member of the other protocol has joined a classic group.
+    mixed_conversions,
+    /// Number of times that a mixed group has become classic again.
+    mixed_reversions,
+    /// Number of joins of classic members in a mixed group.
+    mixed_joins,
+    /// Number of those that needed a second command.
+    mixed_join_ends,
+    /// Number of new coordinators that found a mixed group.
+    mixed_failovers,
+    /// Number of new coordinators that found a classic group.
+    mixed_classic_failovers,
 }

@@ -23,7 +23,8 @@
 //! `autopilot` (runs in which the cluster moves its replicas by itself), `queues` (runs with a queue and its workers),
 //! `moves` (runs in which a zone fails during a move), `combined` (runs with backups, mirrors, a queue, keys and moves),
 //! `erasures` (runs in which keys are erased), `slowness` (runs in which one fault hits all brokers), `undelete`
-//! (runs in which a deleted topic comes back), `parcels` (runs in which batches cross racks through a bucket).
+//! (runs in which a deleted topic comes back), `parcels` (runs in which batches cross racks through a bucket),
+//! `mixed_groups` (runs in which a group changes its protocol).
 
 #![forbid(unsafe_code)]
 
@@ -47,6 +48,7 @@ mod index;
 mod invariants;
 mod machine;
 mod mirror;
+mod mixed_groups;
 mod moves;
 mod network;
 mod parcels;
@@ -81,7 +83,7 @@ pub use mirror::{MirrorPlan, Promotion};
 #[doc(hidden)]
 pub use network::Weather;
 pub use parcels::plan::ParcelPlan;
-pub use plan::{Fault, Plan};
+pub use plan::{Claims, Fault, Plan};
 pub use queues::QueuePlan;
 pub use scripted::Owner;
 pub use slowness::plan::{CommonFault, SlownessPlan, Victim};

@@ -220,6 +220,15 @@ impl Fault {
     }
 }
 
+/// What the cooperative members of a mixed group claim when they join.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Claims {
+    /// The partitions that they read.
+    Honest,
+    /// Nothing, although they go on reading. The simulator must then find a partition with two owners.
+    Hidden,
+}
+
 /// Settings of a simulator run.
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -308,6 +317,8 @@ pub struct Plan {
     pub has_move: bool,
     /// Whether the main topic is deleted and comes back, several times.
     pub undeletes: bool,
+    /// How the members of a group with both protocols behave; `None` if there is no such group.
+    pub mixed_groups: Option<Claims>,
     /// Settings of a run that consists of one fault of all brokers; `None` in other runs.
     pub slowness: Option<SlownessPlan>,
     /// Settings of the parcels that carry the main topic's batches; `None` if they go directly.
@@ -364,6 +375,7 @@ impl Plan {
             combined: None,
             has_move: false,
             undeletes: false,
+            mixed_groups: None,
             slowness: None,
             parcels: None,
             prints: false,
@@ -460,6 +472,7 @@ impl Plan {
             combined: None,
             has_move: false,
             undeletes: false,
+            mixed_groups: None,
             slowness: None,
             parcels: None,
             prints: false,
@@ -510,7 +523,8 @@ impl Plan {
         }
         let has_coordinators = self.has_focus(Focus::Transactions);
         topics.extend((has_coordinators || self.transactional_ids > 0).then_some((Kind::Transactions, 1)));
-        topics.extend((has_coordinators || self.members > 0).then_some((Kind::Groups, 1)));
+        let has_members = self.members > 0 || self.mixed_groups.is_some();
+        topics.extend((has_coordinators || has_members).then_some((Kind::Groups, 1)));
         topics
     }
 
@@ -525,7 +539,7 @@ impl Plan {
 
     /// Returns whether the main topic has few and slow clients, because the run spends its time on something else.
     pub(crate) fn has_few_clients(&self) -> bool {
-        self.archive.is_some() || self.has_features() || self.autopilot.is_some()
+        self.archive.is_some() || self.has_features() || self.autopilot.is_some() || self.mixed_groups.is_some()
     }
 
     /// Returns the number of brokers that start when the run begins. The others may join later.

@@ -245,6 +245,9 @@ impl World {
             });
             self.schedule(first, Event::Fault);
         }
+        if let Some(claims) = self.plan.mixed_groups {
+            self.start_mixed_group(claims);
+        }
         if self.plan.has_move {
             self.play_move();
         } else if let Some(slowness) = self.plan.slowness {
@@ -289,6 +292,9 @@ impl World {
             let groups: Vec<_> = (0..self.groups.len()).map(|group| self.describe(group)).collect();
             let clients: Vec<_> = self.clients.iter().filter(|it| !it.is_done()).map(Client::describe).collect();
             self.fail(&format!("stuck {WELL_WITHIN:?} after healing: {}\nclients: {clients:?}", groups.join("\n")));
+        }
+        if self.plan.mixed_groups.is_some() {
+            self.wait_for_callers("the mixed group does not settle");
         }
         self.history.sending_ended(self.now);
         self.look_at_machines();

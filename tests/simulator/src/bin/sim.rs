@@ -49,7 +49,7 @@ struct Arguments {
     /// Whether the cluster has an archive; by default, this depends on the seed.
     #[arg(long, conflicts_with = "coordinators")]
     archive: Option<bool>,
-    /// Run only seeds with these features (`mirrors,keys`, one of them, `autopilot`, `queues`, `moves`, `erasures`, `undelete`, `clocks`, `folders`, `slowness`, `parcels` or `all`); by default, some seeds have the first two.
+    /// Run only seeds with these features (`mirrors,keys`, one of them, `autopilot`, `queues`, `moves`, `erasures`, `undelete`, `clocks`, `folders`, `slowness`, `parcels`, `mixed-groups` or `all`); by default, some seeds have the first two.
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["coordinators", "archive"])]
     with: Vec<Feature>,
     /// Number of seeds to run in parallel.
@@ -88,6 +88,8 @@ enum Feature {
     Slowness,
     /// Parcels, with a hostile bucket. Such runs have no other feature.
     Parcels,
+    /// A group with members of both protocols. Such runs have no other feature.
+    MixedGroups,
     /// Backups, mirrors, a queue, a key index and moves at once.
     All,
 }
@@ -106,6 +108,7 @@ impl Arguments {
             _ if self.with.contains(&Feature::Folders) => Plan::with_vanishing(seed),
             _ if self.with.contains(&Feature::Slowness) => Plan::with_slowness(seed),
             _ if self.with.contains(&Feature::Parcels) => Plan::with_parcels(seed),
+            _ if self.with.contains(&Feature::MixedGroups) => Plan::with_mixed_groups(seed),
             _ if has_mirror || has_index => Plan::with_features(seed, has_mirror, has_index),
             (Some(_), _) => Plan::plain(seed),
             (None, Some(true)) => Plan::archived(seed),
@@ -194,6 +197,7 @@ fn find_injected(arguments: &Arguments, name: &str) -> std::process::ExitCode {
         Feature::Folders => Bug::OF_FOLDERS.to_vec(),
         Feature::Slowness => Bug::OF_SLOWNESS.to_vec(),
         Feature::Parcels => Bug::OF_PARCELS.to_vec(),
+        Feature::MixedGroups => Vec::new(),
         Feature::All => Bug::OF_COMBINATIONS.to_vec(),
     };
     let all = match arguments.archive {
@@ -293,6 +297,7 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
         [Feature::Erasures] => "erasure_",
         [Feature::Undelete] => "undelete_",
         [Feature::Parcels] => "parcel_",
+        [Feature::MixedGroups] => "mixed_",
         [Feature::All] => "combined_",
         _ => "",
     };

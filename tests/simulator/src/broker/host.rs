@@ -1,4 +1,4 @@
-//! [`Host`]: a broker's part of mirrors, key indexes and queues. It serves the calls of clients, and runs background work.
+//! [`Host`]: a broker's part of mirrors, key indexes, queues and mixed groups. It serves the calls of clients, and runs background work.
 
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ impl Host {
 impl World {
     /// Starts the host of a broker, once that has a view of the metadata.
     pub(crate) fn start_host(&mut self, broker: usize) {
-        if !self.plan.has_features() || self.hosting(broker).is_some() {
+        if !(self.plan.has_features() || self.plan.mixed_groups.is_some()) || self.hosting(broker).is_some() {
             return;
         }
         let (Some(process), Some(running)) = (Process::of(self, broker, 41), &mut self.brokers[broker].running) else {

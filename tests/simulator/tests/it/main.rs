@@ -18,6 +18,7 @@
 //! - `backfill`: records with old timestamps, and the injected bug about their age.
 //! - `clocks`: the same with clocks that are far off.
 //! - `parcels`: the same with batches that cross racks through a bucket.
+//! - `mixed_groups`: seeds with a group that changes its protocol.
 //! - `combined`: the same with all features.
 //! - `injected_bugs`, `feature_bugs`: a new injected bug gets a row here. A bug is injected into one thread only, so
 //!   the other tests are not affected.
@@ -39,6 +40,7 @@ mod injected_bugs;
 mod journal_model;
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 mod known_seeds;
+mod mixed_groups;
 mod moves;
 mod panics;
 mod parcels;
