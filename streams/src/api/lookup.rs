@@ -12,6 +12,8 @@ use crate::topic::{Data, Value};
 
 /// The records in the tasks of their table, the stream of the results, and the steps that make those.
 type Beside<K, V, T, U> = (Stream<K, V>, Stream<K, U>, Arc<Steps<K, V, T, U>>);
+/// The stream that gets a lookup's results, and the steps that make them.
+type Onward<'a, K, V, T, U> = (&'a mut Stream<K, U>, Arc<Steps<K, V, T, U>>);
 
 impl<K: Key, V: Value> Stream<K, V> {
     /// Gives each record the value that its key had in a table at the record's time.
@@ -92,7 +94,7 @@ impl<K: Key, V: Value> Stream<K, V> {
         name: &str,
         step: StepId,
         table: &Table<K, T>,
-        (next, steps): (&mut Stream<K, U>, Arc<Steps<K, V, T, U>>),
+        (next, steps): Onward<'_, K, V, T, U>,
         wanted: Wanted,
     ) -> OperatorId
     where

@@ -31,6 +31,7 @@ pub(crate) mod once;
 mod page;
 mod placement;
 mod produce;
+mod producer;
 mod proxy;
 mod range;
 mod read;

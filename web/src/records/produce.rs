@@ -17,16 +17,14 @@ use super::body::{DELIVERY_TIMEOUT, records_in, value_in};
 use super::copies::Copies;
 use super::keys::append_lone;
 use super::once::{Once, Results, Scope};
+use super::producer::producer;
 use super::proxy::Embedded;
 use super::{delay, schemas, webhook};
 use crate::call::Call;
-use crate::clients::Connected;
 use crate::failure::Failure;
 use crate::response::json;
 use crate::route::Answer;
 use crate::visitor::Sharing;
-
-const BUFFER_BYTES_MIN: usize = 64 << 20;
 
 /// A broker's first warning about the records of a request.
 type Warning = Option<String>;
@@ -256,21 +254,6 @@ async fn send_each(producer: &Producer, topic: &str, records: &[Parsed]) -> (Res
         results.resize(total, Err(error));
     }
     (results, acks.iter().find_map(|ack| ack.warning()).map(str::to_owned))
-}
-
-pub(super) async fn producer(connected: &Connected, request_bytes: usize) -> Result<&Producer, Error> {
-    let build = || {
-        // A record's size is estimated generously, so it may exceed that of the body. The topic's limit decides.
-        let record_bytes = request_bytes.saturating_mul(2).min(1 << 30);
-        let builder = connected
-            .client
-            .producer()
-            .record_bytes_max(record_bytes)
-            .buffer_bytes(BUFFER_BYTES_MIN.max(2 * record_bytes));
-        // A request is in memory already, so pacing it would only split its batches.
-        builder.paced(false).delivery_timeout(DELIVERY_TIMEOUT).build()
-    };
-    connected.producer.0.get_or_try_init(build).await
 }
 
 fn to_record<'a>(topic: &'a str, parsed: &Parsed) -> Record<'a> {

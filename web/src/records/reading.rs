@@ -41,7 +41,7 @@ pub(super) struct Reading {
 enum Source {
     Merge(Merge),
     Flow(Flow),
-    Indexed(Indexed),
+    Indexed(Box<Indexed>),
 }
 
 /// `ReadProgress` of the contract.
@@ -99,7 +99,7 @@ impl Reading {
         }
         let progress = Progress { total, indexed: indexed.is_some(), left_out, ..Progress::default() };
         let source = if let Some(indexed) = indexed.filter(|_| filled > 0) {
-            Source::Indexed(indexed)
+            Source::Indexed(Box::new(indexed))
         } else if order == Order::Newest || order == Order::Oldest && filled > 1 {
             // Without a filter, twice a partition's share of the limit is mostly enough.
             let width = if scanner.is_search() { u64::MAX } else { (limit / filled.max(1)).saturating_add(4) };

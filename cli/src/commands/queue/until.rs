@@ -51,12 +51,7 @@ pub(super) async fn explain_idleness(client: &Client, name: &str) -> Outcome {
     for partition in &described.partitions {
         let (exit, why) = match &partition.progress {
             // All that is left has failed, or waits. The note below tells of it.
-            Some(it)
-                if keeps_failed
-                    && it.open.dying > 0
-                    && it.lag == u64::from(it.open.total())
-                    && it.open.available == 0 =>
-            {
+            Some(it) if keeps_failed && it.open.dying > 0 && it.lag == it.open.total() && it.open.available == 0 => {
                 continue;
             }
             Some(progress) => (Exit::Failed, &progress.stall),

@@ -69,7 +69,8 @@ fn compaction_erasures_and_faults_cause_no_verdict() {
 fn every_broken_rule_of_comparing_replicas_is_found() {
     use flowstone_storage::injected_bugs::{Bug, inject};
 
-    let (of_three, of_two): (fn(u64) -> _, fn(u64) -> _) = (one_of_three_differs, one_of_two_differs);
+    let of_three: fn(u64) -> _ = one_of_three_differs;
+    let of_two: fn(u64) -> _ = one_of_two_differs;
     for (bug, scenario, expected) in [
         (Bug::CompareOnlyOffsets, of_three, "are not equal"),
         (Bug::DeleteOutvotedFiles, of_three, "are destroyed"),

@@ -14,7 +14,7 @@ use crate::call::Call;
 use crate::failure::Failure;
 use crate::records::body::DELIVERY_TIMEOUT;
 use crate::records::once::Once;
-use crate::records::produce::producer;
+use crate::records::producer::producer;
 use crate::visitor::Sharing;
 
 /// Number of the key's newest records among which a repetition is searched. All of a sender's events may have one key.

@@ -50,7 +50,11 @@ async fn age_grows_without_a_copier_and_outlives_elections_and_restarts() {
     report(&topic, stored + 1_000, Vec::new()).await;
     let heard = described(&client).await;
     assert_eq!((heard.synced_at_ms, heard.lag_offsets), (Some(stored + 1_000), Some(8)));
-    assert!(heard.problems[0].starts_with(r"slow\u{1b}[0mö") && heard.problems[0].len() <= 1_000, "{:?}", heard.problems);
+    assert!(
+        heard.problems[0].starts_with(r"slow\u{1b}[0mö") && heard.problems[0].len() <= 1_000,
+        "{:?}",
+        heard.problems
+    );
     assert_eq!(problems(&client).await, ["mirror `edge` has 1 stopped partition(s)"]);
 
     assert_eq!(metric(&world, "access_problems").await, [0]);
