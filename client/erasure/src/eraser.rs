@@ -90,7 +90,7 @@ impl Eraser {
     }
 
     /// Waits without a limit until every replica and the archive have removed the erased records, and so has each
-    /// table whose writer runs. `show` is told what is awaited.
+    /// table whose writer runs. Calls `show` with a text that says what it waits for.
     pub async fn wait(&self, mut show: impl FnMut(&str) + Send) {
         for Topic { name, .. } in &self.scope.topics {
             let was_refused = self.failed.contains_key(name) && !self.begun.contains_key(name);

@@ -153,7 +153,7 @@ impl AccessRules {
         let own = resources.clone().filter_map(|it| self.deciding_acl(principals, host, operation, it, |_| true));
         let name = principals.first().map_or("", String::as_str);
         let made_by = self.principal(name).filter(|user| user.is_of_space()).map(|user| user.made_by.as_slice());
-        // Whoever has set the password may have lost the role by which it has owned the space.
+        // The user who set the password may have lost the owning role since, so that role's denials count too.
         let owner = made_by.and_then(|_| self.owner_of_user(name)).map(|owner| std::slice::from_ref(&owner.principal));
         let binds_owner = |acl: &Acl| acl.denies && !self.owners_denials.contains(acl);
         let inherited = made_by.into_iter().chain(owner).flat_map(|login| {

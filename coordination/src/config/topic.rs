@@ -22,7 +22,7 @@ use crate::config::validation::{self, Validation};
 
 /// Name of the setting that gives a topic an index of its keys.
 pub const KEY_INDEX: &str = "flowstone.key.index";
-/// Name of the setting that bounds the holds which nobody has asked for.
+/// Name of the setting that bounds the default holds of queues, tables and dead letters.
 pub const OVERDUE_BYTES: &str = "flowstone.hold.overdue.bytes";
 
 /// Smallest valid `segment.bytes`. Smaller segments would lead to too many files.

@@ -146,8 +146,8 @@ pub fn shortage(disk: DiskUsage, free_bytes_min: u64) -> u64 {
 
 /// Chooses candidates whose sizes add up to `needed`, or all that have a size if they do not suffice.
 ///
-/// The next one is always the oldest of the team or user whose deletions take the most. So whoever deletes much loses
-/// its own first.
+/// The next one is always the oldest of the team or user whose deletions take the most. So a team that deletes much
+/// loses its own deletions first.
 pub fn chosen<'a, Id: Copy + Ord>(candidates: impl Iterator<Item = Candidate<'a, Id>>, needed: u64) -> Vec<Id> {
     if needed == 0 {
         return Vec::new();

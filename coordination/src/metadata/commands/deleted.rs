@@ -227,7 +227,7 @@ fn undelete(
     let undeleted =
         TopicUndeleted { topic_id: show_topic(id), name: name.clone(), absence: absence.map(Absence::show) };
     let mut records = vec![Kind::TopicUndeleted(undeleted)];
-    // Whoever has changed the cluster's defaults meanwhile was not asked about this topic's records.
+    // A change of the cluster's defaults during the deletion was confirmed without counting this topic's records.
     let kept = cleaning_to_keep(table, &deleted.topic, &deleted.inherited);
     if !kept.is_empty() {
         let change = TopicConfigChanged { topic_id: show_topic(id), set: show_configs(&kept), unset: Vec::new() };
