@@ -1,4 +1,4 @@
-//! Tests the source's client against a scripted broker. The tests with real brokers are in `client/mirror/tests/it`.
+//! Tests the source's client against a scripted broker. The tests with real brokers are in `tools/mirror/tests/it`.
 
 mod scripted;
 
