@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_backoff::Backoff;
+use flowstone_basics::backoff::Backoff;
 use flowstone_protocol::pb;
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};

@@ -67,7 +67,7 @@ pub use batch::{Attributes, BatchError, BatchHeader, HEADER_BYTES, LOG_OVERHEAD,
 pub use compression::Compression;
 pub use control::{ControlFormat, ControlRecord, ControlType, Marker};
 pub use error::{Error, ErrorCode, ErrorKind};
-pub use flowstone_advice::{Advice, advice, shell};
+pub use flowstone_basics::{Advice, advice, shell};
 pub use ids::{
     BrokerId, ClusterId, DirectoryId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, RaftIndex,
     ReplicaId, Sequence, Term, Timestamp, TopicId, TopicName, TopicNameError, TopicPartition, TransactionNumber,

@@ -347,7 +347,7 @@ mod tests {
             let disk = sim.shared();
             disk.create_dir_all(Path::new(DIR)).unwrap();
             HardStateFile::create(&disk, Path::new(DIR), 0).unwrap();
-            let (first, mut random) = (open(&disk), flowstone_random::Random::from_seed(seed));
+            let (first, mut random) = (open(&disk), flowstone_basics::random::Random::from_seed(seed));
             let mut voters = [1, 2, 3].map(|id| {
                 let (writer, wakes) = beside(&first);
                 Voter { id, writer, wakes, job: None, term: 0, durable: 0 }

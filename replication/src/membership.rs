@@ -307,7 +307,7 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
-    use flowstone_random::Random;
+    use flowstone_basics::random::Random;
 
     use super::*;
 

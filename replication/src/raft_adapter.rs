@@ -29,8 +29,8 @@ mod ticks;
 use std::cell::Ref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use flowstone_basics::random::Random;
 use flowstone_protocol::{RaftIndex, ReplicaId, Term};
-use flowstone_random::Random;
 use flowstone_storage::checkpoint::CREATION_TERM;
 use flowstone_storage::{EntryBody, HardState, Log, StorageError};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};

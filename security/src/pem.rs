@@ -61,7 +61,7 @@ pub(crate) fn encode_certificate(der: &[u8]) -> String {
 /// the shell command `der_command`.
 fn normalize(file: &[u8], der_command: &str) -> Result<Zeroizing<Vec<u8>>, String> {
     // Binary formats are named below, and comments between the blocks may be in any encoding.
-    let decoded = flowstone_text::decode(file).ok().map(|text| Zeroizing::new(text.into_owned()));
+    let decoded = flowstone_basics::text::decode(file).ok().map(|text| Zeroizing::new(text.into_owned()));
     let file = decoded.as_ref().map_or(file, |text| text.as_bytes());
     if file.trim_ascii().is_empty() {
         return Err("the file is empty".into());

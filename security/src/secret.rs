@@ -47,11 +47,11 @@ impl Secret {
                 "the file is larger than 64 KiB, the limit for a password or token; it must contain nothing else",
             );
         }
-        let text = flowstone_text::decode(bytes)
+        let text = flowstone_basics::text::decode(bytes)
             .map_err(|_| "the file is not UTF-8, nor UTF-16 with its byte order mark; save it as UTF-8")?;
         let text = Zeroizing::new(text.into_owned());
         // A file that was converted to UTF-16 may still have its earlier mark.
-        let text = flowstone_text::unmarked(&text);
+        let text = flowstone_basics::text::unmarked(&text);
         if text.trim().is_empty() {
             return Err("the file is empty; write the password or token into it");
         }

@@ -83,7 +83,7 @@ pub const LOCAL_SOCKET_NAME: &str = "admin.sock";
 /// Name of a directory in which `flowstone dev --secure` keeps certificates.
 const TLS_NAME: &str = "tls";
 /// Feature level (a version number for stored formats) that is written to the file `manifest` of a new data directory.
-/// The levels for the cluster as a whole are defined in [`flowstone_levels`].
+/// The levels for the cluster as a whole are defined in [`flowstone_basics::levels`].
 pub const FEATURE_LEVEL: u32 = 1;
 
 /// A data directory that this process has locked.

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use flowstone_basics::units::duration::{self, BareNumber};
 use flowstone_client::{Client, ErrorCode, Login, Secret, Tls};
 use flowstone_streams::admin::{Access, Exit, Failure, Outcome};
-use flowstone_units::duration::{self, BareNumber};
 
 use crate::output::say;
 

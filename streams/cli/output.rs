@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal, Write};
 
 use clap::ValueEnum;
+use flowstone_basics::text::{printable, printable_json};
 use flowstone_streams::admin::{Exit, Failure, Outcome};
-use flowstone_text::{printable, printable_json};
 use serde::Serialize;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

@@ -2,13 +2,13 @@
 
 use std::fmt::Display;
 
+use flowstone_basics::text::printable;
 use flowstone_streams::admin::describe::{Description, Store};
 use flowstone_streams::admin::lag::{InputLag, Lag, Progress};
 use flowstone_streams::admin::list::Summary;
 use flowstone_streams::admin::reset::Reset;
 use flowstone_streams::admin::resume::Resumed;
 use flowstone_streams::admin::verify::{LocalCopy, Verdict};
-use flowstone_text::printable;
 
 use crate::output::{aligned, bytes, time};
 

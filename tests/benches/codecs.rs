@@ -8,7 +8,7 @@ use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use flowstone_protocol::compression::Compression;
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 fn lines(bytes: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes + 128);

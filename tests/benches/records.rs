@@ -14,7 +14,7 @@ use flowstone_protocol::batch::{BatchHeader, ValidationLimits, crc_of, validate_
 use flowstone_protocol::compression::Compression;
 use flowstone_protocol::record::{RecordBatchBuilder, records};
 use flowstone_protocol::{RaftIndex, Term, Timestamp, control};
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 

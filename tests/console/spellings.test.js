@@ -8,7 +8,7 @@ import { timeOf } from '../../web/console/src/pages/records/selection.js';
 import { unit } from './support/harness.js';
 
 unit('durations and sizes have the meanings that the program gives them', () => {
-  const table = readFileSync(new URL('../../protocol/units/src/spellings.txt', import.meta.url), 'utf8');
+  const table = readFileSync(new URL('../../basics/src/units/spellings.txt', import.meta.url), 'utf8');
   const rows = [...table.matchAll(/^(duration|size) \[(.*)\] (\w+)$/gm)];
   assert.ok(rows.length > 100, `${rows.length} rows`);
   for (const [row, kind, text, meaning] of rows) {

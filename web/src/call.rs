@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
+use flowstone_basics::text::without_mark;
 use flowstone_client::{Client, ErrorCode};
-use flowstone_text::without_mark;
 use http::{HeaderMap, header};
 use http_body_util::LengthLimitError;
 use serde::de::DeserializeOwned;

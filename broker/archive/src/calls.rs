@@ -5,11 +5,11 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::admin::archive_health::{hide_in_backups, hide_in_status};
 use flowstone_broker_node::cluster::broker_calls::{BrokerCall, Payload, Running, Runs};
 use flowstone_broker_node::cluster::feature_calls::call_controller;
-use flowstone_levels::gates;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use futures::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;

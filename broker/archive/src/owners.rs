@@ -1,9 +1,9 @@
 //! Decides which backups the owner of a space may list and restore.
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::admin::archive_health::hide_in_backups;
 use flowstone_broker_node::node::Node;
-use flowstone_levels::gates;
 use flowstone_protocol::{Error, ErrorCode, TopicId, pb};
 
 /// Returns the owner as which the caller restores a topic; `None` if it is an administrator, or has to be one.

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::admin::describe::well_named;
 use flowstone_broker_node::clock;
@@ -12,7 +13,6 @@ use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::commands::{AutopilotCommand, MetadataCommand};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::upgrade::check_level;
-use flowstone_levels::gates;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Timestamp, pb};
 use futures::future::BoxFuture;
 

@@ -106,7 +106,7 @@ pub(crate) fn read(path: &str) -> Result<String, String> {
     if read.map_err(|error| format!("cannot read the file: {error}"))? as u64 > FILE_BYTES_MAX {
         return Err(format!("the file is larger than {} KiB, so it is no file of keys", FILE_BYTES_MAX >> 10));
     }
-    Ok(flowstone_text::decode(&bytes).map_err(|error| error.to_string())?.into_owned())
+    Ok(flowstone_basics::text::decode(&bytes).map_err(|error| error.to_string())?.into_owned())
 }
 
 fn is_name(text: &str) -> bool {

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::{fmt, iter};
 
-use flowstone_text::printable;
+use flowstone_basics::text::printable;
 use http::{HeaderMap, StatusCode};
 
 use crate::cause::Cause;

@@ -29,6 +29,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flowstone_basics::levels::gates;
 use flowstone_broker_archive::Archive;
 use flowstone_broker_keys::Keys;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
@@ -37,7 +38,6 @@ use flowstone_broker_node::routing::parse_tp;
 use flowstone_coordination::metadata::commands::{MetadataCommand, MirrorCommand};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_coordination::metadata::upgrade::check_level;
-use flowstone_levels::gates;
 use flowstone_protocol::{Error, ErrorCode, TopicId};
 use futures::future::BoxFuture;
 

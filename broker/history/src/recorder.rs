@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_queues::Queues;
-use flowstone_levels::gates;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_storage::{DataDir, DataDirError};
 use futures::future::BoxFuture;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_net::sockets::connections::{Connections, Handshake, Incoming};
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_levels::gates;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;

@@ -190,7 +190,7 @@ fn tidy_history(mut history: pb::MirrorHistory) -> pb::MirrorHistory {
 
 /// Cuts a copier's text, and escapes the characters that would control an operator's terminal.
 fn tidy(text: &str) -> String {
-    let mut tidy = flowstone_text::printable(text);
+    let mut tidy = flowstone_basics::text::printable(text);
     tidy.truncate(tidy.floor_char_boundary(TEXT_BYTES_MAX));
     tidy
 }

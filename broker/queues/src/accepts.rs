@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::cluster::feature_calls::call;
@@ -15,7 +16,6 @@ use flowstone_broker_node::transactions::calls::OpenTransaction;
 use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_coordination::transactions::commands::check_id;
 use flowstone_coordination::transactions::state::TransactionVersion;
-use flowstone_levels::gates;
 use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, TopicPartition, pb};
 use flowstone_queues::{Outcome, QueueId, Transaction};
 use futures::future::BoxFuture;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flowstone_backoff::Backoff;
+use flowstone_basics::backoff::Backoff;
 use flowstone_broker_node::cluster::report::Reports;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::{LocalReplica, OpenPartition};

@@ -82,7 +82,7 @@ async fn registration_at_moved_controller_returns_its_new_address() {
             client_address: "127.0.0.1:7".to_owned(),
             peer_address: "127.0.0.1:8".to_owned(),
             version: "test".to_owned(),
-            feature_level: flowstone_levels::NEWEST.cast_signed(),
+            feature_level: flowstone_basics::levels::NEWEST.cast_signed(),
             ..peer::RegisterRequest::default()
         };
         let mut controller = peer_of(&world, 1);

@@ -1,6 +1,6 @@
 //! Tests that every client can learn the cluster's feature level.
 
-use flowstone_levels::NEWEST;
+use flowstone_basics::levels::NEWEST;
 use flowstone_protocol::pb::admin_client::AdminClient;
 use flowstone_protocol::pb::auth_client::AuthClient;
 use flowstone_protocol::{ErrorCode, pb};

@@ -41,7 +41,7 @@ async fn reader_at_end_of_older_releases_log_continues_after_trims_and_restarts(
     let mut world = world.restart().await;
     until("the newest feature level", async || {
         let cluster = world.admin.describe_cluster(pb::DescribeClusterRequest {}).await.expect("described");
-        (cluster.into_inner().feature_level == flowstone_levels::NEWEST.cast_signed()).then_some(())
+        (cluster.into_inner().feature_level == flowstone_basics::levels::NEWEST.cast_signed()).then_some(())
     })
     .await;
     let end = world.offset(&topic, 0, End).await.expect("listed").offset;

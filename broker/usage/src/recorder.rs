@@ -6,13 +6,13 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::coordinator_topics::create_internal;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::internal_topics::USAGE_TOPIC;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_levels::gates;
 use flowstone_protocol::{BrokerId, Error, Offset, TopicId};
 use flowstone_usage::{Ending, HOUR_MS, Ledger, Period};
 use parking_lot::Mutex;

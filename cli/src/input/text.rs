@@ -1,7 +1,7 @@
 //! Reads text files of any operating system: removes the byte order mark, converts UTF-16 to UTF-8, and recognizes all
 //! line ends.
 //!
-//! `flowstone_text::decode` does not fit here: records may be any bytes, and a pipe has no end. `encoding_rs_io` reads
+//! `flowstone_basics::text::decode` does not fit here: records may be any bytes, and a pipe has no end. `encoding_rs_io` reads
 //! such a stream, but replaces malformed UTF-16 silently, which would store wrong records.
 
 use crate::input::lines::LineEnds;

@@ -15,8 +15,8 @@ mod yaml;
 
 use crate::failure::{Failure, Outcome};
 use clap::ValueEnum;
-pub(crate) use flowstone_advice::shell;
-use flowstone_text::printable;
+pub(crate) use flowstone_basics::shell;
+use flowstone_basics::text::printable;
 use serde::Serialize;
 use std::io::{self, Write};
 

@@ -6,8 +6,8 @@
 //! | [`Progress`] | a line that stays below other messages | nothing |
 //! | [`LongWait`] | the same as [`Progress`] | a few lines |
 
+use flowstone_basics::text::printable;
 use flowstone_client::Wait;
-use flowstone_text::printable;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::termios::tcgetwinsize;
 use std::fmt::{self, Display};

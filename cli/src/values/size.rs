@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use flowstone_units::size::{self, SplitByte};
+use flowstone_basics::units::size::{self, SplitByte};
 
 /// Parses a number of bytes that fits into an `i64`, such as `1000`, `1.5MB`, `10MiB` or `10G`.
 pub(crate) fn parse(text: &str) -> Option<u64> {

@@ -5,7 +5,7 @@ use crate::page::root;
 use std::collections::BTreeSet;
 
 /// Folders with advice or with its tests.
-const FOLDERS: &str = "broker cli/src cli/tests/http cli/tests/process client coordination features replication storage tests/chaos web/src";
+const FOLDERS: &str = "broker cli/src cli/tests/http cli/tests/process client coordination features replication storage tests/chaos tools web/src";
 const TABLE_HEAD: &str = "| test | advice |\n|---|---|\n";
 /// Stands for the name of a test if none can make the state.
 const NOT_TESTED: &str = "not_tested";

@@ -1,12 +1,13 @@
 //! Checks the marks of shims, which `docs/internals/compatibility.md` describes.
 
-use flowstone_levels::RELEASES;
+use flowstone_basics::levels::RELEASES;
 
 use crate::messages::read_sources;
 use crate::page::root;
 
 /// Folders with code of the program or of its libraries.
-const FOLDERS: &str = "broker cli/src client coordination features protocol replication security storage streams web";
+const FOLDERS: &str =
+    "basics broker cli/src client coordination features protocol replication security storage streams tools web";
 
 /// Returns whether `line` is a comment that begins with the mark, a release and a reason.
 fn is_valid_mark(line: &str) -> bool {

@@ -6,7 +6,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use flowstone_text::printable;
+use flowstone_basics::text::printable;
 use serde::{Deserialize, Serialize};
 
 use crate::json;

@@ -73,7 +73,7 @@ impl KeyFile {
 
 /// Returns the text of a file, with `\n` at the ends of its lines.
 fn decoded(file: &[u8]) -> Result<String, String> {
-    let text = flowstone_text::decode(file).map_err(|error| {
+    let text = flowstone_basics::text::decode(file).map_err(|error| {
         at_line(error.line as u64, "it is not text in UTF-8; save the file as text or CSV in UTF-8")
     })?;
     // An earlier conversion has left this character, so the key is not the one that was stored.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use flowstone_units::duration::{self, BareNumber};
+use flowstone_basics::units::duration::{self, BareNumber};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use flowstone_basics::units::duration::{self, BareNumber};
 use flowstone_protocol::pb;
-use flowstone_units::duration::{self, BareNumber};
 use futures::future::BoxFuture;
 use serde::Serialize;
 

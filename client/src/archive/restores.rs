@@ -1,6 +1,6 @@
 //! Restores a topic or a whole cluster from a backup.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 use serde::Serialize;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flowstone_backoff::Backoff;
+use flowstone_basics::backoff::Backoff;
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::CoordinatorKind;
 use flowstone_protocol::unary::Unary;

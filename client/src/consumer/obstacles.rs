@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use flowstone_backoff::delay_after;
+use flowstone_basics::backoff::delay_after;
 use futures::future::BoxFuture;
 
 use super::partition::{Fetching, Partition};

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flowstone_backoff::{Backoff, delay_after};
+use flowstone_basics::backoff::{Backoff, delay_after};
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::groups_client::GroupsClient;
 use futures::future::BoxFuture;

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_backoff::delay_after;
+use flowstone_basics::backoff::delay_after;
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::key_request::{Append, Call};
 use futures::future::BoxFuture;

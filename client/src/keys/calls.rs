@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_backoff::Backoff;
+use flowstone_basics::backoff::Backoff;
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::key_request::Call;
 use tokio::time::{Instant, timeout_at};

@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, Once, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flowstone_backoff::Backoff;
+use flowstone_basics::backoff::Backoff;
 use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 use tokio::sync::{Notify, Semaphore, watch};

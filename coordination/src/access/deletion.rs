@@ -3,7 +3,7 @@
 //! A certificate or a token logs in without a stored user. So forgetting a user would lift all that has held such a
 //! login back.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::{Error, ErrorCode};
 

@@ -1,6 +1,6 @@
 //! Tests that deleting a user grants nothing, and leaves nothing to a later user of its name.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::pb::AclOperation::Read;
 use flowstone_protocol::pb::{Existence, PrincipalChange};
 use flowstone_protocol::{ErrorCode, Offset, pb};

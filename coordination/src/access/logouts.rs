@@ -68,7 +68,7 @@ fn show(user: &str, ends_ms: &[i64]) -> Kind {
 
 #[cfg(test)]
 mod tests {
-    use flowstone_levels::gates;
+    use flowstone_basics::levels::gates;
 
     use super::*;
     use crate::access::AccessCommand;

@@ -55,7 +55,7 @@ impl QuotaKey {
     }
 
     /// Returns whether this kind limits the work that a client causes. These kinds wait for
-    /// [`flowstone_levels::gates::WORK_QUOTAS`].
+    /// [`flowstone_basics::levels::gates::WORK_QUOTAS`].
     pub fn limits_work(self) -> bool {
         matches!(self, Self::ControllerMutationRate | Self::RequestPercentage)
     }

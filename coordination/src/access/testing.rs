@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::MetadataRecord;
 use flowstone_protocol::{ClusterId, Error, Timestamp, pb};
 use prost::Message;

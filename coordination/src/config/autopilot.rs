@@ -1,4 +1,4 @@
-//! The cluster's settings for the autopilot. They need [`AUTOPILOT`](flowstone_levels::gates::AUTOPILOT).
+//! The cluster's settings for the autopilot. They need [`AUTOPILOT`](flowstone_basics::levels::gates::AUTOPILOT).
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -4,7 +4,7 @@
 //! `cleanup.policy = compact,delete`. Only the setting has an effect. A Kafka setting without effect has only the text.
 //! The broker that serves the client checks the text; the controller does not interpret it.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::BrokerId;
 
 use super::topic::TopicOverrides;

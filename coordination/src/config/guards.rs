@@ -5,7 +5,7 @@
 //! effect. Setting the value again stores the setting itself. The controller does that when the cluster reaches
 //! [`gates::SAFE_DEFAULTS`].
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::BrokerId;
 
 use super::cluster::{ClusterConfig, TOPIC};

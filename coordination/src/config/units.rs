@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-pub use flowstone_units::duration::show as show_duration;
-use flowstone_units::duration::{self, BareNumber};
-pub use flowstone_units::size::show as show_bytes;
-use flowstone_units::size::{self, SplitByte};
+pub use flowstone_basics::units::duration::show as show_duration;
+use flowstone_basics::units::duration::{self, BareNumber};
+pub use flowstone_basics::units::size::show as show_bytes;
+use flowstone_basics::units::size::{self, SplitByte};
 
 /// Parses a size in bytes, such as `"1 GiB"`, `"1048576"` or `"1.5G"`. A fraction needs a unit above the byte.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {

@@ -17,7 +17,7 @@
 
 use std::collections::BTreeSet;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{BrokerId, DirectoryId, LeaderEpoch, ReplicaId};
 
 use super::archive::CutSource;

@@ -29,7 +29,7 @@ mod upgrade;
 
 use std::sync::Arc;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::QueueRequest;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::lost::LostRange;

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{BrokerId, LeaderEpoch, ReplicaId, TopicPartition};
 use flowstone_replication::membership_plan::{PlanStep, Target, forced_step};
 use flowstone_replication::{GroupStatus, MembershipChange};

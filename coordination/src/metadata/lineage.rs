@@ -6,9 +6,9 @@
 use std::collections::VecDeque;
 use std::fmt;
 
+use flowstone_basics::random::mix;
 use flowstone_protocol::Offset;
 use flowstone_protocol::internal::DigestChain;
-use flowstone_random::mix;
 
 /// Number of the latest digests that a chain keeps.
 const DIGESTS_MAX: usize = 256;
@@ -110,7 +110,7 @@ impl fmt::Display for Chain {
 
 #[cfg(test)]
 mod tests {
-    use flowstone_random::Random;
+    use flowstone_basics::random::Random;
 
     use super::*;
 

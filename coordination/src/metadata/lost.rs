@@ -23,7 +23,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{BrokerId, LeaderEpoch, RaftIndex, ReplicaId, Term, TopicPartition};
 
 use super::change::PartitionEntry;

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use flowstone_basics::random::{Random, mix};
 use flowstone_protocol::{BrokerId, DirectoryId, ReplicaId, TopicPartition};
-use flowstone_random::{Random, mix};
 
 use super::change::ReplicaLocation;
 use super::ranking::{BrokerCondition, Counts, Evenness, Prospect, Ranking};

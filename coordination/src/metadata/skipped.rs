@@ -5,7 +5,7 @@
 //!   after    | kept | a lost hole | new records
 //! ```
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::lost::{LossCause, LostRange};
 use flowstone_protocol::{Offset, Timestamp};
 

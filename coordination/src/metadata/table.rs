@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_deliveries::Generation;
-use flowstone_levels::gates;
 use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::pb::{KnownMirror, MirrorHistory};
 use flowstone_protocol::{
@@ -49,7 +49,7 @@ pub const METADATA_TOPIC_ID: TopicId = TopicId::new(1);
 pub const METADATA_PARTITION: TopicPartition =
     TopicPartition { topic: METADATA_TOPIC_ID, partition: PartitionId::new(0) };
 /// Newest feature level (version of the storage formats) that this release can write and read.
-pub const FEATURE_LEVEL: i32 = flowstone_levels::NEWEST.cast_signed();
+pub const FEATURE_LEVEL: i32 = flowstone_basics::levels::NEWEST.cast_signed();
 /// Number of recent topic deletions that the metadata table remembers. Code that follows the table's changes must
 /// reread the whole table if it has missed more deletions than this.
 const DELETIONS_MAX: usize = 1024;

@@ -11,7 +11,7 @@ mod tests;
 
 use std::time::{Duration, Instant};
 
-use flowstone_levels::{FIRST_WITH_WAIT, FeatureGate, gates};
+use flowstone_basics::levels::{FIRST_WITH_WAIT, FeatureGate, gates};
 use flowstone_protocol::{Advice, BrokerId, Error, ErrorCode, Offset, advice};
 
 use super::table::{BrokerEntry, MetadataTable, ReplicaLocation};

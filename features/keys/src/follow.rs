@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_archive::env::timeout;
-use flowstone_backoff::Backoff;
+use flowstone_basics::backoff::Backoff;
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, Term};
 use flowstone_replication::{ReadAnswer, ReadRequest, ReplicaStatus, Role};
 use flowstone_storage::Cleanness;

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::{BrokerId, TopicId};
-use flowstone_random::Random;
 
 use crate::{Answer, Effect, Load, Loader, Offer, ParcelId, Reason, Sender, Settings, Ticket};
 

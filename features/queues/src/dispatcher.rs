@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_deliveries::{Fate, Loaded, QueueId};
 use flowstone_protocol::{Error, ErrorCode, Offset, TopicPartition};
-use flowstone_random::Random;
 use flowstone_storage::Erasures;
 
 use crate::attempts::Company;

@@ -28,11 +28,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_deliveries::{
     DeliveryState, Generation, Loaded, OPEN_MAX, OpenRecord, Phase, QueueId, Returned, Transaction,
 };
 use flowstone_protocol::{Error, Offset, Term};
-use flowstone_random::Random;
 use flowstone_storage::Erasures;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 

@@ -106,7 +106,7 @@ impl AvroTypes {
 
 #[cfg(test)]
 mod tests {
-    use flowstone_random::Random;
+    use flowstone_basics::random::Random;
 
     use super::*;
 

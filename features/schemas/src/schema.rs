@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use flowstone_text::unmarked;
+use flowstone_basics::text::unmarked;
 
 use crate::dialect::{Dialect, Form, MapSpelling, Newer, Referenced, Strictness};
 use crate::error::{RecordError, SchemaError};

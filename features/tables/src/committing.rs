@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 use serde_json::{Value, json};
 
 use crate::change::{Change, Edit, Expiry, Refusal};

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use crate::error::{ErrorKind, Result};
 use crate::metadata::Metadata;

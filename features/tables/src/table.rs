@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::manifest::{self, Bounds, DataFile, Entry, Manifest};

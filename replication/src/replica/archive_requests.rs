@@ -1,6 +1,6 @@
 //! Answers the archive's requests on a leader: its state, changes of the catalog, and cuts for backups.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{ControlType, Error, ErrorCode, Offset, RaftIndex};
 use flowstone_storage::CatalogChange;
 

@@ -1,6 +1,6 @@
 //! Answers the requests about single keys, and drives the erasure of keys from this replica's log.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{ControlType, Error, ErrorCode, RaftIndex, Timestamp};
 use flowstone_storage::{Compaction, CompactionLimits, ErasureChange, Erasures};
 

@@ -10,7 +10,7 @@
 //! So a leader first marks the catalog as needed, through the Raft log. Replicas rely only on a catalog with this mark,
 //! and such a catalog is never dropped.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{Offset, RaftIndex, Timestamp};
 use flowstone_storage::segment_name::SegmentName;
 use flowstone_storage::{CatalogChange, NoRepair, OffsetCopy};

@@ -1,6 +1,6 @@
 //! Handles compaction and repair of a replica's log. Both replace some of the log's files.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{ControlFormat, Offset, RaftIndex, Timestamp};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{Compaction, CompactionLimits, OffsetCopy, RepairDone, Settled, StorageError};

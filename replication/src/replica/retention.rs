@@ -1,6 +1,6 @@
 //! Retention on the leader: deletes old records and expires the state of idle producers.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{ControlType, Error, Offset, RaftIndex, Timestamp};
 use flowstone_storage::{LogStart, RetentionConfig};
 

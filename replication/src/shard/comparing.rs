@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{Error, Offset};
 use flowstone_storage::{Excerpt, ExcerptTicket, Fingerprints, ReadError};
 

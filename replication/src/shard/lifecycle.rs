@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use flowstone_backoff::delay_after;
+use flowstone_basics::backoff::delay_after;
 use flowstone_protocol::{Error, ErrorCode, Offset, Term, TopicPartition};
 use flowstone_storage::{HardState, ReplicaIdentity, StorageError};
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flowstone_backoff::delay_after;
+use flowstone_basics::backoff::delay_after;
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_storage::{DamagedRange, NoRepair, OffsetCopy, StorageError};
 

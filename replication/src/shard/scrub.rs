@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::Offset;
 use flowstone_storage::{DamagedRange, ReadError, ScrubJob, Scrubbed};
 

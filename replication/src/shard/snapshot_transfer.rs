@@ -29,7 +29,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_backoff::delay_after;
+use flowstone_basics::backoff::delay_after;
 use flowstone_protocol::{Error, ErrorCode, RaftIndex, ReplicaId, TopicPartition};
 use flowstone_storage::{
     Cleanness, DataDir, Disk, HardState, Install, KeptLog, Log, OpenError, ReplicaIdentity, StorageError, checkpoint,

@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, Offset, Term, Timestamp};
 use flowstone_replication::{
     Acks, ArchiveRequest, ArchiveStatus, Event, FlushMode, LogConfig, Machine, Offloading, OffsetQuery, Reconfigure,

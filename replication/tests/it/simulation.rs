@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::{ErrorCode, Offset, ReplicaId, Term, Timestamp};
-use flowstone_random::Random;
 use flowstone_replication::effects::{FlushOrder, HardStateNumber};
 use flowstone_replication::{
     Acks, CannotOpen, Effects, Ended, Event, FlushMode, LogConfig, Produced, ReadAnswer, ReadRequest, Replica,

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::{BatchHeader, Offset, ReplicaId, Term, Timestamp};
-use flowstone_random::Random;
 use flowstone_replication::{Acks, Event, LogConfig, PeerBody, PeerMessage, Produced, Role};
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{EntryBody, HardState, SimDisk};

@@ -20,7 +20,7 @@ pub struct KeySet {
 impl KeySet {
     /// Parses a JWKS document. Skips encryption keys, and keys for other algorithms. Fails if no key is left.
     pub fn parse(document: &[u8]) -> Result<KeySet, String> {
-        let document = flowstone_text::decode(document).map_err(|_| "the document is not JSON in UTF-8")?;
+        let document = flowstone_basics::text::decode(document).map_err(|_| "the document is not JSON in UTF-8")?;
         let document: Value =
             serde_json::from_str(&document).map_err(|error| format!("the document is not JSON ({error})"))?;
         let Some(listed) = document["keys"].as_array() else {

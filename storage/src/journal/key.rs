@@ -7,8 +7,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use flowstone_basics::random::Random;
 use flowstone_protocol::Timestamp;
-use flowstone_random::Random;
 
 use crate::disk::Disk;
 

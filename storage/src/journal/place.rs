@@ -22,7 +22,7 @@ mod obsolete;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 
 use super::{FILES_MAX, Journal, bytes_on, lock};
 use crate::data_dir::layout::{JOURNAL_NAME, LOCK_NAME, MANIFEST_NAME};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{Offset, RaftIndex};
 
 use super::Log;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{Offset, RaftIndex, Timestamp};
 
 use crate::checkpoint::Checkpoint;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::Timestamp;
 
 use super::Log;

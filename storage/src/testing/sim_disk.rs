@@ -22,7 +22,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use crate::disk::{DirLock, Disk, DiskFile, FileSystem, OpenMode};
 

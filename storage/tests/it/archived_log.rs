@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::record::records;
 use flowstone_protocol::{ClusterId, Compression, ControlType, Offset, RaftIndex, RecordBatchBuilder, Term, Timestamp};
-use flowstone_random::Random;
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{
     ArchiveConfig, ArchivedObject, CatalogChange, CatalogCleaning, Disk, EntryBody, Log, LogConfig, LogEntry, LogStart,

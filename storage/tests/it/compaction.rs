@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::batch::{split_batches, verify_crc};
 use flowstone_protocol::control::encode_marker;
 use flowstone_protocol::record::records;
@@ -17,7 +18,6 @@ use flowstone_protocol::{
     Compression, ControlType, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, RaftIndex, Record,
     RecordBatchBuilder, Sequence, Term, Timestamp,
 };
-use flowstone_random::Random;
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{
     AbortedTransaction, Compaction, CompactionConfig, CompactionLimits, EntryBody, Log, LogConfig, LogEntry, Lookup,

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::record::{Record, records};
 use flowstone_protocol::{Compression, ControlType, Offset, RaftIndex, RecordBatchBuilder, Term, Timestamp};
-use flowstone_random::Random;
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{
     Cleanness, CompactionConfig, CompactionLimits, DamagedRange, EntryBody, Install, Log, LogConfig, LogEntry,

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::{
     BatchHeader, Compression, ControlFormat, ControlType, Offset, RaftIndex, RecordBatchBuilder, Term, Timestamp,

@@ -9,10 +9,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::record::records;
 use flowstone_protocol::{Compression, ControlType, Offset, RaftIndex, RecordBatchBuilder, Term, Timestamp};
-use flowstone_random::Random;
 use flowstone_storage::segment_name::SegmentName;
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{

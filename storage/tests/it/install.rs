@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::{ControlType, Offset, RaftIndex, Term};
-use flowstone_random::Random;
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{
     Disk, EntryBody, Install, Log, LogEntry, RealDisk, ReplicaIdentity, SimDisk, StorageError, checkpoint,

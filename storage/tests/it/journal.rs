@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::control::ControlFormat;
 use flowstone_protocol::{
     Compression, ControlType, DirectoryId, PartitionId, RaftIndex, RecordBatchBuilder, ReplicaId, Term, Timestamp,

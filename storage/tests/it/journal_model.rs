@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::control::ControlFormat;
 use flowstone_protocol::{
     Compression, ControlType, DirectoryId, PartitionId, RaftIndex, RecordBatchBuilder, ReplicaId, Term, Timestamp,
@@ -255,7 +255,7 @@ impl Run {
         let identity = ReplicaIdentity {
             replica: ReplicaId::new(number as u64 + 1),
             topic_partition: tp(number),
-            feature_level: flowstone_levels::NEWEST,
+            feature_level: flowstone_basics::levels::NEWEST,
             control_format: ControlFormat::WithOffset,
         };
         self.data().remove_replica(tp(number)).is_ok()

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{DirectoryId, RaftIndex};
 use flowstone_storage::data_dir::{JOURNAL_LOST_NOTE, JournalLocation, JournalPlaceError, RELAXED_NAME};
 use flowstone_storage::sim_disk::{Crash, Operation};

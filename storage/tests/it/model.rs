@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
+use flowstone_basics::random::Random;
 use flowstone_protocol::batch::stamped_prefix;
 use flowstone_protocol::control::{ControlFormat, encode_control};
 use flowstone_protocol::rewrite::with_last_offset_delta;
@@ -20,7 +21,6 @@ use flowstone_protocol::{
     BatchHeader, Compression, ControlType, LeaderEpoch, Offset, PartitionId, RaftIndex, RecordBatchBuilder, ReplicaId,
     Term, Timestamp, TopicId, TopicPartition,
 };
-use flowstone_random::Random;
 use flowstone_storage::sim_disk::{Crash, Operation, SimCounts};
 use flowstone_storage::{
     Checkpoint, Disk, EntryBody, FlushJob, FoundRecord, Log, LogConfig, LogEntry, Lookup, OpenError, Read, ReadError,

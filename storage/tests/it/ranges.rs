@@ -1,8 +1,8 @@
 //! Tests of reading ranges of stored entries, including deferred reads that run after the log has changed.
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::{Compression, ControlType, Offset, RaftIndex, RecordBatchBuilder, Term};
-use flowstone_random::Random;
 use flowstone_storage::{EntryBody, Log, LogEntry, ReadError, StorageError};
 
 use crate::source::{self, NOW, append_some, batches, created, filled, range, settle, trim};

@@ -5,13 +5,13 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::control::decode_marker;
 use flowstone_protocol::{
     BatchHeader, Compression, ControlRecord, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, RaftIndex,
     RecordBatchBuilder,
 };
-use flowstone_random::Random;
 use flowstone_storage::segment_name::SegmentName;
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::{RaftIndex, TopicId};
-use flowstone_random::Random;
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{Checkpoint, Log, OpenError, ReplicaIdentity, SimDisk};
 

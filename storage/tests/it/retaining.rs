@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{
     Compression, ControlType, Offset, ProducerEpoch, ProducerId, RaftIndex, RecordBatchBuilder, Sequence, Term,
     Timestamp,

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use flowstone_basics::random::Random;
 use flowstone_protocol::RaftIndex;
-use flowstone_random::Random;
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{
     DamagedRange, Log, LogConfig, NoRepair, Read, ReadError, ScrubPosition, Scrubbed, SimDisk, StorageError,

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::control::ControlFormat;
 use flowstone_protocol::{
     Compression, ControlType, Offset, PartitionId, RaftIndex, RecordBatchBuilder, ReplicaId, Term, Timestamp, TopicId,
     TopicPartition,
 };
-use flowstone_random::Random;
 use flowstone_storage::{Disk, EntryBody, Log, LogConfig, LogEntry, Range, ReadError, ReplicaIdentity, SimDisk};
 
 pub(crate) const NOW: Timestamp = Timestamp::new(1_700_000_000_000);

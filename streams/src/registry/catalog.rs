@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_backoff::Backoff;
+use flowstone_basics::backoff::Backoff;
 use flowstone_client::Client;
 use flowstone_registry::{Error, ErrorKind, Registry, Remote, SchemaId};
 use futures::future::BoxFuture;

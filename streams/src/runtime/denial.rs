@@ -1,6 +1,6 @@
 //! Adds all permissions that an app needs to the error about the first one that it lacks.
 
-use flowstone_advice::shell::quoted;
+use flowstone_basics::shell::quoted;
 use flowstone_client::Client;
 
 use crate::error::{Error, ErrorKind};

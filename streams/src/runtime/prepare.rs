@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_advice::shell::quoted;
+use flowstone_basics::shell::quoted;
 use flowstone_client::placement::KeyPartitioner;
 use flowstone_client::{AlterTopic, Client, ErrorCode, NewTopic};
 

@@ -6,7 +6,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_backoff::Backoff;
+use flowstone_basics::backoff::Backoff;
 use flowstone_client::{Client, GroupConsumer, Position, Producer, RecordBatch, RecordRef};
 use futures::FutureExt;
 use futures::future::BoxFuture;

@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flowstone_random::mix;
+use flowstone_basics::random::mix;
 use futures::channel::oneshot;
 
 use super::numbers::{

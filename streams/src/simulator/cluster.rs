@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use flowstone_basics::random::Random;
 use flowstone_client::Cursor;
-use flowstone_random::Random;
 
 use super::log::{Log, TransactionId};
 use crate::engine::OwnedRecord;

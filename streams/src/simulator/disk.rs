@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use crate::error::Result;
 use crate::locked;

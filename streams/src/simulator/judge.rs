@@ -4,7 +4,7 @@
 mod lookups;
 mod steps;
 
-use flowstone_random::mix;
+use flowstone_basics::random::mix;
 
 use super::Fault;
 use super::cluster::Cluster;

@@ -19,7 +19,7 @@ use crate::plan::tasks_topic;
 use crate::store::Stores;
 
 use committing::Committing;
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 /// What surrounds the members.
 pub(super) struct Around {

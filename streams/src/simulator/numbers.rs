@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use flowstone_random::mix;
+use flowstone_basics::random::mix;
 use serde::{Deserialize, Serialize};
 
 use crate::{Aggregate, BoxError, Codec, Context, Processor, Timestamp, Topic};

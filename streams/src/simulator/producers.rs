@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flowstone_basics::random::Random;
 use flowstone_client::Partitioner;
-use flowstone_random::Random;
 
 use super::cluster::LogId;
 use super::log::TransactionId;

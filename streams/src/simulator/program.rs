@@ -1,6 +1,6 @@
 //! Chooses a chain of steps and its settings from a seed. It chooses only chains whose results follow from the input.
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use super::numbers::{LEFT, RIGHT, Reminder};
 use super::tables::Tables;

@@ -1,6 +1,6 @@
 //! One run: input and faults in random order, then calm until time has passed all windows, then the verdict.
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use super::app::CORRECT_FOR;
 use super::judge::judge;

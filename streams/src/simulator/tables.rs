@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_random::{Random, mix};
+use flowstone_basics::random::{Random, mix};
 
 use super::numbers::{LEFT, RIGHT, accepts, folded, joined, key_of, topic};
 use crate::{App, Table};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use flowstone_basics::random::Random;
 use flowstone_client::placement::KeyPartitioner;
-use flowstone_random::Random;
 
 use super::Fault;
 use super::app::{self, Calls};

@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| flowstone_units::fuzz_targets::spellings(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| flowstone_basics::units::fuzz_targets::spellings(data));

@@ -14,10 +14,10 @@ use crate::coordination::{
     ControllerUpkeep, FirstWriters, GroupsView, LocalReplica, LogMachine, METADATA, MetadataView, TransactionsView,
 };
 use flowstone_autopilot::PartitionReport;
+use flowstone_basics::levels::gates;
+use flowstone_basics::random::{Random, mix};
 use flowstone_coordination::partition_machine::MachineView;
-use flowstone_levels::gates;
 use flowstone_protocol::{BrokerId, ControlFormat, DirectoryId, Offset, ReplicaId, Term, TopicPartition};
-use flowstone_random::{Random, mix};
 use flowstone_replication::{Doubt, Reconfigure, ShardsConfig, Start};
 use flowstone_replication::{FlushMode, JobKind, LogConfig, ManualShards, ReplicaHandle, ReplicaSpec};
 use flowstone_storage::data_dir::{Anchors, Standing};
@@ -204,7 +204,7 @@ impl SimBroker {
 
     /// Makes the broker run the newest release from its next start on.
     pub(crate) fn upgrade(&mut self) {
-        self.next_release = flowstone_levels::NEWEST;
+        self.next_release = flowstone_basics::levels::NEWEST;
     }
 
     /// Replaces the broker's disk by an empty one.

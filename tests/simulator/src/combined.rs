@@ -18,9 +18,9 @@ pub(crate) mod results;
 
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_protocol::internal::{QueueAction, QueueRequest, QueueTopic};
-use flowstone_random::Random;
 
 use self::plan::{CombinedPlan, Focus};
 use crate::archive::ArchivePlan;

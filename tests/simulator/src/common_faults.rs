@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use crate::broker::HEADROOM_BYTES;
 use crate::plan::{Fault, Plan};

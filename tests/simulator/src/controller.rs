@@ -188,7 +188,7 @@ impl World {
         self.operate_autopilot();
         self.operate_undelete();
         for (kind, partitions) in self.plan.topics() {
-            let is_early = self.plan.is_created_late(kind) && self.feature_level < flowstone_levels::NEWEST;
+            let is_early = self.plan.is_created_late(kind) && self.feature_level < flowstone_basics::levels::NEWEST;
             if is_early || self.plan.created_at(kind).is_none_or(|at| self.now < at) {
                 continue;
             }

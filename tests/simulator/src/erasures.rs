@@ -13,7 +13,7 @@ pub(crate) mod plan;
 
 use std::time::Duration;
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use self::plan::ErasurePlan;
 use crate::archive::ArchivePlan;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use crate::archive::ArchivePlan;
 use crate::index::IndexPlan;
@@ -25,7 +25,8 @@ impl Plan {
             plan.faults = vec![Fault::LoseRecords, Fault::LoseRecords, Fault::Transfer, Fault::Trim, Fault::CutClients];
         }
         (plan.groups, plan.plain_groups) = (if has_mirror && random.one_in(4) { 2 } else { 1 }, 0);
-        (plan.upgrades, plan.feature_level, plan.relaxed, plan.keyed) = (false, flowstone_levels::NEWEST, false, false);
+        (plan.upgrades, plan.feature_level, plan.relaxed, plan.keyed) =
+            (false, flowstone_basics::levels::NEWEST, false, false);
         (plan.brokers, plan.replicas) = ([3, 3, 3, 4][random.index(4)], 3);
         (plan.producers, plan.readers) = (usize::from(has_mirror), 0);
         plan.produce_gap = Duration::from_millis(if plan.transactional_ids > 0 { 600 } else { 250 });

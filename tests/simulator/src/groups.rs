@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::coordination::{METADATA, MetadataView, Partition, ReplicaPlace};
+use flowstone_basics::levels::gates;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::commands::MetadataCommand;
-use flowstone_levels::gates;
 use flowstone_protocol::{DirectoryId, LeaderEpoch, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition};
 use flowstone_replication::membership_plan::{PlanStep, Target};
 use flowstone_replication::{GroupStatus, Health, MembershipChange, Role};

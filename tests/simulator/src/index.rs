@@ -16,8 +16,8 @@ mod producers;
 
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_keys::Settings;
-use flowstone_random::Random;
 
 pub(crate) use self::batches::{KeyLog, written};
 pub(crate) use self::indexes::Indexes;

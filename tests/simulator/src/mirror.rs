@@ -22,9 +22,9 @@ mod thinning;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{Offset, Timestamp, TopicId, TopicPartition};
-use flowstone_random::Random;
 
 pub(crate) use self::destination::Reports;
 use self::thinning::Thinning;

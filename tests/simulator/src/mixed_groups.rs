@@ -10,8 +10,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::TopicPartition;
-use flowstone_random::Random;
 
 use self::members::Roster;
 use crate::groups::Kind;
@@ -47,7 +47,7 @@ impl Plan {
             faults: plain.faults.iter().copied().filter(|fault| *fault != Fault::LoseMajority).collect(),
             relaxed: false,
             keeps_for: None,
-            feature_level: flowstone_levels::NEWEST,
+            feature_level: flowstone_basics::levels::NEWEST,
             upgrades: false,
             mixed_groups: Some(Claims::Honest),
             ..plain

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_protocol::Offset;
-use flowstone_random::Random;
 use flowstone_storage::sim_disk::Crash;
 
 use crate::controller::Call;

@@ -19,8 +19,8 @@ mod writer;
 
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_parcels::{Answer, Status, Sweep};
-use flowstone_random::Random;
 
 use self::plan::{ParcelPlan, SCARCE_MEMORY};
 use self::state::Carrier;

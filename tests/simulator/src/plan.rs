@@ -3,9 +3,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_protocol::{ClusterId, TopicId, TopicPartition};
-use flowstone_random::Random;
 use flowstone_storage::RetentionConfig;
 
 use super::archive::ArchivePlan;
@@ -358,7 +358,7 @@ impl Plan {
             keeps_for: None,
             rests: false,
             clocks_ahead: false,
-            feature_level: flowstone_levels::NEWEST,
+            feature_level: flowstone_basics::levels::NEWEST,
             upgrades: false,
             transactional_ids: 0,
             members: 0,
@@ -455,7 +455,7 @@ impl Plan {
             keeps_for: random.one_in(6).then_some(Duration::from_secs(4)),
             rests: random.one_in(2),
             clocks_ahead: random.one_in(2),
-            feature_level: if random.one_in(4) || upgrades { older_level } else { flowstone_levels::NEWEST },
+            feature_level: if random.one_in(4) || upgrades { older_level } else { flowstone_basics::levels::NEWEST },
             upgrades,
             transactional_ids: 0,
             members: 0,

@@ -26,9 +26,9 @@ mod workers;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_protocol::Offset;
 use flowstone_queues::{Generation, Rules, WorkerId};
-use flowstone_random::Random;
 
 use self::connections::Connection;
 use self::judge::Judge;

@@ -5,8 +5,8 @@ pub(crate) mod plan;
 
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_protocol::{LeaderEpoch, Offset, Term};
-use flowstone_random::Random;
 use flowstone_storage::sim_disk::Crash;
 
 use self::plan::{CommonFault, FLUSH_MILLIS_MAX, ROUND_TRIP_MILLIS_MAX, SlownessPlan, Victim};

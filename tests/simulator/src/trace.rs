@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use flowstone_random::mix;
+use flowstone_basics::random::mix;
 
 /// Trace of a simulator run, which contains the hash of all events so far.
 #[derive(Debug, Default)]

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use crate::coordination::{Answered, Command, EndTurn, Joining, METADATA, TransactionUpkeep};
 use bytes::Bytes;
+use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::commands::{DeletedCommand, MetadataCommand};
 use flowstone_coordination::metadata::owed_markers::OwedMarker;
 use flowstone_coordination::transactions::commands::{Added, AdditionKind};
 use flowstone_coordination::transactions::pause::Pause;
 use flowstone_coordination::transactions::state::TransactionVersion;
-use flowstone_levels::gates;
 use flowstone_protocol::{
     BatchHeader, Error, ErrorCode, Marker, ProducerEpoch, ProducerId, TopicId, TopicPartition, TransactionNumber,
 };

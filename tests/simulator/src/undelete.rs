@@ -9,8 +9,8 @@ mod spaces;
 
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_coordination::metadata::commands::{DeletedCommand, MetadataCommand};
-use flowstone_random::Random;
 
 use crate::controller::Call;
 use crate::coordination::MetadataView;
@@ -39,7 +39,7 @@ impl Plan {
             faults: faults.copied().collect(),
             relaxed: false,
             keeps_for: None,
-            feature_level: flowstone_levels::NEWEST,
+            feature_level: flowstone_basics::levels::NEWEST,
             upgrades: false,
             transactional_ids: 2,
             members: random.one_of(&[0, 2, 2]),

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{Disk, HardStateFile};
 

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
+use flowstone_basics::random::{Random, mix};
 use flowstone_checker::{History, LogId};
 use flowstone_protocol::{ControlType, ErrorCode, Offset, RaftIndex, ReplicaId, Term, TopicPartition};
-use flowstone_random::{Random, mix};
 use flowstone_replication::{GroupMessage, JobKind, Machine, PeerBody, Role};
 use flowstone_storage::LogStart;
 use flowstone_storage::sim_disk::Crash;

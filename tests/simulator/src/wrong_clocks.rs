@@ -5,9 +5,9 @@ pub(crate) mod state;
 
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_coordination::clocks::{Clocks, Members, Report};
 use flowstone_protocol::{Offset, Timestamp};
-use flowstone_random::Random;
 
 use self::state::{Comparing, WrongClocks};
 use crate::broker::{broker_id, broker_index};

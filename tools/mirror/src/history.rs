@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_backoff::Backoff;
+use flowstone_basics::backoff::Backoff;
 use flowstone_protocol::{Error, pb};
 
 #[cfg(feature = "net")]

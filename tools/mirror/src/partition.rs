@@ -22,7 +22,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_backoff::Backoff;
+use flowstone_basics::backoff::Backoff;
 use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::{LeaderEpoch, Offset, Timestamp};
 

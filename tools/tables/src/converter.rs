@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use flowstone_basics::text::printable;
 use flowstone_client::RecordRef;
 use flowstone_client::internal::original_topic;
 use flowstone_registry::{self as registry, Format, Part, Place, Registry, Schema, SchemaId};
 use flowstone_schemas::wire::Payload;
 use flowstone_table_columns::{self as columns, Digest, Reading, Record, Rows};
 use flowstone_tables::{ErrorKind, Result};
-use flowstone_text::printable;
 
 use crate::data::of_columns;
 use crate::patience::Patience;

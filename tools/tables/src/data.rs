@@ -1,7 +1,7 @@
 //! Passes columns and data files between a table and the crate that encodes them.
 
+use flowstone_basics::levels::gates;
 use flowstone_client::Client;
-use flowstone_levels::gates;
 use flowstone_table_columns::{self as columns, Columns};
 use flowstone_tables::{Bounds, DataFile, Error, ErrorKind, Partition, Result, Schema, Table, Version};
 

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_backoff::delay_after;
+use flowstone_basics::backoff::delay_after;
 use flowstone_notation::moment::now_ms;
 use flowstone_tables::{Attempt, Change, Draft, Error, ErrorKind, Refusal, Result, Table, Version};
 use tokio::time::{Instant, sleep};

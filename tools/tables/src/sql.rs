@@ -5,9 +5,9 @@ mod identity;
 mod query;
 mod unchanged;
 
+use flowstone_basics::text::printable;
 use flowstone_table_columns::Columns;
 use flowstone_tables::{Progress, Result, Version};
-use flowstone_text::printable;
 
 use self::changes::Changes;
 use self::query::{Query, identifier};

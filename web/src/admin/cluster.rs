@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
-use flowstone_advice::advice;
+use flowstone_basics::advice;
 use flowstone_client::security::Resource;
 use flowstone_client::{
     AlterClusterConfig, BrokerDescription, BrokerHealth, BrokerState, ClusterHealth, ConfigValue, ErrorCode, HistoryOf,

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_basics::text::without_mark;
 use flowstone_client::ErrorCode;
 use flowstone_notation::record_json::{self, Parsed};
-use flowstone_text::without_mark;
 
 use super::proxy::{self, Embedded};
 use super::request::RECORDS_MAX;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
+use flowstone_basics::levels::gates;
 use flowstone_broker_config::{Config, ConfigError};
 use flowstone_broker_net::sockets::acceptor::Acceptor;
 use flowstone_broker_net::sockets::admission::Admission;
@@ -13,7 +14,6 @@ use flowstone_broker_node::access::Provider;
 use flowstone_broker_node::cluster::relay::Relay;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::shared_limits::Limited;
-use flowstone_levels::gates;
 use flowstone_protocol::ErrorCode;
 use futures::future::BoxFuture;
 use http::request::Parts;

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::cluster::relay::Relay;
-use flowstone_levels::gates;
 use flowstone_protocol::{Error, pb};
 use futures::future::BoxFuture;
 use tokio::io::DuplexStream;

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::OpenPartition;
@@ -16,7 +17,6 @@ use flowstone_coordination::config::topic::TimestampPolicy;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_keys::erasing::{Partition, Plan, lacking_tombstone, tombstones};
-use flowstone_levels::gates;
 use flowstone_protocol::murmur2::murmur2;
 use flowstone_protocol::{BatchHeader, Error, ErrorCode, Offset, TopicPartition, Writers, pb, rewrite};
 use flowstone_replication::{Acks, BatchKeys, Produce, Reply, too_many_erasures};

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flowstone_backoff::delay_after;
+use flowstone_basics::backoff::delay_after;
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_security::scram::Keys;
 use flowstone_security::{Secret, random};

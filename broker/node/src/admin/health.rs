@@ -15,9 +15,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::table::{BrokerEntry, MetadataTable};
 use flowstone_coordination::metadata::upgrade;
-use flowstone_levels::gates;
 use flowstone_protocol::peer::DiskProbe;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, advice, pb};
 use futures::future::BoxFuture;

@@ -4,6 +4,7 @@ use std::sync::Weak;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{
     MetadataCommand, MetadataReply, MovePartition, PlannedMove, check_may_be_emptied, unknown_partition,
@@ -11,7 +12,6 @@ use flowstone_coordination::metadata::commands::{
 use flowstone_coordination::metadata::order::OrderKind;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC, MetadataTable, Topic};
 use flowstone_coordination::metadata::upgrade::check_level;
-use flowstone_levels::gates;
 use flowstone_protocol::peer::{InstructRequest, instruct_request};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, PartitionId, ReplicaId, TopicPartition, pb};
 use futures::future::BoxFuture;

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::access::{
     AccessCommand, AccessRules, Acl, Copies, Decision, QuotaKey, check_level_of_changes, check_principal,
 };
 use flowstone_coordination::metadata::commands::{MetadataCommand, may_copy_access};
-use flowstone_levels::gates;
 use flowstone_protocol::internal::LogoutsChanged;
 use flowstone_protocol::murmur2::murmur2;
 use flowstone_protocol::{Error, ErrorCode, pb};

@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_net::peer::{PeerBook, PeerEntry, PeerIdentity, PeerNetwork};
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_levels::gates;
 use flowstone_protocol::peer::{HelloResponse, KnownBroker};
 use flowstone_protocol::{BrokerId, Error, Offset};
 use flowstone_usage::Side;

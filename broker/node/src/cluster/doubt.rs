@@ -6,11 +6,11 @@ use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_net::beat;
 use flowstone_broker_net::peer::{PeerBook, PeerNetwork};
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable, ReplicaLocation};
 use flowstone_coordination::partition_machine::PartitionMachine;
-use flowstone_levels::gates;
 use flowstone_protocol::peer::HelloRequest;
 use flowstone_protocol::{Advice, BrokerId, DirectoryId, Error, ErrorCode, ReplicaId, advice, pb};
 use flowstone_replication::{Doubt, Shards};

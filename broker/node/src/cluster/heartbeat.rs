@@ -6,13 +6,13 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_net::beat;
 use flowstone_broker_net::peer::is_unanswered;
 use flowstone_coordination::config::topic::FlushPolicy;
 use flowstone_coordination::metadata::change::{Leader, PartitionEntry};
 use flowstone_coordination::metadata::degraded::Timings;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_levels::gates;
 use flowstone_protocol::peer::{
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, HelloRequest, LeaderRow, LostReplica, MoveProgress,
     RegisterRequest, RegisterResponse,

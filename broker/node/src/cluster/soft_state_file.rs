@@ -10,12 +10,12 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_net::beat;
 use flowstone_broker_net::peer::PeerBook;
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::PartitionMachine;
-use flowstone_levels::gates;
 use flowstone_protocol::peer::{ReplicaSoftState, SoftStateFile as Content};
 use flowstone_protocol::{BrokerId, DirectoryId, RaftIndex, ReplicaId, Term};
 use flowstone_replication::{Shards, SoftState};

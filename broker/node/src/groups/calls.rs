@@ -20,12 +20,12 @@ pub mod progress;
 
 use std::sync::Arc;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::groups::commands::{GroupCommand, GroupReply};
 use flowstone_coordination::groups::state::GroupTable;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, PartitionReply};
-use flowstone_levels::gates;
 use flowstone_protocol::{Error, ErrorCode, Term, TopicPartition};
 
 use super::led::LedGroups;

@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::groups::commands::conversion::{Conversion, ConvertedMember, not_convertible};
 use flowstone_coordination::groups::commands::{GroupCommand, Join, is_classic, unknown_member};
 use flowstone_coordination::groups::state::Group;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply};
-use flowstone_levels::gates;
 use flowstone_protocol::{Error, ErrorCode};
 use futures::FutureExt;
 use futures::future::BoxFuture;

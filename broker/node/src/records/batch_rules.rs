@@ -4,10 +4,10 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flowstone_basics::levels::gates;
 use flowstone_coordination::config::topic::{CompressionPolicy, TimestampPolicy};
 use flowstone_coordination::config::validation::Validation;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_levels::gates;
 use flowstone_protocol::batch::validate_noting_marks;
 use flowstone_protocol::erased::without_marks;
 use flowstone_protocol::partitioner::{KEY_PARTITIONER, KeyPartitioner};

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::table::MetadataTable;
@@ -12,7 +13,6 @@ use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, P
 use flowstone_coordination::transactions::commands::{TransactionCommand, TransactionReply, check_id};
 use flowstone_coordination::transactions::open_times::OpenTimes;
 use flowstone_coordination::transactions::state::{Stage, Transaction, TransactionTable, TransactionVersion};
-use flowstone_levels::gates;
 use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, Timestamp, TopicPartition, pb};
 use futures::future::join_all;
 use regex::Regex;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource, stored_caller};
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
@@ -18,7 +19,6 @@ use flowstone_coordination::metadata::commands::{
 };
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_coordination::metadata::upgrade::check_level;
-use flowstone_levels::gates;
 use flowstone_protocol::internal::{QueueAction, QueueHeldTopics, QueueRequest, QueueTopic};
 use flowstone_protocol::{Error, ErrorCode};
 use futures::future::BoxFuture;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::names::repeated;
@@ -10,7 +11,6 @@ use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::commands::{unknown_partition, unknown_topic};
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_coordination::metadata::upgrade::check_level;
-use flowstone_levels::gates;
 use flowstone_protocol::{Error, ErrorCode, Offset, PartitionId, TopicPartition, pb};
 use flowstone_queues::{Action, Handling, JobState, REASON_BYTES_MAX, Target, Verdict};
 use flowstone_replication::OffsetQuery;

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::cluster::feature_calls::call_controller;
 use flowstone_broker_node::groups::led::LedGroups;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::queues::{Positions, QueueTable};
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_levels::gates;
 use flowstone_protocol::internal::{QueueAction, QueueRequest};
 use flowstone_protocol::{Offset, TopicId};
 use futures::StreamExt;

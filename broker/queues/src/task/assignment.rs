@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::{LocalReplica, OpenPartition};
 use flowstone_coordination::config::queue::QueueSettings;
 use flowstone_coordination::metadata::queues::{Queue, QueueStart};
-use flowstone_levels::gates;
 use flowstone_protocol::{Offset, Term, TopicId, TopicPartition};
 use flowstone_queues::{QueueId, Rules};
 

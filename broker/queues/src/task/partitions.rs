@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_backoff::Backoff;
+use flowstone_basics::backoff::Backoff;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::transactions::accepts::markers;
 use flowstone_protocol::{Error, ErrorCode, Offset, TopicPartition};

@@ -1,10 +1,10 @@
 //! The calls that delete versions and change settings.
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::schemas_routing::coordinator;
 use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_coordination::schemas::commands::{SchemaCommand, SchemaReply};
-use flowstone_levels::gates;
 use flowstone_protocol::{Error, pb};
 
 use super::access::{Answer, check_name, limits, odd_reply};

@@ -2,13 +2,13 @@
 
 mod java_form;
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::schemas_routing::SchemasCoordinator;
 use flowstone_coordination::metadata::commands::check_gives_ids;
 use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_coordination::schemas::commands::{Basis, Import, Registration, SchemaCommand, SchemaReply};
 use flowstone_coordination::schemas::table::{GUID_BYTES, LATEST, SchemaTable, Version};
-use flowstone_levels::gates;
 use flowstone_protocol::internal::SchemaValue;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_schemas::wire::SchemaId;

@@ -6,13 +6,13 @@
 use std::collections::{HashSet, VecDeque};
 use std::time::Instant;
 
+use flowstone_basics::text::printable;
 use flowstone_broker_node::records::schema_rules::Failing;
 use flowstone_coordination::config::validation::{Demand, Subjects, Validation};
 use flowstone_protocol::record::{RecordLayout, headers_at};
 use flowstone_protocol::{BatchError, RecordIter};
 use flowstone_schemas::wire::{self, KEY_HEADER, Payload, SchemaId, VALUE_HEADER};
 use flowstone_schemas::{Format, RecordError, Schema};
-use flowstone_text::printable;
 
 use super::cache::{Answer, Fact, Found, Question};
 use super::name_taken;

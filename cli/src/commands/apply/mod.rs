@@ -33,7 +33,7 @@ use crate::output::stdio::{confirm, say};
 use clap::Args;
 use diff::Prune;
 use document::Mistake;
-use flowstone_text::printable;
+use flowstone_basics::text::printable;
 use plan::Plan;
 use scope::Scope;
 use state::Section;

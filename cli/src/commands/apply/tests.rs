@@ -5,7 +5,7 @@ use super::read::read;
 use super::state::State;
 use super::write::write;
 use clap::ValueEnum;
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 const SAMPLE: &str = r#"[topics."orders.eu"]
 partitions = 3

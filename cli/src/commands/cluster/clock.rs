@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
+use flowstone_basics::levels::gates;
 use flowstone_client::{Admin, AlterClusterConfig, ConfigValue};
-use flowstone_levels::gates;
 
 use crate::command_line::args::Common;
 use crate::connect::connect;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use flowstone_advice::shell;
+use flowstone_basics::shell;
 use flowstone_client::{Admin, GroupDescription, GroupMember};
 
 use crate::failure::{Exit, Failure, Outcome};

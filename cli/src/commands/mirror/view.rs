@@ -3,9 +3,9 @@
 use super::starts::{late_start, reported_before};
 use crate::output::{self, Row, Shown};
 use crate::values::moment;
+pub(super) use flowstone_basics::text::printable;
 use flowstone_client::mirror::{Mirror, MirrorPartition, MirrorTopic, Verdict};
 use flowstone_mirror::{Action, MirrorVerdict, PlannedTopic, explain_verdict, is_held};
-pub(super) use flowstone_text::printable;
 use serde::Serialize;
 
 /// A running copier reports several times within this time.

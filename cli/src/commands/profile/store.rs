@@ -108,7 +108,7 @@ impl Profiles {
                 path.display()
             ))
         };
-        let text = flowstone_text::decode(&bytes).map_err(|error| broken(&error.to_string()))?;
+        let text = flowstone_basics::text::decode(&bytes).map_err(|error| broken(&error.to_string()))?;
         let document: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| {
             let line = error.span().map_or(1, |span| text[..span.start.min(text.len())].split('\n').count());
             broken(&format!("line {line} is not TOML: {}", error.message().replace('\n', ", ")))

@@ -20,7 +20,7 @@ mod work;
 use crate::command_line::args::Common;
 use crate::failure::Outcome;
 use clap::Subcommand;
-use flowstone_text::printable;
+use flowstone_basics::text::printable;
 
 const EXAMPLES: &str = "\
 Examples:

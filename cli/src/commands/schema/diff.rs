@@ -9,8 +9,8 @@ use crate::output::stdio::say;
 use crate::output::{self, Shown};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use flowstone_basics::text::printable;
 use flowstone_client::schemas::{GetVersion, LATEST, Source};
-use flowstone_text::printable;
 use serde::Serialize;
 
 #[derive(Args, Debug)]

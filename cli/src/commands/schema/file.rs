@@ -188,7 +188,7 @@ fn reference(text: &str) -> Result<Reference, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flowstone_random::Random;
+    use flowstone_basics::random::Random;
 
     const PROTO: &str = "syntax = \"proto3\"; // import \"line.proto\";\n/* import \"block.proto\"; */ import \"a.proto\";\n\
                          import /* ü */ public 'b/c.proto';option x = \"\\\" import \\\\\"; message M { string import = 1 \

@@ -9,9 +9,9 @@ use crate::output::stdio::say;
 use crate::output::{self, Shown};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use flowstone_basics::text::printable;
 use flowstone_client::ErrorCode;
 use flowstone_client::schemas::{CheckSchema, LATEST, RegisterSchema};
-use flowstone_text::printable;
 use serde::Serialize;
 
 #[derive(Args, Debug)]

@@ -10,8 +10,8 @@ use crate::output::{self, Format, List, Row, Shown};
 use crate::values::moment;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use flowstone_basics::text::printable;
 use flowstone_client::schemas::{GetSchema, GetVersion, Guid, LATEST, ListSubjects, SchemaVersion, Source, Subject};
-use flowstone_text::printable;
 use serde::Serialize;
 
 #[derive(Args, Debug)]

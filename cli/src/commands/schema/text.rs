@@ -98,7 +98,7 @@ fn marked<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(char, &'a str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flowstone_random::Random;
+    use flowstone_basics::random::Random;
 
     #[test]
     fn json_keeps_its_order_numbers_and_strings() {

@@ -4,10 +4,10 @@
 use super::{Log, Stop, Workbench, stopped};
 use crate::connect::connect;
 use crate::failure::Outcome;
+use flowstone_basics::random::Random;
 use flowstone_checker::payload::NotAValue;
 use flowstone_checker::{Isolation, Kind, Mark, Observed, ObserverId, Offset, ReaderId, View};
 use flowstone_client::{Admin, Client, Consumer, ErrorCode, OffsetSpec, RecordBatch, StartAt};
-use flowstone_random::Random;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;

@@ -10,6 +10,7 @@ use crate::connect::connect;
 use crate::failure::Outcome;
 use crate::output::stdio::say;
 use crate::values::moment;
+use flowstone_basics::random::Random;
 use flowstone_checker::{
     Isolation, Kind, Offset, ReaderId, SenderId, SenderKind, TransactionEnd, TransactionId, ValueId,
 };
@@ -17,7 +18,6 @@ use flowstone_client::{
     Ack, Client, DeleteTopic, ErrorKind, GroupConsumer, NewTopic, Record, RecordBatch, TopicDescription, Transaction,
     TransactionalProducer,
 };
-use flowstone_random::Random;
 use futures::FutureExt;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

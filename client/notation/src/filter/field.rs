@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
 
+use flowstone_basics::text::without_mark;
 use flowstone_registry::Part;
-use flowstone_text::without_mark;
 use serde::de::IgnoredAny;
 
 use crate::Decoding;

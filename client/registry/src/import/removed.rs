@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_advice::shell;
+use flowstone_basics::shell;
 use flowstone_client::schemas::{SchemaVersion, Subject};
 
 use super::report::{Item, Report};

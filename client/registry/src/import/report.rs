@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use flowstone_text::printable;
+use flowstone_basics::text::printable;
 use serde::Serialize;
 
 /// The result of an import. Its texts are for people.

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flowstone_basics::text::printable;
 use flowstone_client::schemas::{Format, Guid, LATEST, Reference, Source};
-use flowstone_text::printable;
 use futures::future::join_all;
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! Tests how copies of users, ACLs and quotas follow a source.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::MetadataRecord;
 use flowstone_protocol::pb::AclOperation::{All, Create, Read, Write};
 use flowstone_protocol::{ErrorCode, pb};
@@ -198,7 +198,7 @@ fn no_step_allows_what_is_denied_before_and_after() {
 
 #[test]
 fn quotas_on_work_are_set_and_copied_from_their_level_on() {
-    let level = flowstone_levels::gates::WORK_QUOTAS.level().cast_signed();
+    let level = flowstone_basics::levels::gates::WORK_QUOTAS.level().cast_signed();
     let source = [("User:a", "request_percentage", 2), ("ClientId:app", "controller_mutation_rate", 3)];
     let mut cluster = Cluster::at_level(level - 1);
     for (entity, key, value) in source {

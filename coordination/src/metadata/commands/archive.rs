@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{BackupBegan, BackupsAccepted, HoldForgotten, MetadataRecord};
 use flowstone_protocol::{ClusterId, Error, ErrorCode};

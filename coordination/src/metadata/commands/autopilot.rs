@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Timestamp, TopicPartition};
 
 use super::super::autopilot::AutopilotState;

@@ -1,6 +1,6 @@
 //! Commands about brokers: registering, fencing, draining, replacing and decommissioning them.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::ClusterFounded;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::{BrokerId, ClusterId, Error, ErrorCode, ErrorKind};

@@ -1,6 +1,6 @@
 //! Commands that change the cluster's configuration, and checks that are also used for topics' configurations.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::ClusterConfigChanged;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::partitioner::KEY_PARTITIONER;

@@ -1,6 +1,6 @@
 //! Decides whether a mirror may copy users, ACLs and quotas: only from its own source, and only until its promotion.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{Error, ErrorCode, pb};
 
 use crate::metadata::mirror::Mirror;

@@ -1,6 +1,6 @@
 //! The command that lets a partition continue with an empty log, after it has lost all its replicas.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::lost::{LossCause, LostRange};
 use flowstone_protocol::{Error, ErrorCode, Offset, ReplicaId, Timestamp, TopicPartition};
 

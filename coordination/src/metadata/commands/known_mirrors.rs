@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::pb::{ErasureOrder, KnownMirror};
 use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicId};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::LostRangesChanged;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::lost::{LossCause, LostRange, LostRanges};

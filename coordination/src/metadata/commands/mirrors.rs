@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{
     CopiedEnd, CopiedEndsStored, LostRangesChanged, MirrorBegan, MirrorEnded, MirrorReported, MirrorSourceChanged,

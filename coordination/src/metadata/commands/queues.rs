@@ -5,8 +5,8 @@ mod deleted;
 mod draft;
 mod tables;
 
+use flowstone_basics::levels::gates;
 use flowstone_deliveries::{QueueId, check_copy_order};
-use flowstone_levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{ConfigValue, QueueAction, QueueRemoved, QueueRequest};
 use flowstone_protocol::{Error, ErrorCode, Timestamp};

@@ -3,7 +3,7 @@
 //! The controller decides each change and stores it as a record. Replay derives nothing from the level, so old metadata
 //! gives the state that it always gave, and the brokers' own configurations cannot make them differ.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{FeatureLevelRaised, MetadataRecord};
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{FormerOwner, FormerOwnersChanged, SpaceRemoved};
 use flowstone_protocol::{Error, ErrorCode, pb, shell};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{PartitionAssignment, PartitionsAdded, TopicConfigChanged, TopicDeleted};
 use flowstone_protocol::{BrokerId, ControlFormat, Error, ErrorCode, TopicId, TopicName};

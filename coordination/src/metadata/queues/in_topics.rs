@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{Offset, PartitionId, TopicId};
 
 use super::{Queue, QueueStart, QueueTopic};

@@ -5,8 +5,8 @@ mod deletions;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_deliveries::QueueId;
-use flowstone_levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{
     BrokerRegistered, ClusterConfigChanged, ClusterFounded, LeadersChanged, MirrorEnded, PartitionReassigned,

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_deliveries::QueueId;
-use flowstone_levels::gates;
 use flowstone_protocol::{Timestamp, TopicId};
 
 use super::super::deletion::{Deletion, Standing};

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::time::Duration;
 
-use flowstone_levels::FIRST_WITH_WAIT;
+use flowstone_basics::levels::FIRST_WITH_WAIT;
 use flowstone_protocol::{BrokerId, Timestamp};
 
 use crate::metadata::table::{BrokerEntry, MetadataTable};

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
+use flowstone_basics::random::Random;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{BrokerRegistered, MetadataRecord};
 use flowstone_protocol::{BrokerId, ClusterId, DirectoryId, ErrorCode, ReplicaId, Timestamp};
-use flowstone_random::Random;
 
 use super::stored::{self, HOLD, Release, WAITED};
 use super::{Phase, Stopwatch, check_finish, check_level, is_under_way, phase, phase_with, summary};

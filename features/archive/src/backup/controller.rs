@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::archive::BackupId;
 use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand, MetadataReply};
 use flowstone_coordination::metadata::losses::Losses;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable};
-use flowstone_levels::gates;
 use flowstone_protocol::{BrokerId, ClusterId, Error, ErrorCode, Term, Timestamp, TopicPartition};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use futures::future::{join, join_all};

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::archive::BackupId;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_levels::gates;
 use flowstone_protocol::Timestamp;
 
 use super::manifest::{Manifest, Summary};

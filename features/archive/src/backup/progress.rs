@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::groups::state::Group;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::upgrade::supported_level;
-use flowstone_levels::gates;
 use flowstone_protocol::internal::{Deliveries, ProducersCheckpoint};
 use flowstone_protocol::{ReplicaId, Term, TopicPartition};
 use flowstone_storage::Checkpoint;

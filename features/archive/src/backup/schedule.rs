@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_backoff::{Backoff, delay_after};
+use flowstone_basics::backoff::{Backoff, delay_after};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{ClusterId, Error, pb};
 use flowstone_storage::ArchivedObject;

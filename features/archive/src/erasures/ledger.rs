@@ -5,10 +5,10 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::archive::Origin;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_levels::gates;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, Offset, Term, TopicPartition};
 use flowstone_storage::{ErasedKey, Erasures, ObjectName};
 use parking_lot::Mutex;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand};
 use flowstone_coordination::metadata::losses::Losses;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_levels::gates;
 use flowstone_protocol::Error;
 use parking_lot::Mutex;
 

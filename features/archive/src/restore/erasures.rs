@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_inventory::some_of;
-use flowstone_levels::gates;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, Offset, Timestamp, TopicId, TopicPartition};
 use flowstone_storage::{Checkpoint, ErasedKey, ErasureChange};
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::access::{Acl, Resource};
 use flowstone_coordination::config::cluster::{ClusterConfig, SECURITY_ACCESS};
 use flowstone_coordination::internal_topics::AUDIT_TOPIC;
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_inventory::{Kind, Way, some_of};
-use flowstone_levels::gates;
 use flowstone_protocol::{TopicPartition, pb};
 
 use super::schemas::has_foreign_schemas;

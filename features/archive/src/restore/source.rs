@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::archive::BackupId;
 use flowstone_coordination::metadata::upgrade::{check_level, check_level_at_least};
-use flowstone_levels::gates;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, TopicId};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{ArchivedObject, ObjectName};

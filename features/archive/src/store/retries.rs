@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use flowstone_backoff::delay_after;
+use flowstone_basics::backoff::delay_after;
 use parking_lot::Mutex;
 
 /// Maximum number of times that one request is sent.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flowstone_backoff::{Backoff, delay_after};
+use flowstone_basics::backoff::{Backoff, delay_after};
 use flowstone_protocol::{Error, ErrorCode, Offset, Timestamp, TopicPartition};
 use flowstone_replication::ArchiveStatus;
 use flowstone_storage::Catalog;

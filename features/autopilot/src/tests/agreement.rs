@@ -1,8 +1,8 @@
 //! Healing and a drain measure the brokers separately, and must still choose the same one.
 
+use flowstone_basics::random::Random;
 use flowstone_coordination::metadata::placement::{Placement, SeededRandom};
 use flowstone_protocol::BrokerId;
-use flowstone_random::Random;
 
 use super::world::{GIB, World};
 use crate::Rule;

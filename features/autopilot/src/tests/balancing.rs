@@ -1,7 +1,7 @@
 //! Rules 4 and 5, and the goal of a cluster that grows.
 
+use flowstone_basics::random::Random;
 use flowstone_protocol::BrokerId;
-use flowstone_random::Random;
 
 use super::world::{GIB, World};
 use crate::{ActionKind, ObstacleKind, Rule};

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_coordination::metadata::table::METADATA_PARTITION;
 use flowstone_protocol::BrokerId;
-use flowstone_random::Random;
 
 use super::world::{GIB, World};
 use crate::{Action, ActionKind, ObstacleKind, Rule};

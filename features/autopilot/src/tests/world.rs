@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
+use flowstone_basics::random::Random;
 use flowstone_coordination::access::Authority;
 use flowstone_coordination::coordinator::StateMachine;
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation, ids};
@@ -16,7 +17,6 @@ use flowstone_coordination::metadata::usage::{DiskUsage, Usage};
 use flowstone_protocol::{
     BrokerId, ClusterId, DirectoryId, Error, LeaderEpoch, PartitionId, ReplicaId, Timestamp, TopicId, TopicPartition,
 };
-use flowstone_random::Random;
 
 use crate::watch::{has_majority, is_up};
 use crate::{Action, Autopilot, ObstacleKind, PartitionReport, Rebalance, Report, Status};

@@ -1,7 +1,7 @@
 //! The order of one connection's batches, against a naive model.
 
+use flowstone_basics::random::Random;
 use flowstone_protocol::{PartitionId, TopicPartition};
-use flowstone_random::Random;
 
 use super::TOPIC;
 use crate::{Lines, Ticket};

@@ -13,8 +13,8 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_protocol::{Error, Offset};
-use flowstone_random::Random;
 
 use super::RETRY;
 use crate::block::Block;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_protocol::control::encode_marker;
 use flowstone_protocol::{
     Compression, ErrorCode, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence,
     Timestamp,
 };
-use flowstone_random::Random;
 
 use super::rig::*;
 use crate::delivery::Place;

@@ -1,10 +1,10 @@
 //! Copies of a partition's progress.
 
+use flowstone_basics::random::Random;
 use flowstone_deliveries::{DeliveryState, Generation, OPEN_MAX, QueueId};
 use flowstone_protocol::internal::Deliveries;
 use flowstone_protocol::pb::OpenJobState::{Available, Dying, Locked, Waiting};
 use flowstone_protocol::{ErrorCode, Offset, Timestamp, pb};
-use flowstone_random::Random;
 use prost::Message;
 
 use crate::effects::Start;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use super::rig::*;
 use crate::*;

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Write};
 
-use flowstone_text::printable;
+use flowstone_basics::text::printable;
 
 use crate::error::RecordError;
 use crate::json::quoted;

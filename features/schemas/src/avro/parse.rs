@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use flowstone_text::unmarked;
+use flowstone_basics::text::unmarked;
 
 use super::Avro;
 use super::decimal::Decimal;

@@ -28,7 +28,7 @@ mod wording;
 use std::any::Any;
 use std::sync::OnceLock;
 
-use flowstone_text::unmarked;
+use flowstone_basics::text::unmarked;
 
 use self::graph::{Graph, Id, ROOT};
 use self::record::Record;

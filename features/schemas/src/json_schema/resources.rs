@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use flowstone_text::unmarked;
+use flowstone_basics::text::unmarked;
 
 use super::url;
 use super::wording::short;

@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use flowstone_basics::text::printable;
 use flowstone_schemas::Format;
 use flowstone_schemas::typed::{Omission, Shape, Token, Tokens};
 use flowstone_schemas::wire::SchemaId;
-use flowstone_text::printable;
 
 use crate::columns::Columns;
 use crate::error::Error;

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use flowstone_basics::text::printable;
 use flowstone_schemas::typed::{DIGITS_MAX, Scalar, Shape};
-use flowstone_text::printable;
 use serde_json::{Value, json};
 
 use crate::error::Error;

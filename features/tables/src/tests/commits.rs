@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use super::lake::{Lake, MINUTE_MS};
 use super::memory::{LOCATION, Memory, finish, point, schema};

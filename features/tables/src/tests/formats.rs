@@ -1,6 +1,6 @@
 //! The parsers, with whole and with damaged files. Other engines' files are read in `tests/kafka-clients/tables`.
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use super::memory::{Memory, finish};
 use crate::manifest::{self, Entry, Manifest, Status};

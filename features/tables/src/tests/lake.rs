@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use super::memory::{Memory, finish};
 use crate::metadata::Metadata;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 use serde_json::{Value, json};
 
 use crate::metadata::Reference;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 use futures::future::LocalBoxFuture;
 
 use super::memory::{Memory, finish, point};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 use flowstone_storage::Compaction;
 
 use crate::port::SlotKey;

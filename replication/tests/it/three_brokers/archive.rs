@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::{BatchHeader, ErrorCode, LeaderEpoch, Offset, Term};
 use flowstone_replication::{
     Health, LogConfig, PullRequest, PullWhat, ReadRequest, RetentionConfig, ShardsConfig, Start,

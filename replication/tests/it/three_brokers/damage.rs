@@ -1,6 +1,6 @@
 //! Tests damage that no reader comes across: in a follower's active segment, and first segments that are missing.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 
 use super::*;
 

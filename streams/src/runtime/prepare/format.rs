@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_client::{AlterTopic, Client, ErrorCode};
-use flowstone_levels::gates;
 
 use super::setting;
 use crate::error::Result;

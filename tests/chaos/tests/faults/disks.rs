@@ -1,10 +1,10 @@
 //! Tests with lost, damaged and full disks.
 
 use crate::{all_is_well, three};
+use flowstone_basics::random::Random;
 use flowstone_chaos::{
     Cluster, HANG, Setup, SmallDisk, Workload, active_segments, flip_byte, forget_tail, sealed_segments,
 };
-use flowstone_random::Random;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -12,8 +12,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
+use flowstone_basics::units::duration::{self, BareNumber};
 use flowstone_chaos::{FaultKind, Report, Settings, flowstone_binary, run};
-use flowstone_units::duration::{self, BareNumber};
 
 /// Run real brokers under kills, pauses, network cuts and damage, and check their guarantees
 #[derive(Debug, Parser)]

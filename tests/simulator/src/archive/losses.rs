@@ -13,9 +13,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_archive::backup::{self, Cluster, verify_backup};
 use flowstone_archive::names;
+use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::archive::BackupId;
 use flowstone_coordination::metadata::losses::Losses;
-use flowstone_levels::gates;
 use flowstone_protocol::{Error, Offset};
 use flowstone_replication::Role;
 

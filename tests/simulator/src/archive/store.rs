@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_archive::store::retries::{Attempts, Retries};
 use flowstone_archive::{Listed, Request, Store, StoreError};
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 use futures::future;
 use parking_lot::Mutex;
 

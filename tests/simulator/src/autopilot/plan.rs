@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use crate::plan::{Fault, Plan};
 
@@ -46,7 +46,7 @@ impl Plan {
         let (first_brokers, brokers) = random.one_of(&[(3, 4), (3, 5), (4, 4), (4, 4), (4, 5), (5, 5), (5, 6)]);
         (plan.brokers, plan.replicas, plan.groups, plan.plain_groups) = (brokers, 3, 1, 0);
         (plan.upgrades, plan.feature_level, plan.relaxed, plan.keeps_for) =
-            (false, flowstone_levels::NEWEST, false, None);
+            (false, flowstone_basics::levels::NEWEST, false, None);
         (plan.producers, plan.readers, plan.produce_gap) = (1, 0, Duration::from_millis(700));
         plan.checkpoint_entries = plan.checkpoint_entries.max(40);
         plan.faulty_for = Duration::from_secs(9 + random.below(6));

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
-use flowstone_random::Random;
 
 use crate::broker::broker_id;
 use crate::groups::Kind;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flowstone_archive::Env;
+use flowstone_basics::random::Random;
 use flowstone_coordination::transactions::pause::Pause;
 use flowstone_protocol::{Error, Timestamp, TopicPartition};
-use flowstone_random::Random;
 use flowstone_replication::{JobKind, ReplicaHandle, Reply, Workers};
 use futures::channel::oneshot;
 use futures::future::{self, BoxFuture};

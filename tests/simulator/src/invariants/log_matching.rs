@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use flowstone_basics::random::mix;
 use flowstone_protocol::{BatchHeader, TopicPartition};
-use flowstone_random::mix;
 use flowstone_replication::{PeerBody, PeerMessage};
 use flowstone_storage::{EntryBody, LogEntry};
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_coordination::groups::classic::{JoinRequest, Joined, Protocol, Refusal, Sender, SyncRequest};
 use flowstone_coordination::groups::commands::{Join, Subscription};
 use flowstone_protocol::{ErrorCode, Term, TopicPartition};
-use flowstone_random::Random;
 
 use super::coordinator::{Coordinator, Coordinators};
 use super::{GROUP, PARTITIONS, TIMEOUT_MS, decode, encode};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use flowstone_basics::random::Random;
 use flowstone_parcels::Settings;
-use flowstone_random::Random;
 
 /// A memory for parcels that the load of a run can use up.
 pub(crate) const SCARCE_MEMORY: usize = 8 << 10;

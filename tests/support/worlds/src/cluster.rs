@@ -106,8 +106,10 @@ impl World {
     pub async fn add_place(&mut self, id: i32) {
         let peer = free_address();
         let dir = self.new_folder();
-        self.places
-            .insert(id, BrokerSetup { dir, peer, sets: Vec::new(), release: flowstone_levels::NEWEST.cast_signed() });
+        self.places.insert(
+            id,
+            BrokerSetup { dir, peer, sets: Vec::new(), release: flowstone_basics::levels::NEWEST.cast_signed() },
+        );
     }
 
     fn new_folder(&mut self) -> PathBuf {

@@ -5,9 +5,9 @@ mod consumers;
 mod sight;
 mod topics;
 
+use flowstone_basics::levels::gates;
 use flowstone_client::{Client, ConfigSource};
 use flowstone_inventory::Kind;
-use flowstone_levels::gates;
 use flowstone_protocol::pb::{self, ResourceType};
 use flowstone_registry::Remote;
 

@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use flowstone_basics::text::printable;
 use flowstone_coordination::config::units::did_you_mean;
-use flowstone_text::printable;
 use toml_edit::{Item, Key, TableLike, Value};
 
 /// Maximum number of mistakes that are reported.

@@ -20,14 +20,14 @@ pub(super) fn read(path: &Path) -> Result<String, Mistake> {
     if bytes.len() > BYTES_MAX {
         return Err(whole("the file is larger than 1 MiB, the limit; is it the copier's file?".to_owned()));
     }
-    let text = flowstone_text::decode(&bytes)
+    let text = flowstone_basics::text::decode(&bytes)
         .map_err(|error| Mistake { line: Some(error.line), message: "this is not UTF-8; save it as UTF-8".into() })?;
     Ok(text.into_owned())
 }
 
 /// Parses TOML with any line ends. A mistake never quotes the line, because that may contain a password.
 pub(super) fn parse(text: &str) -> Result<Document<String>, Mistake> {
-    let text = flowstone_text::unmarked(text).replace("\r\n", "\n").replace('\r', "\n");
+    let text = flowstone_basics::text::unmarked(text).replace("\r\n", "\n").replace('\r', "\n");
     Document::parse(text.clone()).map_err(|error| {
         let line = error.span().map(|span| line_at(text.as_bytes(), span.start));
         let written = line.and_then(|line| text.lines().nth(line - 1)).unwrap_or_default();

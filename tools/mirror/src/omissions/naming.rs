@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flowstone_basics::text::printable;
 use flowstone_inventory::census::UNNAMED;
 use flowstone_inventory::{Answer, Kind, SettingGroup, Way, some_of};
 use flowstone_protocol::pb::MirrorOmission;
-use flowstone_text::printable;
 
 use crate::file::MirrorFile;
 use crate::follow::topic_settings::is_followed;

@@ -3,10 +3,10 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_client::{Admin, Client, ErrorCode};
 use flowstone_inventory::Kind;
 use flowstone_inventory::census::{COVERS_REGISTRY, UNNAMED};
-use flowstone_levels::gates;
 use flowstone_protocol::lost::SETTING_PREFIX;
 use futures::future::{join_all, select_ok};
 

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use flowstone_basics::text::printable;
 use flowstone_kafka::ErrorCode;
-use flowstone_text::printable;
 
 use super::answers::{ErrorKind, Partition, SourceError};
 

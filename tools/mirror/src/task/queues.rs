@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use flowstone_basics::random::mix;
 use flowstone_client::mirror::Copying;
 use flowstone_client::{Client, ErrorCode};
 use flowstone_coordination::config::queue::CONTROL_KEYS;
 use flowstone_protocol::{Offset, PartitionId, pb};
-use flowstone_random::mix;
 use futures::{StreamExt, stream};
 
 use crate::file::MirrorFile;

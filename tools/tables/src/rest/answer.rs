@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use flowstone_basics::text::printable;
 use flowstone_tables::{Error, ErrorKind, Result};
-use flowstone_text::printable;
 use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 

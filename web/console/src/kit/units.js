@@ -1,4 +1,4 @@
-// Reads durations and sizes as the program's flags do. `protocol/units` defines the spellings.
+// Reads durations and sizes as the program's flags do. `basics/src/units.rs` defines the spellings.
 
 /** @type {Record<string, number>} */
 const MILLISECONDS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000, w: 604_800_000 };

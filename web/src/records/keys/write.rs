@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use flowstone_backoff::Backoff;
+use flowstone_basics::backoff::Backoff;
 use flowstone_client::keys::{HistoryPage, append_id};
 use flowstone_client::security::Operation;
 use flowstone_client::{Condition, ConsumerRecord, Error, ErrorCode, Event, Version};

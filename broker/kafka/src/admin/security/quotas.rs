@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use bytestring::ByteString;
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Operation, Resource};
 use flowstone_broker_node::admin::security::{alter_quotas, list_quotas};
 use flowstone_broker_node::names::repeated;
@@ -14,7 +15,6 @@ use flowstone_kafka::messages::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, AlterClientQuotasResult, DescribeClientQuotasRequest,
     DescribeClientQuotasResponse, DescribedQuotas, QuotaEntity, QuotaFilter, QuotaOperation, QuotaValue,
 };
-use flowstone_levels::gates;
 use flowstone_protocol::pb;
 use flowstone_protocol::quota_entity::{CLIENT_ID, IP, USER, from_parts, to_parts};
 

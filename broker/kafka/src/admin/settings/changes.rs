@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 
 use bytestring::ByteString;
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::admin::config::Changes;
 use flowstone_broker_node::names::repeated;
 use flowstone_broker_node::node::Node;
@@ -12,7 +13,6 @@ use flowstone_coordination::config::topic::OVERDUE_BYTES;
 use flowstone_coordination::config::units::did_you_mean;
 use flowstone_coordination::config::{given, validation};
 use flowstone_kafka::messages::IncrementalAlterableConfig;
-use flowstone_levels::gates;
 use flowstone_protocol::partitioner::KEY_PARTITIONER;
 use flowstone_protocol::protection::PROTECTED;
 

@@ -1,9 +1,9 @@
 //! Keeps Kafka's clients from relying on a [guard](flowstone_coordination::config::guards) that has no effect.
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::config::guards::{IN_EFFECT, are_kept, in_effect, is_relaxed};
 use flowstone_coordination::metadata::upgrade::level_refusal;
-use flowstone_levels::gates;
 
 use super::entry::{Entry, entry};
 use super::key::{Key, Place};

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
+use flowstone_basics::text::printable_json;
 use flowstone_coordination::access::{NAME_BYTES_MAX, Operation, Resource};
 use flowstone_protocol::{BrokerId, Timestamp, pb};
-use flowstone_text::printable_json;
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

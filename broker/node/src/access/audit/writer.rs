@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flowstone_basics::levels::gates;
 use flowstone_broker_net::beat;
 use flowstone_coordination::access::{Operation, Resource};
 use flowstone_coordination::internal_topics::AUDIT_TOPIC;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_levels::gates;
 use flowstone_protocol::peer::AuditEvents;
 use flowstone_protocol::{Compression, Error, ErrorCode, PartitionId, TopicPartition};
 use futures::future::BoxFuture;

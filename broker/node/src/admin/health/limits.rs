@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::limits::{Limit, Named, fill, is_nearly_used_up};
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_levels::gates;
 use flowstone_protocol::{Advice, advice, pb};
 
 use crate::access::{Caller, Operation, Resource};

@@ -1,9 +1,9 @@
 //! Gathers the activity of a space: its users and their quotas from the metadata, and the events from all brokers.
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::access::AccessRules;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::spaces::Space;
-use flowstone_levels::gates;
 use flowstone_protocol::pb;
 use flowstone_security::scram::Hash;
 use futures::future::join_all;

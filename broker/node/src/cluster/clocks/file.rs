@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_basics::levels::gates;
 use flowstone_broker_net::beat;
 use flowstone_coordination::clocks::{LastRun, Leap, distance};
-use flowstone_levels::gates;
 use flowstone_protocol::Timestamp;
 use flowstone_protocol::peer::{ClockLeap, LastRunFile};
 use flowstone_storage::DataDir;

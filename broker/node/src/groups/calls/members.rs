@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flowstone_basics::levels::gates;
 use flowstone_coordination::groups::assignment::Assignor;
 use flowstone_coordination::groups::commands::{
     Commit, GroupCommand, GroupReply, Join, NewOffset, Report, Subscription, fenced_instance, unknown_member,
@@ -17,7 +18,6 @@ use flowstone_coordination::groups::tasks::{self, Readiness, TaskReport};
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply};
-use flowstone_levels::gates;
 use flowstone_protocol::peer::ForwardedClient;
 use flowstone_protocol::{Error, ErrorCode, Offset, TopicName, TopicPartition};
 use futures::FutureExt;

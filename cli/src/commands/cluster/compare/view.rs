@@ -2,8 +2,8 @@
 
 use super::sides::Cluster;
 use crate::output::{self, Row, Shown, counted};
+use flowstone_basics::text::printable;
 use flowstone_compare::{KindReport, Report, Verdict};
-use flowstone_text::printable;
 use serde::Serialize;
 
 #[derive(Serialize)]

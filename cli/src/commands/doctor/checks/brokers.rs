@@ -4,7 +4,7 @@ use super::answering;
 use super::findings::{Findings, count, named, not_asked};
 use crate::commands::doctor::facts::Facts;
 use crate::values::moment;
-use flowstone_advice::advice;
+use flowstone_basics::advice;
 
 /// A broker whose uptime is below this many milliseconds is reported as recently restarted, since it may have crashed.
 /// The report is made only if another broker has been up for a long time ([`LONG`]).

@@ -5,7 +5,7 @@ use super::findings::{Findings, count, named};
 use crate::commands::doctor::facts::{Facts, HANGING};
 use crate::output;
 use crate::values::moment;
-use flowstone_advice::{Advice, advice};
+use flowstone_basics::{Advice, advice};
 use std::collections::BTreeMap;
 
 /// Checks whether the cluster has a controller, and whether the controller receives the brokers' heartbeats.

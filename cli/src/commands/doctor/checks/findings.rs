@@ -2,7 +2,7 @@
 
 use crate::commands::doctor::facts::METRICS_REFUSED;
 use crate::commands::doctor::{Finding, Verdict};
-use flowstone_advice::{Advice, advice};
+use flowstone_basics::{Advice, advice};
 
 /// Maximum number of names that `flowstone doctor` lists in one message. Longer lists end with "and N more".
 const NAMED_MAX: usize = 5;

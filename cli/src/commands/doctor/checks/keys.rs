@@ -3,7 +3,7 @@
 use super::findings::{Findings, count};
 use crate::commands::doctor::facts::Facts;
 use crate::commands::doctor::keys::{Sampled, Samples};
-use flowstone_advice::advice;
+use flowstone_basics::advice;
 use flowstone_client::placement::Verdict;
 
 const CHECK: &str = "keys";

@@ -5,7 +5,7 @@ use super::findings::{Findings, named, not_asked};
 use crate::commands::doctor::facts::Facts;
 use crate::output;
 use crate::values::moment;
-use flowstone_advice::{Advice, advice};
+use flowstone_basics::{Advice, advice};
 
 /// Tolerated difference between a broker's clock and this machine's clock, in milliseconds. Clocks must agree because
 /// retention, lookups by time and transaction timeouts depend on them.

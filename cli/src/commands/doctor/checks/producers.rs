@@ -2,7 +2,7 @@
 
 use super::findings::{Findings, named};
 use crate::commands::doctor::facts::Facts;
-use flowstone_advice::advice;
+use flowstone_basics::advice;
 
 const CHECK: &str = "producers";
 

@@ -5,7 +5,7 @@ use crate::commands::doctor::Verdict;
 use crate::commands::doctor::facts::{Broker, BrokerInfo, Facts, Locality, Probe, ProbeFailure};
 use crate::connect::IF_FULL;
 use crate::values::moment;
-use flowstone_advice::{Advice, advice};
+use flowstone_basics::{Advice, advice};
 
 /// A certificate that expires within this many milliseconds is reported.
 const CERTIFICATE_LEFT_MIN: i64 = 30 * 24 * 60 * 60 * 1_000;

@@ -4,7 +4,7 @@ use super::findings::{Findings, named};
 use crate::commands::doctor::facts::Facts;
 use crate::commands::doctor::readers::FarReaders;
 use crate::output::usage::chosen;
-use flowstone_advice::{Advice, advice};
+use flowstone_basics::{Advice, advice};
 
 const CHECK: &str = "readers";
 

@@ -5,7 +5,7 @@ use super::{cluster, keys, machines};
 use crate::commands::doctor::facts::Facts;
 use crate::commands::space::view::why_full;
 use crate::values::moment;
-use flowstone_advice::Advice;
+use flowstone_basics::Advice;
 use flowstone_client::spaces::{Limit, SpaceDescription};
 
 /// Age in milliseconds up to which a refusal or a pause is reported.

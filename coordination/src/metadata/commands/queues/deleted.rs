@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use flowstone_basics::levels::gates;
 use flowstone_deliveries::QueueId;
-use flowstone_levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{QueuePurged, QueueRequest};
 use flowstone_protocol::pb::FormerQueueName;

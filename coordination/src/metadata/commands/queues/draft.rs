@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flowstone_basics::levels::gates;
 use flowstone_deliveries::{Generation, QueueId, check_copy_order};
-use flowstone_levels::gates;
 use flowstone_protocol::internal::{self, ConfigValue, QueueRequest};
 use flowstone_protocol::{ControlFormat, Error, ErrorCode, Offset, PartitionId, Timestamp, TopicPartition};
 

@@ -1,6 +1,6 @@
 //! Stores the positions of tables, from which they hold their topics' records.
 
-use flowstone_levels::gates;
+use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::TableHeld;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::{Error, ErrorCode, TopicId};

@@ -1,6 +1,6 @@
 //! Seeded random schemas and records.
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use super::super::binary::{put_bytes, put_end, put_long, put_size};
 use super::super::types::{Type, TypeId, Types};

@@ -1,6 +1,6 @@
 //! Seeded random schemas and records. `JSON_SCHEMA_SEEDS` sets the number of seeds, for a long run.
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use super::{fault, json, parse, schema};
 use crate::wire::Payload;
@@ -43,7 +43,7 @@ impl Generator {
     fn expand(&mut self, template: &str, path: u64, depth: usize) -> String {
         let mut text = String::new();
         for (index, next) in template.char_indices() {
-            let path = flowstone_random::mix(path + 1 + index as u64);
+            let path = flowstone_basics::random::mix(path + 1 + index as u64);
             let is_word = template[..index].ends_with(|it: char| it.is_ascii_alphabetic());
             let words = match next {
                 'S' if depth > 2 => "true false {'type':'integer'} {'minimum':N}",

@@ -1,6 +1,6 @@
 //! Patterns that need backtracking, and `format`.
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 use serde_json::json;
 
 use super::{fault, parse, schema};

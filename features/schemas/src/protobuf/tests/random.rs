@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 use prost_reflect::DescriptorPool;
 
 use super::printing::{WRITTEN, descriptor};

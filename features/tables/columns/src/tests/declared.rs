@@ -124,7 +124,7 @@ fn damaged_decimals_and_times_never_panic() {
     let time = json!({"type": "string", "title": "io.debezium.time.ZonedTimestamp"});
     let schema = schema(Format::Json, &json!({"properties": {"n": number, "b": number, "t": time}}).to_string());
     let text = br#"{"n":-1200000000000000000000000000000000.50e-000000000000000000000,"b":"+x4=","t":"9999-12-31T23:59:59.5-01:00"}"#;
-    let mut random = flowstone_random::Random::from_seed(1);
+    let mut random = flowstone_basics::random::Random::from_seed(1);
     let mut table = Table::new();
     for _ in 0..2000 {
         let mut damaged = text.to_vec();

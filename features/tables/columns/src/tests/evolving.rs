@@ -130,7 +130,8 @@ fn damaged_schema_is_refused_or_usable() {
         json!({"type": "map", "values": {"type": "bytes", "logicalType": "decimal", "precision": 20, "scale": 1}});
     let (schema, row) = (one_field("f", sums), json!({"f": {"a": 1}}));
     table.put(1, &schema, &row);
-    let (text, mut random) = (table.rows.columns().fields().to_string(), flowstone_random::Random::from_seed(1));
+    let (text, mut random) =
+        (table.rows.columns().fields().to_string(), flowstone_basics::random::Random::from_seed(1));
     let parse = |text: &[u8]| Columns::parse(&serde_json::from_slice(text).unwrap_or_default(), 99, None);
     for (from, to, cause) in
         [("false", "true", "is required"), ("_key", "key", "`_key`"), ("20, 1", "39, 1", "drop it")]

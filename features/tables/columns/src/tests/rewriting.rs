@@ -1,6 +1,6 @@
 //! Random nested records, in files that are merged and filtered.
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use super::*;
 

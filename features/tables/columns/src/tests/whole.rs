@@ -1,6 +1,6 @@
 //! What a consumer can learn from a record, SQL can learn from its row: random schemas and records of each format.
 
-use flowstone_random::Random;
+use flowstone_basics::random::Random;
 
 use super::*;
 use crate::{Digest, Likeness, digests};

@@ -4,14 +4,12 @@
 //! brokers would misinterpret, is used only once the cluster reaches its level. Reading is not gated: a release reads
 //! everything up to [`NEWEST`].
 //!
-//! [`gates`] lists what waits for a level, and [`RELEASES`] says which release brought which level. The crate depends on
+//! [`gates`] lists what waits for a level, and [`RELEASES`] says which release brought which level. The module depends on
 //! nothing, so that brokers and clients can both use it. It does not know a cluster's level or when that rises: the
 //! metadata does.
 //!
 //! Other code that serves only an older release has a comment that begins with `COMPAT` and names that release. See
 //! `docs/internals/compatibility.md`.
-
-#![forbid(unsafe_code)]
 
 mod gate;
 pub mod gates;

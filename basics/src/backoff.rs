@@ -1,9 +1,7 @@
 //! Delays between attempts. The first failure is followed by the shortest delay of a range. Each further failure
 //! doubles the delay, up to the end of the range.
 //!
-//! The crate reads no clock and draws no random number. A caller passes the time, and adds its own jitter.
-
-#![forbid(unsafe_code)]
+//! The module reads no clock and draws no random number. A caller passes the time, and adds its own jitter.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

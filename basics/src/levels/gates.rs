@@ -3,7 +3,7 @@
 //! Each gate says what it allows, and what an older broker would do wrong. To add a format, add a gate with the level of
 //! the next release at the end, and ask it where the data is written.
 
-use crate::gate::FeatureGate;
+use crate::levels::gate::FeatureGate;
 
 // Level 2 came with the release without a number.
 

@@ -1,11 +1,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use flowstone_random::Random;
+use crate::random::Random;
 
-use crate::duration::{self, BareNumber};
-use crate::fuzz_targets::{TARGETS, spellings};
-use crate::size::{self, SplitByte};
+use crate::units::duration::{self, BareNumber};
+use crate::units::fuzz_targets::{TARGETS, spellings};
+use crate::units::size::{self, SplitByte};
 
 #[test]
 fn spellings_have_their_listed_meanings() {

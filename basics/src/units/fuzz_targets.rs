@@ -1,8 +1,8 @@
-//! Fuzz targets: functions that accept arbitrary bytes and must not panic. The crate in `tests/fuzz` runs them with
+//! Fuzz targets: functions that accept arbitrary bytes and must not panic. The module in `tests/fuzz` runs them with
 //! libFuzzer, and a test runs them on the inputs in `tests/fuzz/corpus`.
 
-use crate::duration::{self, BareNumber};
-use crate::size::{self, SplitByte};
+use crate::units::duration::{self, BareNumber};
+use crate::units::size::{self, SplitByte};
 
 /// A fuzz target. It panics if it finds a defect.
 pub type Target = fn(&[u8]);

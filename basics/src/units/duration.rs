@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::decimal::{Decimal, split_while};
+use crate::units::decimal::{Decimal, split_while};
 
 const NANOS_PER_MS: u64 = 1_000_000;
 /// Names of the units, each with its length in milliseconds, longest first.

@@ -3,8 +3,6 @@
 //! The results must never change. Brokers of different releases compare numbers that they have mixed, and a seed names
 //! a run of a simulator. One number reveals all that follow it, so passwords and tokens need another source.
 
-#![forbid(unsafe_code)]
-
 use std::time::Duration;
 
 /// Distance between two states of a generator: 2^64 divided by the golden ratio.

@@ -2,11 +2,7 @@
 //!
 //! Their causes, notes and findings take an [`Advice`], and [`advice!`] makes one only with the name of a test.
 //! `tests/advice.md` lists all of them, and says what such a test must do. A name that clients choose goes into an
-//! advised command through [`shell`].
-
-#![forbid(unsafe_code)]
-
-pub mod shell;
+//! advised command through [`shell`](crate::shell).
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
 //! Parses and formats numbers of bytes.
 
-use crate::decimal::Decimal;
+use crate::units::decimal::Decimal;
 
 /// Treatment of a number with a point whose unit is the byte, such as `1.5` or `1.000 B`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use crate::NEWEST;
+use crate::levels::NEWEST;
 
-/// A format or behaviour that is allowed only from a feature level on. All gates are in [`gates`](crate::gates).
+/// A format or behaviour that is allowed only from a feature level on. All gates are in [`gates`](crate::levels::gates).
 ///
 /// A gate is displayed as the number of its level, for messages such as "needs feature level 4".
 #[derive(Clone, Copy, Debug)]
