@@ -10,6 +10,7 @@ mod parcels;
 mod postgres;
 mod racks;
 mod steps;
+mod stored;
 mod support;
 mod tables;
 mod twin;
