@@ -8,3 +8,4 @@ mod keys;
 mod parcels;
 mod queues;
 mod single;
+mod stores;

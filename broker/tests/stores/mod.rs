@@ -7,6 +7,7 @@ mod working;
 
 use std::collections::BTreeSet;
 
+use flowstone_basics::levels::NEWEST;
 use flowstone_client::archive::RestoreCluster;
 use flowstone_client::{Client, Record};
 use flowstone_test_support::stores::{self, Store, assert_records, fields, text};
@@ -15,6 +16,8 @@ use serde_json::{Value, json};
 
 use self::brokers::Brokers;
 
+/// The stores of all other releases are migrated when they are opened.
+const LAST_RELEASE: &str = "0.5.0";
 /// Parts of `read` that the work of [`working`] changes.
 const CHANGED_BY_WORK: [&str; 2] = ["topics", "queues"];
 
@@ -112,6 +115,10 @@ async fn opens_whole_and_goes_on(name: &str) {
 
     // These come first, because members whose clients stay away are removed.
     reading::expect(&client, "members", &expected["members"]).await;
+    if !name.starts_with(LAST_RELEASE) {
+        let level = client.admin().describe_cluster().await.expect("a description").feature_level;
+        assert_eq!(level, NEWEST.cast_signed(), "clients are served only after the migration");
+    }
     has_all(&client, expected).await;
     reading::expect_transactions(&client, &expected["transactions"]).await;
     reading::expect_audit_log(&client, &expected["audit"]).await;

@@ -127,7 +127,7 @@ impl Setup {
 }
 
 /// Extracts the client and admin addresses from the broker's `ready` log line. Returns `None` for any other line.
-fn ready_at(line: &str) -> Option<[String; 2]> {
+pub(crate) fn ready_at(line: &str) -> Option<[String; 2]> {
     let message: serde_json::Value = serde_json::from_str(line).ok()?;
     (message["message"] == "ready")
         .then(|| ["client", "admin"].map(|key| message[key].as_str().expect("an address").to_owned()))

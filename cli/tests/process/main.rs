@@ -18,6 +18,7 @@ mod queues;
 mod records;
 mod running;
 mod spellings;
+mod stores;
 mod tables;
 mod terminal;
 mod waiting;

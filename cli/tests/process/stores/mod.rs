@@ -1,6 +1,7 @@
 //! Runs the program on what earlier releases stored. `tests/stores/README.md` describes the stores.
 
 mod copiers;
+mod migration;
 mod tables;
 
 use std::path::PathBuf;
