@@ -1,8 +1,6 @@
 //! Sets up the broker's log messages. By default, they are written as text if stderr is a terminal, and as JSON
 //! otherwise. While the broker runs, the cluster's setting `log.level` determines the log level.
 
-mod moved_modules;
-
 use std::io::{IsTerminal, Write};
 
 use flowstone_broker_config::{LogConfig, LogFormat};
@@ -106,9 +104,7 @@ pub fn flush() {
 }
 
 fn filter(level: &str) -> Result<EnvFilter, TelemetryError> {
-    // The first parsing keeps added directives out of the error message.
-    let parsed = log_level::parse(level).and_then(|_| log_level::parse(&moved_modules::extended(level)));
-    parsed.map_err(|reason| TelemetryError::Level { level: level.to_owned(), reason })
+    log_level::parse(level).map_err(|reason| TelemetryError::Level { level: level.to_owned(), reason })
 }
 
 #[cfg(test)]
@@ -139,18 +135,11 @@ mod tests {
     }
 
     #[test]
-    fn filters_select_modules_by_their_released_paths_and_by_todays() {
+    fn filter_for_the_broker_selects_all_its_crates() {
         let broker = ["start", "kafka", "groups", "pull", "link", "sockets"];
         assert_eq!(debugged("info,flowstone_broker=debug"), broker);
-        assert_eq!(debugged("info,flowstone_broker::=debug"), broker);
-        assert_eq!(debugged("info,flowstone_broker::peer=debug"), ["pull", "link"]);
         assert_eq!(debugged("info,flowstone_broker_net::peer=debug"), ["pull", "link"]);
-        assert_eq!(debugged("flowstone_broker::peer::pull=off,flowstone_broker::peer=debug"), ["link"]);
-        assert_eq!(debugged("flowstone_broker::groups=debug,flowstone_broker::net=debug"), ["groups", "sockets"]);
-        assert_eq!(debugged("flowstone_broker::kafka::conn=debug"), ["kafka"]);
-        assert_eq!(debugged("flowstone_broker::peer=debug,flowstone_broker::p=info"), ["pull", "link"]);
         assert_eq!(debugged("debug,flowstone_broker=info"), ["open", "client"]);
-        assert_eq!(debugged("flowstone_storage::open=debug"), ["open"]);
     }
 
     #[test]

@@ -439,7 +439,7 @@ fn decide_knowing(
             Ok(brokers::found(table, cluster, &voters, feature_level))
         }
         MetadataCommand::RaiseFeatureLevel => Ok(upgrade::finish(table)),
-        MetadataCommand::AdvanceUpgrade(advance) => Ok(upgrade::advance(table, advance, now)),
+        MetadataCommand::AdvanceUpgrade(advance) => Ok(upgrade::advance(table, advance)),
         MetadataCommand::RegisterBroker(registration) => upgrade::register(table, registration, now),
         MetadataCommand::FenceBroker { broker, incarnation } => Ok(brokers::fence(table, broker, incarnation, true)),
         MetadataCommand::UnfenceBroker { broker, incarnation } => Ok(brokers::fence(table, broker, incarnation, false)),
