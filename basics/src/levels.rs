@@ -8,8 +8,8 @@
 //! nothing, so that brokers and clients can both use it. It does not know a cluster's level or when that rises: the
 //! metadata does.
 //!
-//! Other code that serves only an older release has a comment that begins with `COMPAT` and names that release. See
-//! `docs/internals/compatibility.md`.
+//! Brokers serve only from [`OLDEST_SERVED`] on, and migrate older data first. Code that reads what only an older release
+//! wrote has a comment that begins with `STORED` and names that release. See `docs/internals/compatibility.md`.
 
 mod gate;
 pub mod gates;
@@ -21,5 +21,5 @@ pub use releases::{RELEASES, Release};
 /// Highest feature level that this release supports.
 pub const NEWEST: u32 = 7;
 
-/// Lowest feature level for which an upgraded cluster waits, so that its brokers can go back to the older release.
-pub const FIRST_WITH_WAIT: u32 = 4;
+/// Lowest feature level at which brokers serve: that of the last release. A cluster below it is migrated at its start.
+pub const OLDEST_SERVED: u32 = 6;

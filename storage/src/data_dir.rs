@@ -24,12 +24,14 @@
 mod anchor;
 pub(crate) mod layout;
 pub(crate) mod manifest;
+mod migration;
 mod restoring;
 mod volumes;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use flowstone_protocol::{ClusterId, DirectoryId, PartitionId, ReplicaId, TopicId, TopicPartition};
@@ -40,6 +42,7 @@ pub use self::layout::{JOURNAL_LOST_NOTE, LOCK_NAME, RELAXED_NAME};
 use self::layout::{MANIFEST_NAME, TOPICS_NAME};
 pub use self::manifest::DATA_DIR_FORMAT_VERSION;
 use self::manifest::{Entries, HARD_STATE_FILES_MAX, Manifest};
+pub use self::migration::Glance;
 use self::restoring::Remembered;
 pub use self::restoring::{Occasion, Vanished};
 pub use self::volumes::Volumes;
@@ -90,8 +93,9 @@ pub const FEATURE_LEVEL: u32 = 1;
 pub struct DataDir {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// Its field `entries` is outdated, because the journal changes that in the file.
+    /// Its fields `entries` and `is_migrated` are those of the start. Both can change in the file.
     manifest: Manifest,
+    is_migrated: AtomicBool,
     journal: Arc<Journal>,
     remembered: Remembered,
     /// Whether this process has created the directory.
@@ -131,6 +135,29 @@ impl DataDir {
         hard_state_files: u32,
         location: &JournalLocation,
     ) -> Result<Self, DataDirError> {
+        Self::open(disk, path, new_id, hard_state_files, location, false)
+    }
+
+    /// Does what [`Self::open_with_journal`] does. If the directory may be below the feature level at which brokers
+    /// serve, first marks it as [migrated](Self::is_migrated).
+    pub fn open_to_serve(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        new_id: DirectoryId,
+        hard_state_files: u32,
+        location: &JournalLocation,
+    ) -> Result<Self, DataDirError> {
+        Self::open(disk, path, new_id, hard_state_files, location, true)
+    }
+
+    fn open(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        new_id: DirectoryId,
+        hard_state_files: u32,
+        location: &JournalLocation,
+        migrates: bool,
+    ) -> Result<Self, DataDirError> {
         disk.create_dir_all(path).map_err(DataDirError::io(path))?;
         let lock_path = path.join(LOCK_NAME);
         let lock = disk.lock(&lock_path).map_err(DataDirError::io(path))?;
@@ -156,6 +183,7 @@ impl DataDir {
                     hard_state_files: hard_state_files.clamp(1, HARD_STATE_FILES_MAX),
                     feature_level: FEATURE_LEVEL,
                     entries: Entries::Nowhere,
+                    is_migrated: false,
                 };
                 Self::create(&disk, path, &manifest)?;
                 is_new = true;
@@ -163,6 +191,10 @@ impl DataDir {
             }
             Err(error) => return Err(DataDirError::io(&manifest_path)(error)),
         };
+        if migrates && manifest.cluster.is_some() && !has_served(&*disk, path).map_err(DataDirError::io(path))? {
+            Manifest::change(&disk, path, |manifest| manifest.is_migrated = true).map_err(DataDirError::io(path))?;
+            manifest.is_migrated = true;
+        }
         // Only now it is certain that the files are Flowstone's.
         if let Err(error) = disk.protect(path) {
             tracing::warn!(
@@ -182,6 +214,7 @@ impl DataDir {
         Ok(Self {
             disk,
             path: path.to_owned(),
+            is_migrated: AtomicBool::new(manifest.is_migrated),
             manifest,
             journal: Arc::new(journal),
             remembered: Remembered::default(),
@@ -243,8 +276,7 @@ impl DataDir {
         &self.journal
     }
 
-    /// Lets logs use the journal. Before its first file, the journal replaces the manifest with one that older releases
-    /// refuse. So call this only after [`Self::set_cluster`].
+    /// Lets logs use the journal. Before its first file, the journal changes the manifest. So call this only after [`Self::set_cluster`].
     pub fn enable_journal(&self, config: JournalConfig) {
         self.journal.enable(config);
     }
@@ -505,6 +537,12 @@ impl DataDir {
             flushed => flushed.map_err(DataDirError::io(&changed)),
         }
     }
+}
+
+/// Returns whether a broker is known to have run in `root` at a feature level at which brokers serve.
+// STORED(0.4.0): Below feature level 6, no release has written the file `last-run`.
+fn has_served(disk: &dyn Disk, root: &Path) -> io::Result<bool> {
+    disk.exists(&root.join(LAST_RUN_NAME))
 }
 
 /// Returns whether a flush failed because its file system has none, as may hold for the read-only root of macOS. That

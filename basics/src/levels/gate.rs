@@ -6,7 +6,7 @@ use crate::levels::NEWEST;
 
 /// A format or behaviour that is allowed only from a feature level on. All gates are in [`gates`](crate::levels::gates).
 ///
-/// A gate is displayed as the number of its level, for messages such as "needs feature level 4".
+/// A gate is displayed as the number of its level, for messages such as "needs feature level 7".
 #[derive(Clone, Copy, Debug)]
 pub struct FeatureGate {
     level: u32,

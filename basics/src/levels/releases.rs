@@ -3,7 +3,7 @@
 /// A published release of Flowstone.
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
-    /// Name by which the mark of a shim refers to the release. It is the version, if the release has one of its own.
+    /// Name by which the mark `STORED` refers to the release. It is the version, if the release has one of its own.
     pub name: &'static str,
     /// Highest feature level that the release supports.
     pub level: u32,

@@ -10,8 +10,9 @@ use flowstone_broker_node::cluster::bootstrap::{BootstrapRecord, MetadataMember,
 use flowstone_broker_node::cluster::controller_client::ControllerClient;
 use flowstone_broker_node::cluster::identity_file::ClusterIdentity;
 use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;
-use flowstone_broker_node::cluster::{addresses, broker_sessions, doubt, join, registration};
+use flowstone_broker_node::cluster::{addresses, broker_sessions, doubt, join, migration, registration};
 use flowstone_broker_node::readiness::Readiness;
+use flowstone_coordination::metadata::upgrade::needs_migration;
 use flowstone_protocol::peer::{HelloRequest, HelloResponse, Listener, RegisterRequest, RegisterResponse};
 use flowstone_protocol::{BrokerId, DirectoryId, Error};
 use flowstone_storage::DataDir;
@@ -23,7 +24,7 @@ use super::error::StartError;
 
 /// How long a starting broker waits for a seed (a broker that it contacts to find the cluster) before treating the seed
 /// as unreachable.
-const HELLO_MAX: Duration = Duration::from_secs(2);
+pub(super) const HELLO_MAX: Duration = Duration::from_secs(2);
 /// Pause between two questions to seeds that have not answered.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
 /// How long a refused registration is retried, as a multiple of the session timeout. This gives the session of an
@@ -80,6 +81,12 @@ impl Joining {
                 let seeds = &self.config.cluster.seeds;
                 let bootstrap_record = join::find(me, seeds, &self.readiness, self.hello()).await;
                 let bootstrap_record = bootstrap_record.map_err(StartError::Cluster)?;
+                if needs_migration(bootstrap_record.feature_level) {
+                    // The seeds may have started after this broker has first asked them.
+                    let others: Vec<String> = seeds.iter().filter(|seed| **seed != me.peer_address).cloned().collect();
+                    let checked = migration::check_others(None, &others, &self.readiness, self.hello()).await;
+                    checked.map_err(StartError::Cluster)?;
+                }
                 // The cluster is known, so the broker no longer waits for it.
                 self.readiness.release("cluster");
                 joined.begin_persisting();
@@ -164,12 +171,13 @@ impl Joining {
         };
         let client = network.client();
         let register = |to: BrokerId, request: RegisterRequest| {
-            let (client, joined) = (client.clone(), Arc::clone(joined));
+            let (client, joined, readiness) = (client.clone(), Arc::clone(joined), self.readiness.clone());
             async move {
                 if to == joined.identity().broker {
                     return broker_sessions::register(&joined, joined.identity(), request).await;
                 }
-                client.register(to, request, registration::ANSWER_MAX).await
+                let response = client.register(to, request, registration::ANSWER_MAX).await?;
+                migration::check_registered(to, response, &readiness)
             }
         };
         let patience = self.config.limits.broker_session_timeout * REGISTRATION_SESSIONS;
@@ -271,6 +279,9 @@ async fn note(
     broker: BrokerId,
 ) -> Result<(Arc<DataDir>, ClusterIdentity), String> {
     let noting = tokio::task::spawn_blocking(move || {
+        if needs_migration(bootstrap_record.feature_level) {
+            data_dir.set_migrated(true).map_err(|error| error.to_string())?;
+        }
         let identity = ClusterIdentity::new(bootstrap_record, broker, &data_dir);
         identity.save(&data_dir)?;
         data_dir.set_cluster(identity.bootstrap_record.cluster).map_err(|error| error.to_string())?;

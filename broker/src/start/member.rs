@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_basics::levels::OLDEST_SERVED;
 use flowstone_broker_archive::Connection;
 use flowstone_broker_config::Config;
 use flowstone_broker_net::peer::{PeerBook, PeerConfig, PeerIdentity, PeerNetwork};
@@ -17,7 +18,7 @@ use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;
 use flowstone_broker_node::cluster::peer_service::PeerService;
 use flowstone_broker_node::cluster::soft_state_file::SoftStateFile;
 use flowstone_broker_node::cluster::token_keys::PeerKeys;
-use flowstone_broker_node::cluster::{addresses, clocks, copy_limit, doubt, timings};
+use flowstone_broker_node::cluster::{addresses, clocks, copy_limit, doubt, migration, timings};
 use flowstone_broker_node::disk_space::DiskSpace;
 use flowstone_broker_node::groups::led::GroupCoordinators;
 use flowstone_broker_node::metrics::collector::BrokerCollector;
@@ -110,6 +111,7 @@ impl Starting {
         listener: TcpListener,
         addresses: Advertised,
         feature_level: i32,
+        awaits_migration: bool,
     ) -> Result<Member, StartError> {
         let me = ThisBroker {
             broker: self.config.node.id,
@@ -128,6 +130,9 @@ impl Starting {
             // This must happen before other brokers can ask. If this broker seemed to have no cluster, they could
             // create a second one.
             joined.publish_bootstrap_record(known.bootstrap_record.clone());
+        }
+        if awaits_migration {
+            migration::announce(&joined, &self.readiness);
         }
         let peer_service = PeerService::new(&joined);
         let network = self.start_network(&me, book);
@@ -177,6 +182,9 @@ impl Starting {
             soft_state.follow(table, data_dir.id());
         });
         self.life.background.push(controller);
+        joining.joined.set_migrating(false);
+        self.readiness.release(migration::CONCERN);
+        keep_way_back(&data_dir, metadata.table.with(MetadataTable::feature_level)).await?;
         self.spawn(doubt::keep_stamping(Arc::downgrade(&data_dir), Arc::clone(&control), network.lost()));
         let stops = self.life.drain.subscribe();
         let comparing =
@@ -388,6 +396,19 @@ impl Starting {
         let (book, me) = (network.book().clone(), self.config.node.id);
         self.spawn(addresses::follow(table.clone(), Arc::downgrade(network), book, me, identity_file));
     }
+}
+
+/// Lets the last release into a data directory that was taken for an older one, if the cluster's `level` is that
+/// release's. A migration would have led to a higher one.
+async fn keep_way_back(data_dir: &Arc<DataDir>, level: i32) -> Result<(), StartError> {
+    if level != OLDEST_SERVED.cast_signed() || !data_dir.is_migrated() {
+        return Ok(());
+    }
+    let (path, data_dir) = (data_dir.path().to_owned(), Arc::clone(data_dir));
+    tokio::task::spawn_blocking(move || data_dir.set_migrated(false))
+        .await
+        .map_err(|error| StartError::System(error.to_string()))?
+        .map_err(|error| StartError::DataDir { path, reason: error.to_string() })
 }
 
 /// Builds the settings of the group coordinator and the transaction coordinator from the broker's configuration.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use flowstone_basics::levels::OLDEST_SERVED;
 use flowstone_broker_config::{Config, KEYS};
 use flowstone_broker_node::cluster::bootstrap::MetadataMember;
 use flowstone_broker_node::cluster::controller_client::{ControllerClient, MetadataRecovery};
@@ -18,6 +19,7 @@ use flowstone_coordination::config::topic::{TopicConfig, TopicOverrides};
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::commands::MetadataRules;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC, MetadataTable};
+use flowstone_coordination::metadata::upgrade::needs_migration;
 use flowstone_coordination::metadata::wanted_replica::Peers;
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_protocol::peer::{BrokerHeartbeatRequest, RegisterResponse};
@@ -187,7 +189,7 @@ impl Joining {
             undelete_window: self.config.undelete.window,
         };
         if let Some(shards) = shards.upgrade() {
-            shards.set_feature_level(identity.bootstrap_record.feature_level.unsigned_abs());
+            shards.set_feature_level(identity.bootstrap_record.feature_level.unsigned_abs().max(OLDEST_SERVED));
         }
         let (machine, table) = PartitionMachine::metadata(MetadataTable::new(rules).supporting(self.me.feature_level));
         let Some(replica_id) = identity.metadata_replica else {
@@ -286,8 +288,13 @@ impl Joining {
     ) -> Result<bool, StartError> {
         let mut changes = table.changes();
         let me = &self.me;
-        let is_here =
-            || table.with(|table| table.broker(me.broker).is_some_and(|broker| broker.incarnation == me.incarnation));
+        // A controller of an older release may have registered this process before the migration.
+        let is_here = || {
+            table.with(|table| {
+                !needs_migration(table.feature_level())
+                    && table.broker(me.broker).is_some_and(|broker| broker.incarnation == me.incarnation)
+            })
+        };
         let mut seen = replica.status();
         // Only new records count. The replica's status is no sign of new metadata, because a removed voter still
         // changes it by asking for votes.
@@ -366,9 +373,7 @@ impl Joining {
 /// `cluster.dense_offsets` selects the format. Its default depends on the broker:
 ///
 /// - With a Kafka listener, control batches take up no offsets. Kafka's tools need offsets without gaps.
-/// - Without a Kafka listener, control batches take up offsets. Applications written for release 0.1.0 may expect the
-///   first record at offset 1.
-// COMPAT(0.1.0): Its topics had no dense offsets, so a cluster without a Kafka listener keeps that default.
+/// - Without a Kafka listener, control batches take up offsets.
 fn control_format_of_new_topics(config: &Config) -> ControlFormat {
     if config.cluster.dense_offsets.unwrap_or(!config.kafka.listen.is_empty()) {
         ControlFormat::WithoutOffset

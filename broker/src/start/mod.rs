@@ -1,10 +1,12 @@
 //! Starts a broker.
 //!
 //! 1. The listeners are bound (module `serving`). Clients get a retriable error. Other brokers can ask for this broker's identity.
-//! 2. The broker finds its cluster or bootstraps a new one (module `joining`).
+//! 2. The broker finds its cluster or bootstraps a new one (module `joining`). If that may be the cluster of an older
+//!    release, it checks before its first write that none of those brokers runs (module `older_brokers`).
 //! 3. It opens its replica of the metadata (module `metadata`). If the replica is not one of the metadata log's initial
 //!    voters, the broker must register with the controller before it opens the replica.
 //! 4. It registers with the controller, and waits until its own replica of the metadata contains the registration.
+//!    The controller migrates an older cluster before that, so all later steps have a feature level at which brokers serve.
 //! 5. It opens its other replicas (module `member`). They are not opened earlier, because two restarted brokers could then elect a
 //!    partition's leader based on outdated metadata.
 //! 6. It serves clients. Probes report it as ready once its replicas are in sync (module `catching_up`).
@@ -19,6 +21,7 @@ mod limited_listeners;
 mod listeners;
 mod member;
 mod metadata;
+mod older_brokers;
 mod resources;
 mod serving;
 mod starting;
@@ -43,6 +46,7 @@ use flowstone_broker_schemas::Schemas;
 use flowstone_broker_schemas::calls::get_here;
 use flowstone_broker_usage::TopicUsage;
 use flowstone_coordination::metadata::table::FEATURE_LEVEL;
+use flowstone_coordination::metadata::upgrade::needs_migration;
 use flowstone_storage::{Disk, RealDisk};
 use futures::future::BoxFuture;
 
@@ -90,7 +94,7 @@ impl Broker {
     }
 
     /// Like [`Broker::start_on`], but the broker behaves like a release whose newest feature level (version of the
-    /// storage formats) is `feature_level`. This is for tests of upgrades.
+    /// storage formats) is `feature_level`. This is for tests of upgrades from the last release.
     ///
     /// # Errors
     /// The error says why the broker cannot start, and what to do.
@@ -100,6 +104,9 @@ impl Broker {
         feature_level: i32,
     ) -> Result<RunningBroker, StartError> {
         config.check()?;
+        if needs_migration(feature_level) {
+            return Err(ConfigError::Conflict(format!("no broker serves at feature level {feature_level}")).into());
+        }
         start_boxed(config, listeners, feature_level).await
     }
 }
@@ -155,6 +162,7 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     }
     let disk: Arc<dyn Disk> = Arc::new(disk);
     let has_others = config.has_other_seeds(&addresses.peer);
+    let awaits_migration = starting.check_older_brokers(&disk, &peer, &addresses.peer).await?;
     let (data_dir, standing) = open_data_dir(Arc::clone(&disk), &config, !has_others).await?;
     if let Some(contradiction) = config.contradicting_windows() {
         tracing::warn!("{contradiction}");
@@ -162,7 +170,7 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     connection_limits::show(&config, &starting.metrics, &starting.connection_gauges);
     let local_socket = starting.serve_clients(client)?;
 
-    let member = starting.join(data_dir, standing, peer, addresses, feature_level).await?;
+    let member = starting.join(data_dir, standing, peer, addresses, feature_level, awaits_migration).await?;
     let (peer_service, data_dir) = (Arc::clone(&member.peer_service), Arc::clone(&member.data_dir));
     let admin_address = advertised(&config.advertise.admin, &config.listen.admin, admin_addr);
     let runtime = Runtime::with_clock(member.clock.clone());

@@ -54,7 +54,7 @@ pub(super) async fn open_data_dir(
         let volumes = Volumes::of_this_machine();
         volumes.check_is_mounted(&path).map_err(refused)?;
         let new_id = DirectoryId::new(uuid::Uuid::new_v4().as_u128());
-        let mut data_dir = DataDir::open_with_journal(disk, &path, new_id, hard_state_files, &location)
+        let mut data_dir = DataDir::open_to_serve(disk, &path, new_id, hard_state_files, &location)
             .map_err(|error| refused(error.to_string()))?;
         if let Err(error) = volumes.remember(&path) {
             tracing::debug!(%error, "cannot note the volume of the data directory");

@@ -96,8 +96,7 @@ impl Starting {
         Relay::new(node, pipes)
     }
 
-    /// Starts serving Kafka clients. Their connections wait until the cluster's feature level (version of the storage
-    /// formats) is high enough to store the data that these clients write.
+    /// Starts serving Kafka clients. Until then, their connections wait.
     pub(super) fn serve_kafka(
         &mut self,
         node: &Arc<Node>,

@@ -1,9 +1,8 @@
 //! Decides when the cluster's feature level rises, and says where an upgrade stands.
 //!
-//! A rise ends the way back to the older release. Levels up to 3 come as soon as all brokers support them. For a later
-//! one, a cluster of several brokers waits until all have run the new release for
-//! [`MetadataRules::upgrade_wait`](super::table::MetadataRules::upgrade_wait), or until an operator finishes the
-//! upgrade. A hold makes it wait without end. See `docs/internals/upgrades.md`.
+//! A rise ends the way back to the last release. So a cluster of several brokers waits until all have run the new release
+//! for [`MetadataRules::upgrade_wait`](super::table::MetadataRules::upgrade_wait), or until an operator finishes the
+//! upgrade. A hold makes it wait without end. Only a migration never waits. See `docs/internals/upgrades.md`.
 
 pub mod stored;
 #[cfg(test)]
@@ -11,36 +10,15 @@ mod tests;
 
 use std::time::{Duration, Instant};
 
-use flowstone_basics::levels::{FIRST_WITH_WAIT, FeatureGate, gates};
+use flowstone_basics::levels::{FeatureGate, OLDEST_SERVED, gates};
 use flowstone_protocol::{Advice, BrokerId, Error, ErrorCode, Offset, advice};
 
 use super::table::{BrokerEntry, MetadataTable, ReplicaLocation};
 
-/// The highest feature level for which a cluster does not wait.
-const LAST_WITHOUT_WAIT: i32 = FIRST_WITH_WAIT.cast_signed() - 1;
 /// Time after which the controller stores how long the cluster has waited. A new controller counts that part again.
 const STEP: Duration = Duration::from_secs(60);
 /// The features that each level brings, for people.
 const FEATURES: &[(FeatureGate, &str)] = &[
-    (gates::AUTOPILOT, "the autopilot, maintenance of brokers, pinned partitions"),
-    (gates::ERASURE, "erasing keys"),
-    (gates::QUEUES, "queues"),
-    (gates::KEY_PARTITIONER, "the settings `flowstone.key.partitioner` and `cluster.name`"),
-    (gates::ARCHIVE_LOSSES, "remembering what the archive has lost, and starting it afresh"),
-    (gates::RESTORE_OPTIONS, "restores by time, with groups, with a check of checksums or past lost files"),
-    (gates::MIRROR_REPAIRS, "reversing a mirror, and mirroring users, ACLs and quotas"),
-    (gates::MANY_ERASURES, "erasures of many keys, marked tombstones, and erasures that reach restores and mirrors"),
-    (gates::JOINT_CHANGES, "moves that swap voters in one step"),
-    (gates::MOVE_ORDERS, "remembering who has ordered a move"),
-    (gates::AUTOPILOT_HISTORY, "a history of the autopilot that survives a change of controller"),
-    (gates::CLIENT_QUOTAS, "quotas for client ids"),
-    (gates::PROTECTION, "protected topics, and forbidding all deletions of topics"),
-    (gates::SHARED_LIMITS, "raising shared limits without a restart"),
-    (gates::SPACES, "spaces"),
-    (gates::USAGE_HISTORY, "a history of who uses which topic"),
-    (gates::WORK_QUOTAS, "quotas on changes of partitions and on a broker's time"),
-    (gates::MIXED_GROUPS, "groups that change their protocol while they run"),
-    (gates::PARCELS, "replication through a bucket"),
     (gates::UNPROVEN_REPLICAS, "brokers that may come back from an older copy of their disk"),
     (gates::SKIPPED_OFFSETS, "recoveries and restores that skip the offsets of lost records"),
     (gates::SOURCE_NUMBERS, "mirrors that keep their sources' offsets and schema ids free"),
@@ -74,8 +52,15 @@ pub fn level_refusal(level: i32, gate: FeatureGate, what: &str) -> String {
 }
 
 fn refusal(level: i32, needed: u32, what: &str) -> String {
-    let finish = if needed < FIRST_WITH_WAIT { "" } else { ", then run `flowstone cluster upgrade finish`" };
-    format!("{what} needs feature level {needed}, and the cluster has {level}; upgrade all brokers{finish}")
+    format!(
+        "{what} needs feature level {needed}, and the cluster has {level}; upgrade all brokers, then run `flowstone \
+         cluster upgrade finish`"
+    )
+}
+
+/// Returns whether a cluster at the feature level `level` must be migrated before its brokers serve.
+pub fn needs_migration(level: i32) -> bool {
+    level < OLDEST_SERVED.cast_signed()
 }
 
 /// Returns whether the brokers run different releases. Fenced brokers do not count: one that died before an upgrade
@@ -118,8 +103,7 @@ pub(super) fn level_without_command(table: &MetadataTable) -> Option<i32> {
         Phase::Waiting { left } => never_waits || left.is_zero(),
         Phase::Finished | Phase::Mixed | Phase::Paused { .. } => never_waits,
     };
-    let level = if is_free { common } else { common.min(LAST_WITHOUT_WAIT) };
-    (level > table.feature_level()).then_some(level)
+    is_free.then_some(common)
 }
 
 /// Where an upgrade stands. In all phases but the first, each broker can go back.
@@ -288,6 +272,7 @@ fn roughly(time: Duration) -> String {
 }
 
 /// Arguments of the controller's command that stores an upgrade's progress, and raises the level if it is time.
+/// It also migrates a cluster that [needs that](needs_migration).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Advance {
     /// Time to add to the wait.
@@ -310,7 +295,7 @@ pub struct Stopwatch {
 impl Stopwatch {
     /// Returns the command that the controller must submit now, if any. The disks of the brokers `hung` hang.
     pub fn due(&mut self, table: &MetadataTable, hung: &[BrokerId], now: Instant) -> Option<Advance> {
-        let is_due = || level_without_command(table).is_some() || stored::is_outdated(table);
+        let is_due = || level_without_command(table).is_some() || !stored::stale_keys(table).is_empty();
         self.measured(table, hung, now).or_else(|| is_due().then(Advance::default))
     }
 

@@ -5,6 +5,7 @@
 //! | 1 | has never had a file |
 //! | 2 | may have entries in the data directory |
 //! | 3 | may have entries in the folder that the manifest names |
+//! | 4 | is where a further byte says, by one of the numbers above. Only [migrated](super::migration) directories have it |
 
 use std::ffi::OsStr;
 use std::io;
@@ -20,8 +21,10 @@ use crate::disk::Disk;
 use crate::disk::small_file::{self, Fields, FrameError};
 
 const MAGIC: [u8; 8] = *b"FLOWDATA";
-/// Newest format version of a data directory. A directory has it only while its journal is on another disk.
-pub const DATA_DIR_FORMAT_VERSION: u32 = 3;
+/// Newest format version of a data directory.
+pub const DATA_DIR_FORMAT_VERSION: u32 = 4;
+/// Format version of a migrated data directory.
+const MIGRATED_VERSION: u32 = 4;
 /// Maximum number of hard-state files in a data directory. A manifest with a larger count is treated as damaged.
 pub(super) const HARD_STATE_FILES_MAX: u32 = 4096;
 
@@ -41,6 +44,8 @@ pub(crate) struct Manifest {
     pub(crate) hard_state_files: u32,
     pub(crate) feature_level: u32,
     pub(crate) entries: Entries,
+    /// Whether releases up to 0.5.0 must refuse the directory.
+    pub(crate) is_migrated: bool,
 }
 
 impl Manifest {
@@ -65,15 +70,18 @@ impl Manifest {
         body.put_u128_le(self.cluster.map_or(0, ClusterId::get));
         body.put_u32_le(self.hard_state_files);
         body.put_u32_le(self.feature_level);
-        let version = match &self.entries {
+        let journal: u8 = match &self.entries {
             Entries::Nowhere => 1,
             Entries::Inside => 2,
-            Entries::Outside(folder) => {
-                small_file::put_sized(&mut body, folder.as_os_str().as_bytes());
-                3
-            }
+            Entries::Outside(_) => 3,
         };
-        small_file::frame(MAGIC, version, &body)
+        if self.is_migrated {
+            body.put_u8(journal);
+        }
+        if let Entries::Outside(folder) = &self.entries {
+            small_file::put_sized(&mut body, folder.as_os_str().as_bytes());
+        }
+        small_file::frame(MAGIC, if self.is_migrated { MIGRATED_VERSION } else { journal.into() }, &body)
     }
 
     pub(super) fn decode(file: &[u8]) -> Result<Self, FrameError> {
@@ -82,17 +90,17 @@ impl Manifest {
         let id = DirectoryId::new(fields.u128()?);
         let is_bootstrapped = fields.take(1)? != [0];
         let cluster = ClusterId::new(fields.u128()?);
-        let manifest = Self {
-            id,
-            cluster: is_bootstrapped.then_some(cluster),
-            hard_state_files: fields.u32()?,
-            feature_level: fields.u32()?,
-            entries: match version {
-                1 => Entries::Nowhere,
-                2 => Entries::Inside,
-                _ => Entries::Outside(OsStr::from_bytes(fields.sized()?).into()),
-            },
+        let (hard_state_files, feature_level) = (fields.u32()?, fields.u32()?);
+        let is_migrated = version == MIGRATED_VERSION;
+        let journal = if is_migrated { u32::from(fields.take(1)?[0]) } else { version };
+        let entries = match journal {
+            1 => Entries::Nowhere,
+            2 => Entries::Inside,
+            3 => Entries::Outside(OsStr::from_bytes(fields.sized()?).into()),
+            _ => return Err(FrameError::Invalid("unknown place of the journal")),
         };
+        let cluster = is_bootstrapped.then_some(cluster);
+        let manifest = Self { id, cluster, hard_state_files, feature_level, entries, is_migrated };
         fields.end()?;
         if manifest.hard_state_files == 0 || manifest.hard_state_files > HARD_STATE_FILES_MAX {
             return Err(FrameError::Invalid("invalid number of hard-state files"));

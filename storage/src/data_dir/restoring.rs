@@ -145,7 +145,7 @@ impl DataDir {
         for (name, file) in files {
             small_file::replace_file(&self.disk, &self.path.join(name), &file)?;
         }
-        self.journal.write_manifest_again(&self.manifest)
+        self.journal.write_manifest_again(&Manifest { is_migrated: self.is_migrated(), ..self.manifest.clone() })
     }
 
     /// Returns whether the path leads to a manifest of this data directory. Fails if it leads to another one.

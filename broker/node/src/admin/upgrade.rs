@@ -3,7 +3,7 @@
 use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::upgrade::{self, Phase, stored};
-use flowstone_protocol::{Error, ErrorCode, Timestamp, pb};
+use flowstone_protocol::{Error, Timestamp, pb};
 use futures::future::BoxFuture;
 
 use super::health;
@@ -12,7 +12,7 @@ use crate::clock::now;
 use crate::cluster::broker_calls::{self as calls, Runs};
 use crate::node::Node;
 
-/// Answers from this broker's metadata, because the controller may run a release without this call.
+/// Answers from this broker's metadata, so that the state of an upgrade can be seen without a controller.
 pub async fn describe(
     node: &Node,
     caller: &Caller,
@@ -23,7 +23,7 @@ pub async fn describe(
     Ok(pb::DescribeUpgradeResponse { upgrade: Some(node.table.with(|table| status(node, table))) })
 }
 
-/// Stores or removes the hold as a setting of the cluster, which a controller of the older release can do too.
+/// Stores or removes the hold as a setting of the cluster.
 #[inline(never)]
 pub fn hold<'a>(
     node: &'a Node,
@@ -33,14 +33,7 @@ pub fn hold<'a>(
     Box::pin(async move {
         caller.check_change(Operation::AlterConfigs, Resource::Cluster, &request)?;
         node.control.caught_up().await?;
-        let (level, since) = node.table.with(|table| (table.feature_level(), stored::held_since(table)));
-        if !stored::is_stored(level) {
-            let text = format!(
-                "a cluster at feature level {level} cannot be held: it rises to 3 as soon as all brokers support that; \
-                 hold it afterwards"
-            );
-            return Err(Error::new(ErrorCode::InvalidRequest, text));
-        }
+        let since = node.table.with(stored::held_since);
         let mut change = pb::AlterClusterConfigRequest::default();
         if request.undo {
             change.unset.push(stored::HOLD.to_owned());
@@ -65,8 +58,6 @@ pub fn finish<'a>(
     Box::pin(async move {
         caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
         node.control.caught_up().await?;
-        // COMPAT(0.2.0): Its controller does not know the call, and could not name the brokers that lack the new
-        // release.
         let (down, before) = node.table.with(|table| (upgrade::check_finish(table), status(node, table)));
         let mut warnings = Vec::from_iter(down?);
         if before.state() == pb::UpgradeState::Finished {

@@ -18,6 +18,7 @@ use super::controller_client::ControllerClient;
 use super::controller_state::Lost;
 use super::doubt;
 use super::joined_cluster::JoinedCluster;
+use super::migration;
 use super::recovery;
 use super::slow_disks;
 use super::verdicts::listed_as_slow;
@@ -38,6 +39,7 @@ pub async fn register(
     }
     found(joined, &control).await?;
     recovery::adopt(&control).await?;
+    migration::check_committed(&control)?;
     // The controller registers itself first. A registered broker calls the controller at the address in the metadata,
     // which may still be the one of the controller's previous process.
     let own = joined.identity().incarnation;

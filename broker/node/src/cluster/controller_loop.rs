@@ -13,7 +13,7 @@ use flowstone_coordination::metadata::upkeep;
 use futures::future::BoxFuture;
 
 use super::controller_client::ControllerClient;
-use super::recovery;
+use super::{migration, recovery};
 
 /// Interval at which the controller checks for expired broker sessions, lost replicas and pending moves.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -44,6 +44,10 @@ pub fn run(control: Arc<ControllerClient>, incarnation: u64) -> BoxFuture<'stati
 async fn run_due_commands(control: &Arc<ControllerClient>, incarnation: u64) {
     if let Err(error) = recovery::adopt(control).await {
         tracing::debug!(%error, "cannot record the metadata's recovery; trying again");
+        return;
+    }
+    if let Err(error) = migration::commit(control).await {
+        tracing::debug!(%error, "cannot commit the migration; trying again");
         return;
     }
     let now = Instant::now();

@@ -149,6 +149,15 @@ impl ClusterIdentity {
     }
 }
 
+/// Returns the feature level at which the cluster was formed, and the addresses of all brokers but `me`, as an `encoded`
+/// identity has them. Returns `None` if it is damaged.
+pub fn outline(encoded: &[u8], me: BrokerId) -> Option<(i32, Vec<String>)> {
+    let message = peer::Belonging::decode(encoded).ok()?;
+    let founding = message.founding?;
+    let others = founding.voters.into_iter().chain(message.brokers).filter(|member| member.broker_id != me.get());
+    Some((founding.feature_level, others.map(|member| member.peer_address).collect()))
+}
+
 /// Returns the id of the metadata replica in a single-broker cluster. The id is derived from the data directory's
 /// random id. So the broker computes the same replica id again if its first start was interrupted.
 fn single_broker_replica(data_dir: &DataDir) -> ReplicaId {

@@ -23,6 +23,8 @@ pub struct JoinedCluster {
     /// Whether this broker has begun to write its cluster's bootstrap record to disk. Once it has begun, the broker
     /// must no longer report that it has no cluster.
     is_persisting: AtomicBool,
+    /// Whether this broker waits for its cluster to be migrated.
+    is_migrating: AtomicBool,
     /// Client for calls to the controller. `None` unless this broker's replica of the metadata log is open.
     control: RwLock<Option<Arc<ControllerClient>>>,
     network: OnceLock<Weak<PeerNetwork>>,
@@ -36,6 +38,7 @@ impl JoinedCluster {
             book,
             bootstrap_record: RwLock::new(None),
             is_persisting: AtomicBool::new(false),
+            is_migrating: AtomicBool::new(false),
             control: RwLock::new(None),
             network: OnceLock::new(),
         })
@@ -51,6 +54,23 @@ impl JoinedCluster {
     /// already be durable on this broker.
     pub fn publish_bootstrap_record(&self, bootstrap_record: BootstrapRecord) {
         *self.bootstrap_record.write() = Some(bootstrap_record);
+    }
+
+    /// Records whether this broker waits for its cluster to be migrated.
+    pub fn set_migrating(&self, is_migrating: bool) {
+        self.is_migrating.store(is_migrating, Ordering::Release);
+    }
+
+    /// Returns the cluster's feature level as other brokers are told it; 0 if there is no cluster yet. While this broker
+    /// waits for a migration, it names the level that will come, so that no older broker starts beside it.
+    pub(super) fn told_level(&self) -> i32 {
+        if self.is_migrating.load(Ordering::Acquire) {
+            return self.me.feature_level;
+        }
+        let applied = self.control().ok().and_then(|control| {
+            control.table.with(|table| table.bootstrap_record().map(|record| record.feature_level))
+        });
+        applied.or_else(|| self.bootstrap_record.read().as_ref().map(|record| record.feature_level)).unwrap_or(0)
     }
 
     /// Stores a weak reference to this broker's peer network.

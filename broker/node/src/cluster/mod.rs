@@ -3,6 +3,7 @@
 //! | file | |
 //! |---|---|
 //! | [`bootstrap`], [`join`] | find the cluster, or bootstrap a new one |
+//! | [`migration`] | migrates the cluster of an older release, and refuses to run beside its brokers |
 //! | [`identity_file`], [`joined_cluster`] | store what this broker knows about its cluster: on disk, and in memory |
 //! | [`addresses`] | keeps the addresses of other brokers up to date |
 //! | [`registration`], [`heartbeat`] | register this broker with the controller, and send its heartbeats |
@@ -40,6 +41,7 @@ pub mod identity_file;
 pub mod join;
 pub mod joined_cluster;
 pub mod lagging;
+pub mod migration;
 pub mod peer_service;
 pub mod recovery;
 pub mod registration;

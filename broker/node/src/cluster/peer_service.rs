@@ -175,13 +175,7 @@ impl PeerCalls for PeerService {
             seeds: self.joined.seeds.clone(),
             peer_address: self.joined.me.peer_address.clone(),
             feature_level: self.joined.me.feature_level,
-            cluster_feature_level: control
-                .as_ref()
-                .and_then(|control| {
-                    control.table.with(|table| table.bootstrap_record().map(|record| record.feature_level))
-                })
-                .or(bootstrap_record.as_ref().map(|record| record.feature_level))
-                .unwrap_or(0),
+            cluster_feature_level: self.joined.told_level(),
             founding: bootstrap_record.map(|record| record.to_message()),
             controller_id: control.as_ref().and_then(|control| control.controller()).map_or(-1, BrokerId::get),
             brokers: brokers.collect(),

@@ -4,17 +4,20 @@ use flowstone_protocol::internal::ClusterConfigChanged;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::{Error, Timestamp};
 
-use super::super::records::{show_broker, show_configs};
+use super::super::records::{show_broker, show_configs, show_fenced};
 use super::super::table::{BrokerEntry, MetadataTable};
 use super::super::upgrade::stored::{self, Release, WAITED};
 use super::super::upgrade::{self, Advance, Phase};
 use super::{Decided, MetadataReply, Registration, brokers, rise};
 use crate::config::topic::TopicOverrides;
 
-/// Registers a broker. If it supports a level for which the cluster waits, stores that level as its [`Release`].
+/// Incarnation of a broker whose session a migration has ended.
+const NO_PROCESS: u64 = 0;
+
+/// Registers a broker. If it supports a higher level than the cluster has, stores that level as its [`Release`].
 pub(super) fn register(table: &MetadataTable, registration: Registration, now: Timestamp) -> Result<Decided, Error> {
     let (id, level) = (registration.id, table.feature_level());
-    if !stored::is_stored(level) || registration.feature_level <= level {
+    if registration.feature_level <= level {
         return brokers::register(table, registration);
     }
     let known = table.broker(id).filter(|known| known.version == registration.version);
@@ -48,29 +51,38 @@ pub(super) fn finish(table: &MetadataTable) -> Decided {
     (records, MetadataReply::Done)
 }
 
-/// Raises the level as far as the controller may by itself, and stores the progress of the wait for the rest.
-pub(super) fn advance(table: &MetadataTable, advance: Advance, now: Timestamp) -> Decided {
-    let raised = upgrade::level_without_command(table);
-    if raised.is_some() && raised == upgrade::feature_level_due(table) {
+/// Raises the level if the controller may do that by itself. Otherwise stores the progress of the wait.
+pub(super) fn advance(table: &MetadataTable, advance: Advance) -> Decided {
+    if upgrade::needs_migration(table.feature_level()) {
+        return migrate(table);
+    }
+    if upgrade::level_without_command(table).is_some() {
         return finish(table);
     }
-    let level = raised.unwrap_or(table.feature_level());
-    let mut records = raised.map(|level| rise::to(table, level)).unwrap_or_default();
     let (mut set, mut unset) = (TopicOverrides::new(), stored::stale_keys(table));
-    for broker in stored::exposed(table, level) {
-        records.push(show_broker(&BrokerEntry { feature_level: level, ..broker.clone() }));
-        if stored::release(table, broker).is_none() {
-            let release = Release { level: broker.feature_level, incarnation: broker.incarnation, since: now };
-            set.insert(Release::key(broker.id), release.to_string());
-        }
-    }
     let counts = matches!(upgrade::phase(table), Phase::Waiting { .. })
         && advance.brokers_changed_at == Some(table.brokers_changed_at());
     if let Some(before) = stored::waited(table).filter(|_| counts) {
         set.insert(WAITED.to_owned(), before.saturating_add(advance.waited).as_millis().to_string());
     }
     unset.retain(|key| !set.contains_key(key));
-    records.extend(changed(&set, unset));
+    (Vec::from_iter(changed(&set, unset)), MetadataReply::Done)
+}
+
+/// Raises the cluster of an older release to the newest level, whichever brokers are down, and forgets its hold.
+///
+/// All registered processes are the older release's. Their sessions end, so one that was cut off and still runs stops
+/// serving at its next heartbeat.
+fn migrate(table: &MetadataTable) -> Decided {
+    let mut records = Vec::new();
+    for broker in table.brokers() {
+        records.push(show_broker(&BrokerEntry { incarnation: NO_PROCESS, ..BrokerEntry::clone(broker) }));
+        // The record above has unfenced it.
+        records.extend(broker.fenced.then(|| show_fenced(broker.id, true)));
+    }
+    records.extend(rise::by_migration(table));
+    let keys = table.config().settings().keys().filter(|key| stored::is_key(key));
+    records.extend(changed(&TopicOverrides::new(), keys.cloned().collect()));
     (records, MetadataReply::Done)
 }
 

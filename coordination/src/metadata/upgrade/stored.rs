@@ -1,14 +1,12 @@
 //! What the metadata stores about an unfinished upgrade.
 //!
-//! Brokers of the older release must carry it through their checkpoints, and their controller must be able to store a
-//! hold. So it consists of cluster settings in the form of [given texts](crate::config::given). From feature level 3 on,
-//! every release accepts and keeps such a key, and shows it only if it knows the setting.
+//! Brokers of the last release must carry it through their checkpoints, and their controller continues the upgrade. So
+//! it consists of cluster settings in the form of [given texts](crate::config::given), which are never shown.
 
 use std::collections::HashSet;
 use std::fmt;
 use std::time::Duration;
 
-use flowstone_basics::levels::FIRST_WITH_WAIT;
 use flowstone_protocol::{BrokerId, Timestamp};
 
 use crate::metadata::table::{BrokerEntry, MetadataTable};
@@ -24,24 +22,14 @@ pub fn is_key(key: &str) -> bool {
     key.starts_with(PREFIX)
 }
 
-/// Returns whether a cluster at this feature level waits for the next one, and so stores the upgrade's state.
-pub fn is_stored(level: i32) -> bool {
-    level + 1 >= FIRST_WITH_WAIT.cast_signed()
-}
-
 /// The release of a broker that supports a higher feature level than the cluster has.
 ///
-/// The broker's registration then names the cluster's level, and only this entry has the true one. Otherwise:
-///
-/// 1. All brokers are registered with the new level, and the cluster waits.
-/// 2. One broker goes back, and is elected controller before it has registered again.
-/// 3. Its release does not wait. It raises the level to one that it cannot read itself.
+/// The broker's registration then names the cluster's level, and only this entry has the true one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Release {
     /// The newest feature level that the release supports.
     pub level: i32,
-    /// The broker's process. An older controller registers the next process without changing this entry, which then
-    /// no longer counts: the broker may have gone back meanwhile.
+    /// The broker's process. The entry no longer counts once another one is registered, which may have gone back.
     pub incarnation: u64,
     /// When a controller first saw the broker with this release. It is only shown.
     pub since: Timestamp,
@@ -85,14 +73,6 @@ pub fn waited(table: &MetadataTable) -> Option<Duration> {
     table.brokers().all(|broker| release(table, broker).is_some()).then_some(Duration::from_millis(millis))
 }
 
-/// Returns the brokers whose registration names a level above `level`, the cluster's. An older controller has
-/// registered them. Fenced brokers are left out, because a new registration would unfence them.
-// COMPAT(0.2.0): Its controller stores the level that a registration names.
-pub(in crate::metadata) fn exposed(table: &MetadataTable, level: i32) -> impl Iterator<Item = &BrokerEntry> {
-    let brokers = table.brokers().map(|broker| &**broker);
-    brokers.filter(move |broker| is_stored(level) && broker.feature_level > level && !broker.fenced)
-}
-
 /// Returns the stored keys that no longer apply, because a broker has gone back or was removed.
 pub(in crate::metadata) fn stale_keys(table: &MetadataTable) -> Vec<String> {
     let keys = table.config().settings().keys().filter(|key| is_key(key) && *key != HOLD);
@@ -104,9 +84,4 @@ pub(in crate::metadata) fn stale_keys(table: &MetadataTable) -> Vec<String> {
         keys.retain(|key| !valid.contains(key));
     }
     keys
-}
-
-/// Returns whether the controller must bring the stored state in line with the registered brokers.
-pub(super) fn is_outdated(table: &MetadataTable) -> bool {
-    exposed(table, table.feature_level()).next().is_some() || !stale_keys(table).is_empty()
 }

@@ -1,19 +1,22 @@
-//! Upgrades of a cluster from feature level 3 to 4, with controllers of both releases.
+//! Upgrades of a cluster from feature level 6 to 7, and migrations of older ones.
 
 use std::time::{Duration, Instant};
 
 use flowstone_basics::levels::gates;
 use flowstone_basics::random::Random;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
-use flowstone_protocol::internal::{BrokerRegistered, MetadataRecord};
+use flowstone_protocol::internal::{ClusterConfigChanged, MetadataRecord};
 use flowstone_protocol::{BrokerId, ClusterId, DirectoryId, ErrorCode, ReplicaId, Timestamp};
 
 use super::stored::{self, HOLD, Release, WAITED};
-use super::{Phase, Stopwatch, check_finish, check_level, is_under_way, phase, phase_with, summary};
+use super::{Advance, Phase, Stopwatch, check_finish, check_level, is_under_way, phase, phase_with, summary};
 use crate::access::Authority;
+use crate::config::given;
+use crate::config::guards::{BEFORE_MAX, FLUSH_MS, Guard};
+use crate::config::topic::TopicOverrides;
 use crate::coordinator::StateMachine;
 use crate::metadata::commands::{AlterClusterConfig, MetadataCommand, MetadataRules, Registration};
-use crate::metadata::records::show_broker;
+use crate::metadata::records::show_configs;
 use crate::metadata::table::{MetadataTable, ReplicaLocation};
 use crate::metadata::testing::{registration, rules};
 
@@ -34,7 +37,7 @@ struct World {
 impl World {
     /// Returns a cluster whose brokers all run a release of this level.
     fn at(level: i32, brokers: i32, upgrade_wait: Duration) -> Self {
-        let table = MetadataTable::new(MetadataRules { upgrade_wait, ..rules() });
+        let table = MetadataTable::new(MetadataRules { upgrade_wait, undelete_window: DAY, ..rules() });
         let (stopwatch, random) = (Stopwatch::default(), Random::from_seed(1));
         let mut world = Self { table, stopwatch, hung: Vec::new(), now: Instant::now(), random };
         let voter =
@@ -46,8 +49,8 @@ impl World {
 
     /// Returns three brokers that were upgraded a moment ago.
     fn upgraded() -> Self {
-        let mut world = Self::at(3, 3, DAY);
-        (1..=3).for_each(|id| world.start(id, 4));
+        let mut world = Self::at(6, 3, DAY);
+        (1..=3).for_each(|id| world.start(id, 7));
         world
     }
 
@@ -66,15 +69,6 @@ impl World {
         self.run(MetadataCommand::RegisterBroker(Registration { feature_level, ..new }));
     }
 
-    /// Restarts a broker while a broker of the older release is the controller.
-    fn start_under_older(&mut self, id: i32, feature_level: i32) {
-        let known = self.table.broker(BrokerId::new(id)).expect("registered");
-        let Kind::BrokerRegistered(known) = show_broker(known) else { panic!("another record") };
-        let record = BrokerRegistered { feature_level, incarnation: self.random.bits(), ..known };
-        self.apply(MetadataRecord { record: Some(Kind::BrokerRegistered(record)) });
-        self.stopwatch = Stopwatch::default();
-    }
-
     fn fence(&mut self, id: i32) {
         let broker = BrokerId::new(id);
         let incarnation = self.table.broker(broker).expect("registered").incarnation;
@@ -88,6 +82,16 @@ impl World {
             authority: Authority::Admin,
             validate_only: false,
         }));
+    }
+
+    /// Stores settings as an older release has done.
+    fn store(&mut self, set: &TopicOverrides) {
+        let changed = ClusterConfigChanged { set: show_configs(set), unset: Vec::new() };
+        self.apply(MetadataRecord { record: Some(Kind::ClusterConfigChanged(changed)) });
+    }
+
+    fn migrate(&mut self) {
+        self.run(MetadataCommand::AdvanceUpgrade(Advance::default()));
     }
 
     fn tick(&mut self) {
@@ -107,11 +111,6 @@ impl World {
         self.table.feature_level()
     }
 
-    /// Returns whether a controller of the older release would raise the level.
-    fn tempts_older(&self) -> bool {
-        self.table.brokers().all(|broker| broker.feature_level > self.table.feature_level())
-    }
-
     fn said(&self) -> String {
         summary(&self.table, &self.hung).map(|summary| summary.what).unwrap_or_default()
     }
@@ -122,15 +121,15 @@ fn level_rises_after_a_day_despite_restarts_and_new_controllers() {
     let mut world = World::upgraded();
     let since = |world: &World| stored::release(&world.table, world.table.broker(BrokerId::new(2))?).map(|it| it.since);
     let first = since(&world).expect("stored");
-    assert!(world.said().contains("rises to 4 in about 24 h"), "{}", world.said());
-    assert_eq!(world.pass(12 * HOUR), 3);
-    world.start(2, 4);
+    assert!(world.said().contains("rises to 7 in about 24 h"), "{}", world.said());
+    assert_eq!(world.pass(12 * HOUR), 6);
+    world.start(2, 7);
     let checkpoint = world.table.checkpoint();
     world.table.restore(&checkpoint).expect("restored");
     world.stopwatch = Stopwatch::default();
-    assert_eq!(world.pass(12 * HOUR - MINUTE), 3);
+    assert_eq!(world.pass(12 * HOUR - MINUTE), 6);
     assert_eq!((phase(&world.table), since(&world)), (Phase::Waiting { left: MINUTE }, Some(first)));
-    assert_eq!(world.pass(MINUTE), 4);
+    assert_eq!(world.pass(MINUTE), 7);
     assert_eq!((phase(&world.table), is_under_way(&world.table)), (Phase::Finished, false));
     assert!(!world.table.config().settings().keys().any(|key| stored::is_key(key)));
     assert_eq!(world.stopwatch.due(&world.table, &[], world.now + DAY), None);
@@ -138,19 +137,15 @@ fn level_rises_after_a_day_despite_restarts_and_new_controllers() {
 
 #[test]
 fn broker_that_goes_back_or_joins_restarts_the_day() {
-    let changes: [fn(&mut World); 3] = [
-        |world| [3, 4].into_iter().for_each(|level| world.start(2, level)),
-        // No controller of the new release sees the broker while it is old.
-        |world| [3, 4].into_iter().for_each(|level| world.start_under_older(2, level)),
-        |world| world.start(4, 4),
-    ];
+    let changes: [fn(&mut World); 2] =
+        [|world| [6, 7].into_iter().for_each(|level| world.start(2, level)), |world| world.start(4, 7)];
     for change in changes {
         let mut world = World::upgraded();
         world.pass(23 * HOUR);
         change(&mut world);
         world.tick();
-        assert_eq!(world.pass(DAY - MINUTE), 3);
-        assert_eq!(world.pass(MINUTE), 4);
+        assert_eq!(world.pass(DAY - MINUTE), 6);
+        assert_eq!(world.pass(MINUTE), 7);
     }
 }
 
@@ -159,9 +154,9 @@ fn time_with_a_fenced_broker_or_a_paused_controller_does_not_count() {
     let mut world = World::upgraded();
     world.pass(HOUR);
     world.fence(3);
-    assert_eq!((world.pass(2 * DAY), phase(&world.table)), (3, Phase::Paused { left: 23 * HOUR }));
+    assert_eq!((world.pass(2 * DAY), phase(&world.table)), (6, Phase::Paused { left: 23 * HOUR }));
     assert!(check_finish(&world.table).is_ok_and(|warning| warning.is_some_and(|it| it.contains("down: broker 3"))));
-    world.start(3, 4);
+    world.start(3, 7);
     world.tick();
     world.now += 2 * DAY;
     world.tick();
@@ -169,7 +164,7 @@ fn time_with_a_fenced_broker_or_a_paused_controller_does_not_count() {
 
     // A broker restarts between the measurement and its command.
     let advance = world.stopwatch.due(&world.table, &[], world.now + MINUTE).expect("a minute has passed");
-    world.start(1, 4);
+    world.start(1, 7);
     world.run(MetadataCommand::AdvanceUpgrade(advance));
     assert_eq!(phase(&world.table), Phase::Waiting { left: 23 * HOUR - 2 * MINUTE });
 }
@@ -179,79 +174,102 @@ fn hung_disk_pauses_the_wait_and_is_named() {
     let mut world = World::upgraded();
     world.pass(HOUR);
     world.hung.push(BrokerId::new(2));
-    assert_eq!((world.pass(2 * DAY), phase_with(&world.table, &world.hung)), (3, Phase::Paused { left: 23 * HOUR }));
+    assert_eq!((world.pass(2 * DAY), phase_with(&world.table, &world.hung)), (6, Phase::Paused { left: 23 * HOUR }));
     assert!(world.said().ends_with("paused, with about 23 h left, while a disk hangs on broker 2"), "{}", world.said());
     world.hung.clear();
-    assert_eq!((world.pass(23 * HOUR - MINUTE), world.pass(MINUTE)), (3, 4));
+    assert_eq!((world.pass(23 * HOUR - MINUTE), world.pass(MINUTE)), (6, 7));
 }
 
 #[test]
 fn hold_lasts_until_it_is_ended_or_the_upgrade_is_finished() {
     for brokers in [1, 3] {
-        let mut world = World::at(3, brokers, DAY);
+        let mut world = World::at(6, brokers, DAY);
         world.configure(&[HOLD], WAITED);
         assert!(world.said().contains("the next upgrade is held"), "{}", world.said());
-        for level in [4, 3, 4] {
+        for level in [7, 6, 7] {
             (1..=brokers).for_each(|id| world.start(id, level));
-            assert_eq!(world.pass(2 * DAY), 3);
+            assert_eq!(world.pass(2 * DAY), 6);
         }
         assert_eq!(phase(&world.table), Phase::Held);
         assert!(world.table.config().entries().all(|(key, ..)| !stored::is_key(&key)));
         world.run(MetadataCommand::RaiseFeatureLevel);
-        assert_eq!((world.table.feature_level(), summary(&world.table, &[])), (4, None));
+        assert_eq!((world.table.feature_level(), summary(&world.table, &[])), (7, None));
     }
     let mut world = World::upgraded();
     world.pass(23 * HOUR);
     world.configure(&[HOLD], WAITED);
     world.pass(2 * HOUR);
     world.configure(&[], HOLD);
-    assert_eq!((world.pass(DAY - MINUTE), world.pass(MINUTE)), (3, 4));
+    assert_eq!((world.pass(DAY - MINUTE), world.pass(MINUTE)), (6, 7));
 }
 
 #[test]
-fn old_levels_single_brokers_and_a_wait_of_zero_rise_at_once() {
-    for (from, brokers, wait, release, reached) in [
-        (1, 3, DAY, 3, 3),
-        (1, 3, DAY, 4, 3),
-        (1, 1, DAY, 4, 4),
-        (3, 1, DAY, 4, 4),
-        (2, 3, Duration::ZERO, 4, 4),
-        (3, 3, Duration::ZERO, 4, 4),
-    ] {
-        let mut world = World::at(from, brokers, wait);
-        (1..=brokers).for_each(|id| world.start(id, release));
+fn single_brokers_and_a_wait_of_zero_rise_at_once() {
+    for (brokers, wait, reached) in [(3, DAY, 6), (1, DAY, 7), (3, Duration::ZERO, 7)] {
+        let mut world = World::at(6, brokers, wait);
+        (1..=brokers).for_each(|id| world.start(id, 7));
         world.tick();
-        assert_eq!((world.table.feature_level(), world.tempts_older()), (reached, false), "{from} to {release}");
+        assert_eq!(world.table.feature_level(), reached, "{brokers} brokers that wait for {wait:?}");
     }
 }
 
 #[test]
-fn older_controller_never_finds_all_brokers_registered_above_the_level() {
-    let mut world = World::at(3, 3, DAY);
-    world.start_under_older(1, 4);
-    world.start_under_older(2, 4);
-    assert!(is_under_way(&world.table));
-    world.start(3, 4);
-    assert!(!world.tempts_older() && !is_under_way(&world.table));
-    world.tick();
-    assert!(world.table.brokers().all(|broker| broker.feature_level == 3));
-    assert_eq!(phase(&world.table), Phase::Waiting { left: DAY });
+fn migration_waits_for_no_broker_and_no_hold_and_ends_the_old_sessions() {
+    for level in 1..=5 {
+        let mut world = World::at(level, 3, DAY);
+        world.store(&[(HOLD.to_owned(), "1".to_owned())].into());
+        world.fence(3);
+        let before: Vec<u64> = world.table.brokers().map(|broker| broker.incarnation).collect();
+        world.migrate();
+        assert_eq!((world.table.feature_level(), summary(&world.table, &[])), (7, None), "from level {level}");
+        assert_eq!(world.table.default_undelete_window(), Some(DAY));
+        assert!(world.table.brokers().all(|broker| !before.contains(&broker.incarnation)));
+        assert_eq!(world.table.brokers().map(|broker| broker.fenced).collect::<Vec<_>>(), [false, false, true]);
+
+        let late = Registration { feature_level: 6, ..registration(3, 3, "", 1) };
+        let (_, reply) = world.table.decide(MetadataCommand::RegisterBroker(late), Timestamp::new(0));
+        assert!(reply.is_err_and(|error| error.message.contains("start it with a newer release")));
+
+        // A new controller may repeat the command.
+        world.start(1, 7);
+        let applied = world.table.applied();
+        world.migrate();
+        assert_eq!(world.table.applied(), applied);
+    }
+}
+
+#[test]
+fn migration_wakes_only_the_guards_that_refuse_nothing() {
+    let guards = [FLUSH_MS, BEFORE_MAX].map(|name| Guard::named(name).expect("a guard"));
+    let texts = guards.map(|guard| (given::key_of(guard.in_broker.expect("a name")), "1000".to_owned()));
+    let dormant = |world: &World| guards.map(|guard| guard.dormant_in_brokers(world.table.config(), None).is_some());
+
+    let mut migrated = World::at(5, 1, DAY);
+    migrated.store(&texts.clone().into());
+    migrated.migrate();
+    assert_eq!(dormant(&migrated), [false, true]);
+
+    let mut upgraded = World::at(6, 1, DAY);
+    upgraded.store(&texts.into());
+    upgraded.start(1, 7);
+    upgraded.tick();
+    assert_eq!(dormant(&upgraded), [false, false]);
 }
 
 #[test]
 fn finish_is_refused_while_a_broker_is_old_and_refusals_name_it() {
     let mut world = World::upgraded();
-    world.start(2, 3);
+    world.start(2, 6);
     world.run(MetadataCommand::RaiseFeatureLevel);
-    assert_eq!((world.pass(2 * DAY), phase(&world.table)), (3, Phase::Mixed));
+    assert_eq!((world.pass(2 * DAY), phase(&world.table)), (6, Phase::Mixed));
     let refusal = |world: &World| check_finish(&world.table).expect_err("refused").message;
     assert!(refusal(&world).contains("not supported by broker 2") && !refusal(&world).contains("decommission"));
     world.fence(2);
     assert!(refusal(&world).contains("decommission") && !is_under_way(&world.table));
 
-    let error = check_level(&world.table, gates::ERASURE, "erasing").expect_err("refused");
+    let error = check_level(&world.table, gates::OWNERS, "a second password").expect_err("refused");
     assert!(error.code == ErrorCode::Unsupported && error.message.ends_with("`flowstone cluster upgrade finish`"));
-    assert_eq!(check_level(&world.table, gates::ARCHIVE, "the archive"), Ok(()));
+    assert_eq!(check_level(&World::at(7, 1, DAY).table, gates::OWNERS, "a second password"), Ok(()));
 }
 
 #[test]
