@@ -19,7 +19,7 @@ use std::sync::Arc;
 use flowstone_protocol::{ClusterId, Offset, Timestamp, TopicPartition};
 
 pub use self::change::CatalogChange;
-use crate::compaction::Cleanness;
+use crate::cleanness::Cleanness;
 
 /// Name of an object in the archive. No name is used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

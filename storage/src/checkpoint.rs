@@ -18,7 +18,7 @@ use crate::disk::Disk;
 use crate::disk::small_file::{self, Fields, FrameError};
 use crate::erasure::Erasures;
 use crate::error::{OpenError, ReadError, StorageError};
-use crate::log::journaled::JournaledSegments;
+use crate::journal::segment::JournaledSegments;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
 /// Name of the manifest, the file that stores a replica's identity.

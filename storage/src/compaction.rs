@@ -32,7 +32,7 @@ mod erasing;
 mod held;
 mod manifest;
 mod offset_map;
-mod state;
+pub(crate) mod state;
 pub(crate) mod writer;
 
 use std::path::Path;
@@ -47,22 +47,21 @@ use flowstone_protocol::{BatchHeader, LeaderEpoch, Offset, RaftIndex, Timestamp}
 pub use self::cleaner::{AbortedTransaction, Cleaner, Fate, Settled};
 use self::erasing::Erasing;
 pub use self::manifest::COMPACTED_FORMAT_VERSION;
-pub use self::manifest::Cleanness;
 pub(crate) use self::manifest::{COMPACTED_NAME, CleanedSegment, Cleaning};
-pub use self::state::CompactionConfig;
-pub(crate) use self::state::{Busy, LogCompaction};
+pub(crate) use self::state::Busy;
 use self::writer::{Writer, Written, remove_files};
 use crate::checkpoint::Checkpoint;
+use crate::cleanness::Cleanness;
 use crate::disk::Disk;
 use crate::disk::disk_space::check_disk_space;
 use crate::error::StorageError;
-use crate::log::Log;
 use crate::log::age::age;
+use crate::log::{CompactionConfig, Log};
 use crate::read::lookup::Which;
-use crate::segment::Sealed;
 use crate::segment::segment_name::SegmentName;
 use crate::segment::slots::{SealedFiles, View, WaitingSlots};
 use crate::segment::walk::{Step, Walker};
+use crate::segment::{SEGMENT_BYTES_MAX, Sealed};
 
 /// Maximum number of offsets in a segment. Offsets relative to the start of a segment must fit in 32 bits. The limit
 /// leaves room for one more batch, which may span up to `i32::MAX` offsets.
@@ -213,7 +212,7 @@ impl Log {
         Compaction {
             disk: Arc::clone(&self.disk),
             dir: Arc::clone(&self.dir),
-            segment_bytes: self.config.segment_bytes.min(crate::log::LogConfig::SEGMENT_BYTES_MAX),
+            segment_bytes: self.config.segment_bytes.min(SEGMENT_BYTES_MAX),
             segment_batches_max: self.config.segment_batches_max as usize,
             headroom_bytes: self.config.headroom_on(&*self.disk),
             cleaning: self.compaction.cleaning.clone(),

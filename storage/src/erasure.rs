@@ -21,7 +21,7 @@ use flowstone_protocol::record::cleaning::{Cleaned, Horizon, clean, empty_batch}
 use flowstone_protocol::{BatchError, BatchHeader, Offset, RaftIndex, Timestamp};
 use siphasher::sip128::SipHasher24;
 
-use crate::read::DECOMPRESSED_BYTES_MAX;
+use crate::segment::DECOMPRESSED_BYTES_MAX;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
 /// A key's SipHash-2-4 of 128 bits, with zero as the hash function's own key.

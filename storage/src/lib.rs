@@ -39,6 +39,7 @@
 pub mod arrival;
 pub mod catalog;
 pub mod checkpoint;
+mod cleanness;
 pub mod compaction;
 pub mod data_dir;
 pub mod disk;
@@ -66,11 +67,9 @@ pub use testing::{fuzz_targets, injected_bugs};
 
 pub use catalog::{ArchivedObject, Catalog, CatalogChange, CatalogCleaning, ObjectName};
 pub use checkpoint::{Checkpoint, CheckpointDone, CheckpointJob, EpochStart, MachineState, ReplicaIdentity};
+pub use cleanness::Cleanness;
 pub use compaction::copying::{OffsetCopy, OffsetRange, OffsetRangeTicket};
-pub use compaction::{
-    AbortedTransaction, Cleanness, Compaction, CompactionConfig, CompactionLimits, CompactionStep, CompactionTotals,
-    Settled,
-};
+pub use compaction::{AbortedTransaction, Compaction, CompactionLimits, CompactionStep, CompactionTotals, Settled};
 pub use data_dir::layout::KEYS_DIR_NAME;
 pub use data_dir::{DataDir, DataDirError};
 pub use disk::flush::FlushPool;
@@ -84,19 +83,18 @@ pub use log::log_start::LogStart;
 pub use log::offload::ArchiveConfig;
 pub use log::retention::RetentionConfig;
 pub use log::{
-    Appended, EntryBody, EntryMeta, FlushDone, FlushGroup, FlushJob, HoldBound, Log, LogConfig, LogEntry, NewLog,
-    QueueHold, QueueHolds,
+    Appended, CompactionConfig, EntryBody, EntryMeta, FlushDone, FlushGroup, FlushJob, HoldBound, Log, LogConfig,
+    LogEntry, NewLog, QueueHold, QueueHolds,
 };
 pub use read::archived::ArchivedRead;
 pub use read::excerpt::{Excerpt, ExcerptTicket, Fingerprint, Fingerprints, LogState, RecordKind};
 pub use read::range::{Range, RangeTicket};
 pub use read::visible_records::{AbortedRecords, VisibleFromEnd, WALKED_BATCHES_MAX};
-pub use read::{
-    CountTicket, DECOMPRESSED_BYTES_MAX, FoundRecord, Lookup, LookupTicket, Read, ReadBytes, ReadTicket, RecordCount,
-};
+pub use read::{CountTicket, FoundRecord, Lookup, LookupTicket, Read, ReadBytes, ReadTicket, RecordCount};
 pub use rebuild::{Rebuild, Replay, Survey};
 pub use repair::install::Install;
 pub use repair::salvage::KeptLog;
 pub use repair::scrub::{DamagedRange, ScrubJob, ScrubPosition, Scrubbed};
 pub use repair::{NoRepair, Repair, RepairDone};
+pub use segment::DECOMPRESSED_BYTES_MAX;
 pub use testing::sim_disk::SimDisk;

@@ -47,7 +47,7 @@ use flowstone_protocol::{LeaderEpoch, Offset, RaftIndex, Term};
 
 use self::age::Ahead;
 pub(crate) use self::config::OpenLog;
-pub use self::config::{HoldBound, LogConfig, QueueHold, QueueHolds};
+pub use self::config::{CompactionConfig, HoldBound, LogConfig, QueueHold, QueueHolds};
 pub use self::create::NewLog;
 pub use self::entry::{Appended, EntryBody, EntryMeta, LogEntry};
 use self::epochs::Epochs;
@@ -59,7 +59,7 @@ pub(crate) use self::tail::{Tail, TailEntry};
 use crate::arrival::Arrivals;
 use crate::catalog::Catalog;
 use crate::checkpoint::{CREATION_INDEX, CREATION_TERM, Checkpoint, EpochStart, MANIFEST_NAME, ReplicaIdentity};
-use crate::compaction::LogCompaction;
+use crate::compaction::state::LogCompaction;
 use crate::disk::Disk;
 use crate::erasure::Erasures;
 use crate::error::StorageError;

@@ -22,6 +22,7 @@ use self::archived::ArchivedRead;
 use self::hidden::Hidden;
 use crate::disk::DiskFile;
 use crate::error::ReadError;
+use crate::segment::DECOMPRESSED_BYTES_MAX;
 use crate::segment::segment_name::SegmentName;
 use crate::segment::slots::{Extent, SealedFiles, Slots, View, WaitingSlots};
 use crate::testing::injected_bugs::{Bug, is_injected};
@@ -289,10 +290,6 @@ pub(crate) fn read_now(source: Source, extent: Extent) -> Read {
     // Not cached, or an error. The ticket waits for the disk and reports errors.
     Read::Ticket(ReadTicket(Ticket::Bytes { source, extent }))
 }
-
-/// Maximum number of bytes to which a batch may decompress in a lookup by timestamp or in compaction. A batch that
-/// exceeds this counts as damaged.
-pub const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 
 /// A deferred offset lookup, to run on a thread pool. It is safe to run even if the log has changed since, but fails if
 /// the data was deleted.

@@ -17,6 +17,13 @@ use self::segment_name::SegmentName;
 use self::slots::{SealedFiles, Slots, View, WaitingSlots};
 use crate::disk::DiskFile;
 
+/// Maximum size of a segment. Positions within a segment are stored in 32 bits.
+pub(crate) const SEGMENT_BYTES_MAX: u64 = 1 << 31;
+
+/// Maximum number of bytes to which a batch may decompress in a lookup by timestamp or in compaction. A batch that
+/// exceeds this counts as damaged.
+pub const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
+
 /// State of the active segment's index file. The file is open only while a block of 127 index entries is written.
 /// Keeping it open would cost each replica one more file descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

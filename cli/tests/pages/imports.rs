@@ -14,16 +14,7 @@ use crate::page::root;
 ///
 /// These lists may only shrink. Do not add a module or a circle: move what the files share into a file below them, or
 /// pass it as an argument. The test fails if a listed module has left its circle, until it is struck out here.
-const ALLOWED: [(&str, &str); 5] = [
-    // `Log` holds the state of its segments, compaction, checkpoints and journal. The files of these parts add methods
-    // to `Log`, or take its configuration, because one step of a log changes several parts.
-    (
-        "storage/src/lib.rs",
-        "catalog checkpoint compaction compaction::cleaner compaction::erasing compaction::state compaction::writer erasure
-         journal journal::entry journal::files journal::flush journal::segment log log::age log::config log::create
-         log::epochs log::flush log::flush_group log::journaled log::offload log::retention log::running_flushes read
-         read::archived read::lookup repair::incoming segment segment::slots",
-    ),
+const ALLOWED: [(&str, &str); 4] = [
     // The types are recursive: a plan holds the functions that a task calls, and they get a `Scope`, which reads the
     // plan.
     (
@@ -50,7 +41,7 @@ const ALLOWED: [(&str, &str); 5] = [
 ];
 
 /// Number of modules in each circle of [`ALLOWED`]. Lower it when you strike out a module. Never raise it.
-const SIZES: [usize; 5] = [30, 12, 2, 2, 46];
+const SIZES: [usize; 4] = [12, 2, 2, 46];
 
 #[test]
 fn allowed_circles_have_not_grown() {

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flowstone_protocol::{ClusterId, Offset, PartitionId, Timestamp, TopicId, TopicPartition};
 
 use super::{ArchivedObject, Catalog, CatalogChange, CatalogCleaning, ObjectName, is_chain};
-use crate::compaction::Cleanness;
+use crate::cleanness::Cleanness;
 use crate::disk::small_file::{Fields, FrameError};
 
 const NAME_BYTES: usize = 60;

@@ -8,10 +8,10 @@ use flowstone_protocol::record::cleaning::{Cleaned, Horizon, clean};
 use flowstone_protocol::record::records;
 use flowstone_protocol::{BatchError, BatchHeader, ControlType, Offset, ProducerId, Timestamp};
 
-use super::manifest::Cleanness;
 use super::offset_map::{self, OffsetMap};
+use crate::cleanness::Cleanness;
 use crate::erasure::Erasures;
-use crate::read::DECOMPRESSED_BYTES_MAX;
+use crate::segment::DECOMPRESSED_BYTES_MAX;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
 /// An aborted transaction and its offset range.

@@ -26,10 +26,11 @@ use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::control::ControlFormat;
 use flowstone_protocol::{BatchError, BatchHeader, LeaderEpoch, Offset, RaftIndex, Timestamp};
 
-use super::manifest::{CleanedSegment, Cleaning, Cleanness};
+use super::manifest::{CleanedSegment, Cleaning};
 use super::writer::{Writer, remove_files, within};
 use super::{Busy, Swap};
 use crate::checkpoint::EpochStart;
+use crate::cleanness::Cleanness;
 use crate::disk::Disk;
 use crate::disk::disk_space::check_disk_space;
 use crate::erasure::Erasures;
@@ -39,6 +40,7 @@ use crate::log::{Log, LogConfig};
 use crate::read::ReadTicket;
 use crate::read::lookup::Which;
 use crate::repair::NoRepair;
+use crate::segment::SEGMENT_BYTES_MAX;
 use crate::segment::segment_name::SegmentName;
 use crate::segment::walk::check_placed;
 
@@ -235,10 +237,10 @@ pub(crate) struct SegmentsMax {
 
 impl SegmentsMax {
     /// Segment size limits that are so high that a whole range copied from another replica fits into one segment file.
-    const ONE: Self = Self { bytes: LogConfig::SEGMENT_BYTES_MAX, batches: usize::MAX };
+    const ONE: Self = Self { bytes: SEGMENT_BYTES_MAX, batches: usize::MAX };
 
     pub(crate) fn of(config: &LogConfig) -> Self {
-        let bytes = config.segment_bytes.min(LogConfig::SEGMENT_BYTES_MAX);
+        let bytes = config.segment_bytes.min(SEGMENT_BYTES_MAX);
         Self { bytes, batches: config.segment_batches_max as usize }
     }
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use flowstone_protocol::{LeaderEpoch, Offset, RaftIndex, Timestamp};
 
+use crate::cleanness::Cleanness;
 use crate::disk::Disk;
 use crate::disk::small_file::{self, Fields, FrameError};
 use crate::error::{OpenError, StorageError};
@@ -42,34 +43,6 @@ pub(crate) struct CleanedSegment {
     pub(crate) max_timestamp: Timestamp,
     /// Leader epoch of the batch before the segment; negative if unknown.
     pub(crate) epoch_before: LeaderEpoch,
-}
-
-/// The offsets up to which a log, or a part of a log, is compacted.
-///
-/// Combining parts of two replicas' logs could bring back a deleted record. This happens if one part still has the
-/// record, and the other part has already dropped the record's tombstone. Combining is safe if each part's `dropped_to`
-/// is at most the other part's `clean_to`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cleanness {
-    /// Offset up to which the log is compacted. Below it, compaction has removed all superseded records. A record is
-    /// superseded if a later record or tombstone has the same key.
-    pub clean_to: Offset,
-    /// Offset below which tombstones and transaction markers may have been removed because of their age.
-    pub dropped_to: Offset,
-}
-
-impl Cleanness {
-    /// Returns the compaction progress to assume for a log range without records: compacted up to the offset `end`,
-    /// with no tombstones removed.
-    pub(super) fn of_nothing(end: Offset) -> Self {
-        Self { clean_to: end, dropped_to: Offset::ZERO }
-    }
-
-    /// Returns the compaction progress of a log that is assembled from two ranges. `self` is the progress of the first
-    /// range. `other` is the progress of the second range, which ends at the offset `end`.
-    pub(super) fn and(self, other: Self, end: Offset) -> Self {
-        Self { clean_to: self.clean_to.min(other.clean_to), dropped_to: self.dropped_to.max(other.dropped_to.min(end)) }
-    }
 }
 
 /// A log's list of compacted segments and its compaction progress, as stored in the file `compacted`.

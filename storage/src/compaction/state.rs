@@ -1,9 +1,8 @@
-//! Settings for the compaction of a log, and the state that the log keeps between compaction passes.
+//! The state that a log keeps between compaction passes.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use flowstone_protocol::Offset;
 
@@ -11,33 +10,6 @@ use super::manifest::Cleaning;
 use crate::disk::Disk;
 use crate::error::StorageError;
 use crate::segment::slots::SealedFiles;
-
-/// Settings for the compaction of a log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CompactionConfig {
-    /// Time for which a tombstone is kept after a compaction pass has first read it. The same time applies to the
-    /// marker of a transaction that has no records left.
-    pub tombstones_kept: Duration,
-    /// Minimum age of all records in a segment before the segment is compacted.
-    pub lag_min: Duration,
-    /// Maximum compaction lag: uncompacted records of this age trigger a pass regardless of the dirty ratio. `None`
-    /// means no limit.
-    pub lag_max: Option<Duration>,
-    /// Minimum dirty ratio that triggers a compaction pass, in thousandths. The ratio is the size of the uncompacted
-    /// segments divided by the size of all segments. Only segments that are eligible for compaction count.
-    pub dirty_per_mille_min: u32,
-}
-
-impl Default for CompactionConfig {
-    fn default() -> Self {
-        Self {
-            tombstones_kept: Duration::from_secs(24 * 60 * 60),
-            lag_min: Duration::ZERO,
-            lag_max: None,
-            dirty_per_mille_min: 500,
-        }
-    }
-}
 
 /// State of a log's compaction between passes.
 #[derive(Debug)]

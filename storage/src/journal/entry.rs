@@ -12,7 +12,7 @@ use flowstone_protocol::{Offset, PartitionId, RaftIndex, TopicId, TopicPartition
 
 use super::ENTRY_BYTES_MAX;
 use super::key::Key;
-use crate::log::LogConfig;
+use crate::segment::SEGMENT_BYTES_MAX;
 use crate::segment::segment_name::SegmentName;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
@@ -86,7 +86,7 @@ impl<'a> Entry<'a> {
         let key = Key(head.get_u64_le());
         let name = SegmentName::of_raft(Offset::new(head.get_i64_le()), RaftIndex::new(head.get_u64_le()));
         let position = head.get_u64_le();
-        let is_valid = position <= LogConfig::SEGMENT_BYTES_MAX && crc32fast::hash(&whole[COVERED_FROM..]) == crc;
+        let is_valid = position <= SEGMENT_BYTES_MAX && crc32fast::hash(&whole[COVERED_FROM..]) == crc;
         let segment = SegmentId { tp: TopicPartition::new(topic, partition), key, name };
         is_valid.then_some(Self { segment, position, bytes: &whole[HEAD_BYTES..] })
     }

@@ -6,11 +6,13 @@
 //! ```
 
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
 
 use super::entry::SegmentId;
 use super::lock;
 use crate::disk::DiskFile;
+use crate::error::StorageError;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
 /// Shared by a log and the journal. Both flush the segment only through this type: the operating system reports a write
@@ -143,5 +145,16 @@ impl JournaledSegment {
     /// Notes that the segment is gone for good.
     pub(super) fn give_up(&self) {
         self.flushed(u64::MAX);
+    }
+}
+
+/// The segments of a log that may have bytes which are durable only in the journal.
+#[derive(Debug)]
+pub(crate) struct JournaledSegments(pub(crate) Vec<Arc<JournaledSegment>>);
+
+impl JournaledSegments {
+    /// Flushes the segments that have such bytes. Fails if any flush of one of them has failed.
+    pub(crate) fn flush(&self, dir: &Path) -> Result<(), StorageError> {
+        self.0.iter().try_for_each(|it| it.flush().map_err(StorageError::io_at("flush", || it.id().name.log_path(dir))))
     }
 }

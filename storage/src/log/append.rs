@@ -10,12 +10,13 @@ use flowstone_protocol::{BatchHeader, ControlType, LeaderEpoch, Offset, Term, Ti
 
 use super::config::SEGMENT_OFFSETS_MAX;
 use super::zeros::write_with_zeros;
-use super::{Appended, EntryBody, Log, LogConfig, LogEntry, TailEntry};
+use super::{Appended, EntryBody, Log, LogEntry, TailEntry};
 use crate::arrival::is_late;
 use crate::catalog::CatalogChange;
 use crate::checkpoint::EpochStart;
 use crate::error::StorageError;
 use crate::log::log_start::LogStart;
+use crate::segment::SEGMENT_BYTES_MAX;
 use crate::segment::batch_index::{BLOCK_SLOTS, Slot};
 
 /// An entry whose offset and leader epoch are set, ready to be written.
@@ -124,7 +125,7 @@ impl Log {
             if full && slots > 0 {
                 self.write_run(stamped.drain(..run), run_bytes, now)?;
                 (run, run_bytes) = (0, 0);
-                if self.active.end + bytes > LogConfig::SEGMENT_BYTES_MAX || offsets as u64 >= SEGMENT_OFFSETS_MAX {
+                if self.active.end + bytes > SEGMENT_BYTES_MAX || offsets as u64 >= SEGMENT_OFFSETS_MAX {
                     self.roll(bytes_left)?;
                 } else {
                     self.roll_unless_it_fails(bytes_left)?;

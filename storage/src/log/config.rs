@@ -7,14 +7,13 @@ use std::time::Duration;
 use flowstone_protocol::Offset;
 
 use super::offload::ArchiveConfig;
-use crate::compaction::CompactionConfig;
 use crate::disk::Disk;
 
 /// Settings of a log. They may be changed while the log is open: `Log::set_config`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
     /// Maximum size of a segment in bytes. The segment is closed before a batch would exceed it. A larger batch gets a
-    /// segment of its own. At most [`LogConfig::SEGMENT_BYTES_MAX`].
+    /// segment of its own. At most 2 GiB.
     pub segment_bytes: u64,
     /// The active segment is rolled once its first records reach this age. `None` disables time-based rolling.
     pub segment_age: Option<Duration>,
@@ -35,6 +34,33 @@ pub struct LogConfig {
     pub archive: Option<ArchiveConfig>,
     /// The queues that hold their jobs in this log.
     pub holds: QueueHolds,
+}
+
+/// Settings for the compaction of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompactionConfig {
+    /// Time for which a tombstone is kept after a compaction pass has first read it. The same time applies to the
+    /// marker of a transaction that has no records left.
+    pub tombstones_kept: Duration,
+    /// Minimum age of all records in a segment before the segment is compacted.
+    pub lag_min: Duration,
+    /// Maximum compaction lag: uncompacted records of this age trigger a pass regardless of the dirty ratio. `None`
+    /// means no limit.
+    pub lag_max: Option<Duration>,
+    /// Minimum dirty ratio that triggers a compaction pass, in thousandths. The ratio is the size of the uncompacted
+    /// segments divided by the size of all segments. Only segments that are eligible for compaction count.
+    pub dirty_per_mille_min: u32,
+}
+
+impl Default for CompactionConfig {
+    fn default() -> Self {
+        Self {
+            tombstones_kept: Duration::from_secs(24 * 60 * 60),
+            lag_min: Duration::ZERO,
+            lag_max: None,
+            dirty_per_mille_min: 500,
+        }
+    }
 }
 
 /// The holds of one log. Most logs have none, and then need only one word for them.
@@ -84,10 +110,6 @@ pub enum HoldBound {
 }
 
 impl LogConfig {
-    /// Upper limit for the size of a segment in bytes. The limit exists because byte positions within a segment are
-    /// stored in 32 bits.
-    pub const SEGMENT_BYTES_MAX: u64 = 1 << 31;
-
     /// Returns how many bytes to leave free on `disk`. The amount grows with the number of open logs, because each log
     /// must write a control batch and a checkpoint before it can delete data from a full disk.
     pub fn headroom_on(&self, disk: &dyn Disk) -> u64 {

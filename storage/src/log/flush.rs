@@ -7,10 +7,11 @@ use std::sync::Arc;
 use flowstone_protocol::RaftIndex;
 
 use super::Log;
-use super::journaled::{JournaledSegments, SegmentFlush};
+use super::journaled::SegmentFlush;
 use super::running_flushes::RunningFlushes;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::StorageError;
+use crate::journal::segment::JournaledSegments;
 use crate::journal::{Append, ENTRY_BYTES_MAX};
 use crate::segment::segment_name::SegmentName;
 

@@ -10,7 +10,7 @@ use crate::disk::{DiskFile, OpenMode};
 use crate::error::StorageError;
 use crate::journal::entry::SegmentId;
 use crate::journal::key::Key;
-use crate::journal::segment::JournaledSegment;
+use crate::journal::segment::{JournaledSegment, JournaledSegments};
 use crate::journal::{Append, ENTRY_BYTES_MAX, Journal, SmallFlush};
 use crate::segment::segment_name::SegmentName;
 use crate::testing::injected_bugs::{Bug, is_injected};
@@ -87,17 +87,6 @@ impl SegmentFlush {
             None => self.file.sync_data(),
         };
         flushed.map_err(StorageError::io_at("flush", || self.name.log_path(dir)))
-    }
-}
-
-/// The segments of a log that may have bytes which are durable only in the journal.
-#[derive(Debug)]
-pub(crate) struct JournaledSegments(Vec<Arc<JournaledSegment>>);
-
-impl JournaledSegments {
-    /// Flushes the segments that have such bytes. Fails if any flush of one of them has failed.
-    pub(crate) fn flush(&self, dir: &Path) -> Result<(), StorageError> {
-        self.0.iter().try_for_each(|it| it.flush().map_err(StorageError::io_at("flush", || it.id().name.log_path(dir))))
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::sync::atomic::Ordering;
 
+use super::Log;
 use super::config::SEGMENT_OFFSETS_MAX;
-use super::{Log, LogConfig};
 use crate::disk::is_disk_full;
 use crate::error::{StorageError, names_full_disk};
+use crate::segment::SEGMENT_BYTES_MAX;
 
 /// Minimum number of zero bytes that a log writes to its segment file ahead of future appends. The value is small, so
 /// that a log with few appends uses little disk space.
@@ -20,7 +21,7 @@ impl Log {
     /// Reserves disk space for appending `bytes` bytes. Reservations made since the last append add up.
     ///
     /// Fails with [`StorageError::DiskFull`] if the disk's free space would fall below the minimum given by
-    /// [`LogConfig::headroom_on`]. The log still accepts later writes after this failure.
+    /// [`headroom_on`](super::LogConfig::headroom_on). The log still accepts later writes after this failure.
     pub fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
         self.reserve_leaving(bytes, self.config.headroom_on(&*self.disk))
     }
@@ -114,6 +115,6 @@ impl Log {
     }
 
     pub(super) fn segment_bytes(&self) -> u64 {
-        self.config.segment_bytes.min(LogConfig::SEGMENT_BYTES_MAX)
+        self.config.segment_bytes.min(SEGMENT_BYTES_MAX)
     }
 }

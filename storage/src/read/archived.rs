@@ -3,7 +3,7 @@
 use flowstone_protocol::Offset;
 
 use crate::catalog::ArchivedObject;
-use crate::compaction::Cleanness;
+use crate::cleanness::Cleanness;
 use crate::log::Log;
 
 /// Maximum number of later objects that a read names.

@@ -13,12 +13,13 @@ use flowstone_protocol::record::records;
 use flowstone_protocol::{BatchError, BatchHeader, HEADER_BYTES, Offset, RaftIndex, Record};
 use siphasher::sip::SipHasher13;
 
+use super::ReadTicket;
 use super::lookup::Which;
-use super::{DECOMPRESSED_BYTES_MAX, ReadTicket};
 use crate::compaction::{AbortedTransaction, Settled};
 use crate::erasure::Erasures;
 use crate::error::ReadError;
 use crate::log::Log;
+use crate::segment::DECOMPRESSED_BYTES_MAX;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
 /// Maximum number of fingerprints of one excerpt. A compressed batch may have millions of records.

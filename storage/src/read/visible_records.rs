@@ -19,7 +19,8 @@ use crate::compaction::{AbortedTransaction, Settled};
 use crate::error::ReadError;
 use crate::log::Log;
 use crate::read::lookup::Which;
-use crate::read::{DECOMPRESSED_BYTES_MAX, FoundRecord, Lookup, Source};
+use crate::read::{FoundRecord, Lookup, Source};
+use crate::segment::DECOMPRESSED_BYTES_MAX;
 use crate::segment::slots::{ActiveSlots, SealedFiles, Slots, View, WaitingSlots};
 
 /// Maximum number of batch headers that are read to count aborted records. Reading this many takes a few tenths of a

@@ -23,6 +23,7 @@ use crate::error::StorageError;
 use crate::log::LogConfig;
 use crate::repair::incoming::{incoming_dir, swap_in};
 use crate::repair::install::Install;
+use crate::segment::SEGMENT_BYTES_MAX;
 use crate::segment::batch_index::valid_prefix;
 use crate::segment::segment_name::SegmentName;
 use crate::segment::slots::replace_index_file;
@@ -207,7 +208,7 @@ impl Output<'_> {
     /// Returns the writer of a segment that has space for a batch of `bytes` with these offsets.
     fn writer_for(&mut self, offsets: Range<Offset>, bytes: usize) -> Result<&mut Writer, StorageError> {
         let is_full = self.writer.as_ref().is_some_and(|writer| {
-            writer.bytes() + bytes as u64 > self.config.segment_bytes.min(LogConfig::SEGMENT_BYTES_MAX)
+            writer.bytes() + bytes as u64 > self.config.segment_bytes.min(SEGMENT_BYTES_MAX)
                 || writer.batches() >= self.config.segment_batches_max as usize
                 || offsets.end > writer.name().base_offset.plus(OFFSETS_MAX)
         });

@@ -20,7 +20,8 @@ use std::time::Duration;
 use flowstone_protocol::{BatchHeader, Offset, RaftIndex, Timestamp};
 
 use crate::checkpoint::{self, CREATION_INDEX, Checkpoint, EpochStart, Found, ReplicaIdentity};
-use crate::compaction::{COMPACTED_NAME, CleanedSegment, Cleaning, LogCompaction};
+use crate::compaction::state::LogCompaction;
+use crate::compaction::{COMPACTED_NAME, CleanedSegment, Cleaning};
 use crate::disk::small_file::TEMPORARY_SUFFIX;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::OpenError;

@@ -25,8 +25,9 @@ use flowstone_protocol::{Offset, RaftIndex, Timestamp};
 
 use crate::catalog::Catalog;
 use crate::checkpoint::{CREATION_INDEX, CREATION_TERM, Checkpoint, EpochStart, ReplicaIdentity};
+use crate::cleanness::Cleanness;
+use crate::compaction::Cleaning;
 use crate::compaction::copying::{Copying, EpochCheck, SegmentsMax};
-use crate::compaction::{Cleaning, Cleanness};
 use crate::disk::disk_space::check_disk_space;
 use crate::disk::small_file::{self, Fields, FrameError};
 use crate::disk::{Disk, OpenMode};

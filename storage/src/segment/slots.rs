@@ -17,7 +17,7 @@ use flowstone_protocol::{BatchError, ControlType, LeaderEpoch, Offset, Timestamp
 
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{ReadError, StorageError};
-use crate::read::DECOMPRESSED_BYTES_MAX;
+use crate::segment::DECOMPRESSED_BYTES_MAX;
 use crate::segment::batch_index::{BLOCK_BYTES, BLOCK_SLOTS, IndexBlock, Slot, blocks_of, decode_block, write_blocks};
 use crate::segment::segment_name::SegmentName;
 use crate::segment::walk::{Step, Walker};
