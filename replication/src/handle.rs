@@ -229,14 +229,13 @@ impl<M: Machine> ReplicaHandle<M> {
     }
 
     /// Changes who may append, unless the log has `version` or a higher one. Leader only. `reply` is called once such a
-    /// version is committed. No partition can become a mirror in this way. Needs feature level 3.
+    /// version is committed. No partition can become a mirror in this way.
     pub fn set_writers(&self, writers: Writers, version: u64, reply: Reply<Result<WritersAnswer, Error>>) {
-        let request = WritersRequest::Set { writers, version, source_end: None };
+        let request = WritersRequest::Set { writers, version, source_end: Offset::ZERO };
         self.send(Event::Writers { request, permit: Permit::unbounded(), reply });
     }
 
-    /// Like [`Self::set_writers`], but a promotion also stores where the copied records end, and skips the offsets up to
-    /// `source_end`. Needs feature level 6.
+    /// Like [`Self::set_writers`], but a promotion also skips the offsets up to `source_end`.
     pub fn set_writers_with_end(
         &self,
         writers: Writers,
@@ -244,7 +243,7 @@ impl<M: Machine> ReplicaHandle<M> {
         source_end: Offset,
         reply: Reply<Result<WritersAnswer, Error>>,
     ) {
-        let request = WritersRequest::Set { writers, version, source_end: Some(source_end) };
+        let request = WritersRequest::Set { writers, version, source_end };
         self.send(Event::Writers { request, permit: Permit::unbounded(), reply });
     }
 

@@ -31,19 +31,14 @@ pub struct Erased {
     pub dropped_to: Offset,
 }
 
-/// Returns the error of a partition whose list of erased keys has reached `keys_max`.
-pub fn too_many_erasures(keys_max: usize) -> Error {
-    let advice = match keys_max < Erasures::MANY_KEYS_MAX {
-        true => "feature level 5 raises it: upgrade all brokers, then run `flowstone cluster upgrade finish`",
-        false => {
-            "erasures that found nothing or lie below the log start stop counting after a day: try again then, trim \
-             the topic, or copy it into a new one"
-        }
-    };
-    Error::new(
-        ErrorCode::InvalidRequest,
-        format!("the partition has reached its limit of {keys_max} erased keys; {advice}"),
-    )
+/// Returns the error of a partition whose list of erased keys is full.
+pub fn too_many_erasures() -> Error {
+    let message = format!(
+        "the partition has reached its limit of {} erased keys; erasures that found nothing or lie below the log start \
+         stop counting after a day: try again then, trim the topic, or copy it into a new one",
+        Erasures::MANY_KEYS_MAX
+    );
+    Error::new(ErrorCode::InvalidRequest, message)
 }
 
 impl KeyRequest {

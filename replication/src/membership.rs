@@ -2,7 +2,7 @@
 //! decoded from another broker's bytes.
 //!
 //! These are the encodings of a whole membership and of one change, big endian. A list is its length as a u32, and a u64
-//! for each replica id. Version 2 and the kinds 4 and 5 are written from feature level 5 on.
+//! for each replica id.
 //!
 //! ```text
 //! membership  version u8 = 1 | voters | learners
@@ -172,7 +172,8 @@ impl Membership {
 pub enum MembershipChange {
     /// Add the replica as a learner.
     AddLearner(ReplicaId),
-    /// Make the learner a voter.
+    /// Make the learner a voter. A leader refuses to propose this, and promotes learners with [`Self::EnterJoint`].
+    // STORED(0.3.0): Its groups changed one voter at a time.
     Promote(ReplicaId),
     /// Remove the replica. Its id is never reused.
     Remove(ReplicaId),
@@ -333,7 +334,7 @@ mod tests {
             joint(),
         ] {
             let bytes = membership.encode();
-            assert_eq!(bytes[0] == VERSION, !membership.is_joint(), "older releases read only version 1");
+            assert_eq!(bytes[0] == VERSION, !membership.is_joint(), "only a joint group needs version 2");
             assert_eq!(Membership::decode(&bytes), Ok(membership));
             for cut in 0..bytes.len() {
                 assert!(Membership::decode(&bytes[..cut]).is_err(), "cut at {cut}");

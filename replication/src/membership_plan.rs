@@ -2,11 +2,9 @@
 //!
 //! [`Target::next_step`] is a pure function of the group's status and the target membership. The leader calls it again
 //! after every step. It keeps no state, so a new leader continues where the last one stopped. New replicas begin as
-//! learners. `joint` then changes all voters at once; `single` changes them one by one, for clusters with older brokers.
-//! See `docs/internals/replication.md`.
+//! learners. `joint` then changes all voters at once. See `docs/internals/replication.md`.
 
 mod joint;
-mod single;
 #[cfg(test)]
 mod testing;
 
@@ -46,8 +44,6 @@ pub struct Target<'a> {
     pub may_remove: bool,
     /// Wanted replicas that cannot catch up now, because their broker or its disk is down.
     pub down: &'a [ReplicaId],
-    /// Whether all brokers can read joint changes.
-    pub may_be_joint: bool,
 }
 
 impl Target<'_> {
@@ -69,12 +65,7 @@ impl Target<'_> {
         if let Some(&replica) = members.learners.iter().find(may_go) {
             return PlanStep::Change(MembershipChange::Remove(replica));
         }
-        if self.may_be_joint && !is_injected(Bug::ChangeVotersSingly) {
-            joint::next_step(view, self)
-        } else {
-            // COMPAT(0.3.0): Its brokers cannot read a joint change.
-            single::next_step(view, self)
-        }
+        joint::next_step(view, self)
     }
 
     /// Returns the leaving replicas that are not wanted again.

@@ -73,8 +73,6 @@ const PARKED_MAX: usize = 1 << 16;
 #[derive(Debug)]
 pub struct Replica<M: Machine> {
     config: ReplicaConfig,
-    /// Feature level of the cluster, which determines the storage formats that may be written.
-    feature_level: u32,
     /// The time by which data is deleted for its age.
     expiry: Expiry,
     offloading: Offloading,
@@ -188,7 +186,6 @@ impl<M: Machine> Replica<M> {
             raft.know_committed(index).map_err(|Panicked(message)| CannotOpen(message))?;
         }
         Ok(Self {
-            feature_level: 1,
             expiry: Expiry::OwnClock,
             offloading: Offloading::Forbidden,
             raft,
@@ -272,10 +269,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Sets the cluster's feature level, which determines the storage formats that may be written. A new replica begins
-    /// with level 1.
+    /// Sets the cluster's feature level, which determines the storage formats that may be written.
     pub fn set_feature_level(&mut self, level: u32) {
-        self.feature_level = level;
         self.raft.log_mut().set_feature_level(level);
     }
 

@@ -223,7 +223,6 @@ impl<M: Machine> Shards<M> {
 
     /// Sets the cluster's feature level, which determines the storage formats that replicas may write.
     pub fn set_feature_level(&self, level: u32) {
-        self.data_dir.journal().set_feature_level(level);
         self.feature_level.store(level, Ordering::Relaxed);
     }
 

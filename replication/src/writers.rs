@@ -14,9 +14,9 @@ pub enum WritersRequest {
         writers: Writers,
         /// Number of this change in the cluster's metadata.
         version: u64,
-        /// The source's last known end, if a promotion is to store the log's end in [`WritersState::copied_to`]. New
-        /// records begin no lower. Needs feature level 6, and 7 if it is above 0.
-        source_end: Option<Offset>,
+        /// The source's last known end. After a promotion, new records begin no lower. Needs feature level 7 if it is
+        /// above 0.
+        source_end: Offset,
     },
 }
 

@@ -26,8 +26,8 @@ pub(crate) const MANIFEST_NAME: &str = "replica";
 const MANIFEST_MAGIC: [u8; 8] = *b"FLOWREPL";
 /// Newest format version of a replica's directory: its manifest, segments and index files.
 ///
-/// Version 2 is written only for logs whose control batches take no offset ([`ControlFormat::WithoutOffset`]). The
-/// higher version makes an older release refuse such a log. All other logs have version 1.
+/// Version 2 is written for logs whose control batches take no offset ([`ControlFormat::WithoutOffset`]). All other
+/// logs have version 1.
 pub const LOG_FORMAT_VERSION: u32 = 2;
 
 const CHECKPOINT_MAGIC: [u8; 8] = *b"FLOWSTAT";

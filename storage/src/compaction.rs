@@ -51,7 +51,6 @@ pub(crate) use self::manifest::{COMPACTED_NAME, CleanedSegment, Cleaning};
 pub(crate) use self::state::Busy;
 use self::writer::{Writer, Written, remove_files};
 use crate::checkpoint::Checkpoint;
-use crate::cleanness::Cleanness;
 use crate::disk::Disk;
 use crate::disk::disk_space::check_disk_space;
 use crate::error::StorageError;

@@ -35,7 +35,7 @@ impl KeyHash {
     }
 }
 
-/// What a receipt says of an erasure. Below feature level 5, nothing of it is stored.
+/// What a receipt says of an erasure. One that began with [`ErasureChange::Begin`] has the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Finding {
     /// When the erasure began.
@@ -110,7 +110,8 @@ impl Erasure {
 /// Content of an `Erasure` entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ErasureChange {
-    /// Begins an erasure, unless the key has one with the same or a higher `end`.
+    /// Like `BeginAll`, for one key and without its finding. A leader proposes no such entry.
+    // STORED(0.3.0): Each of its entries erased one key.
     Begin {
         /// See [`Erasure::key`].
         key: KeyHash,
@@ -119,7 +120,7 @@ pub enum ErasureChange {
         /// See [`Erasure::tombstone_until`].
         tombstone_until: Option<Timestamp>,
     },
-    /// Like `Begin`, for many keys. Needs feature level 5.
+    /// Begins an erasure of each key, unless the key has one with the same or a higher `end`.
     BeginAll {
         /// The leader's time, by which a long list forgets old erasures.
         now: Timestamp,

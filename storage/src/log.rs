@@ -81,6 +81,7 @@ pub struct Log {
     pub(crate) identity: ReplicaIdentity,
     pub(crate) config: LogConfig,
     /// Cluster-wide feature level (like Kafka's `metadata.version`), which determines what the log may store.
+    /// 0 until it is set.
     pub(crate) feature_level: u32,
     /// Newest durable checkpoint. Boxed, which keeps a log in a smaller size class of the allocator.
     pub(crate) checkpoint: Box<Checkpoint>,
@@ -196,8 +197,8 @@ impl Log {
         self.config = config;
     }
 
-    /// Sets the cluster-wide feature level (like Kafka's `metadata.version`), initially 1. The level determines whether
-    /// retention may delete all of the log's records.
+    /// Sets the cluster-wide feature level (like Kafka's `metadata.version`). It determines whether checkpoints have
+    /// the times at which records arrived.
     pub fn set_feature_level(&mut self, level: u32) {
         self.feature_level = level;
     }

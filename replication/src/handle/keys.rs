@@ -46,7 +46,7 @@ impl<M: Machine> ReplicaHandle<M> {
         }
     }
 
-    /// Changes the list of erased keys, and waits until that is applied. Leader only. Needs feature level 4.
+    /// Changes the list of erased keys, and waits until that is applied. Leader only.
     pub fn change_erasures(&self, change: ErasureChange) -> impl Future<Output = Result<(), Error>> + Send + use<M> {
         let (reply, answer) = channel();
         self.send(Event::Key(KeyRequest::Erase(change, reply)));

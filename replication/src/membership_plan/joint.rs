@@ -60,7 +60,7 @@ mod tests {
     use crate::membership::MembershipChange::{AddLearner, LeaveJoint, Remove};
 
     fn group(voters: &[u64], dead: &[u64]) -> Group {
-        Group { may_be_joint: true, ..Group::new(voters, voters[0], dead) }
+        Group::new(voters, voters[0], dead)
     }
 
     fn enter(promoted: &[u64], removed: &[u64]) -> PlanStep {
@@ -138,6 +138,51 @@ mod tests {
             assert_eq!(group.drive(&wanted, &[leaving], may_remove).last(), Some(&Done { removed: ids(&[leaving]) }));
             assert_eq!(group.view.membership, Membership::of_voters(ids(&wanted)));
         }
+    }
+
+    #[test]
+    fn no_voter_is_removed_before_controller_permits_it() {
+        let mut group = group(&[1, 2, 3, 4], &[]);
+        assert_eq!(group.next(&[1, 2, 4], &[3], false), ReportMayRemove);
+        group.view.members[3].in_sync = false;
+        assert_eq!(group.next(&[1, 2, 4], &[3], false), Nothing);
+    }
+
+    #[test]
+    fn cancelled_change_removes_only_new_replica() {
+        let mut group = group(&[1, 2, 3], &[]);
+        group.change(&AddLearner(id(4)));
+        let steps = group.drive(&[1, 2, 3], &[4], true);
+        assert_eq!(steps, [Change(Remove(id(4))), Change(Remove(id(4))), Done { removed: ids(&[4]) }]);
+    }
+
+    #[test]
+    fn removal_that_would_lose_majority_is_not_planned() {
+        // One of three voters is dead and a live one should leave. The remaining two would need both votes.
+        assert_eq!(group(&[1, 2, 3], &[2]).next(&[1, 2], &[3], true), Nothing);
+    }
+
+    #[test]
+    fn removal_is_done_only_after_empty_second_change() {
+        let mut group = group(&[1, 2, 4], &[]);
+        assert_eq!(group.next(&[1, 2, 4], &[3], true), Change(Remove(id(3))), "an empty second change");
+        group.view.change_is_known = true;
+        assert_eq!(group.next(&[1, 2, 4], &[3], true), Done { removed: ids(&[3]) });
+    }
+
+    #[test]
+    fn removed_leader_transfers_leadership_first() {
+        let mut group = Group::new(&[1, 2, 4], 3, &[]);
+        assert_eq!(group.next(&[1, 2, 4], &[3], true), TransferAway(id(1)));
+        (group.view.replica, group.view.leader) = (id(1), Some(id(1)));
+        assert_eq!(group.next(&[1, 2, 4], &[3], true), Change(Remove(id(3))));
+    }
+
+    #[test]
+    fn follower_plans_nothing() {
+        let mut group = group(&[1, 2, 3], &[]);
+        group.view.leader = Some(id(2));
+        assert_eq!(group.next(&[1, 2, 4], &[3], false), Nothing);
     }
 
     #[test]

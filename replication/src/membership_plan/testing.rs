@@ -12,7 +12,6 @@ pub(super) struct Group {
     pub(super) dead: Vec<u64>,
     /// The replicas that the metadata shows as down.
     pub(super) down: Vec<ReplicaId>,
-    pub(super) may_be_joint: bool,
     /// The members after each change.
     pub(super) history: Vec<Membership>,
 }
@@ -41,7 +40,7 @@ impl Group {
             pulled: None,
             installed_bytes: 0,
         };
-        let mut group = Self { view, dead: dead.to_vec(), down: Vec::new(), may_be_joint: false, history: Vec::new() };
+        let mut group = Self { view, dead: dead.to_vec(), down: Vec::new(), history: Vec::new() };
         group.look();
         group
     }
@@ -73,7 +72,7 @@ impl Group {
 
     pub(super) fn next(&self, wanted: &[u64], leaving: &[u64], may_remove: bool) -> PlanStep {
         let (wanted, leaving) = (&ids(wanted), &ids(leaving));
-        Target { wanted, leaving, may_remove, down: &self.down, may_be_joint: self.may_be_joint }.next_step(&self.view)
+        Target { wanted, leaving, may_remove, down: &self.down }.next_step(&self.view)
     }
 
     /// Takes steps until the membership change ends or waits. Returns all these steps.

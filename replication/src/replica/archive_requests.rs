@@ -1,6 +1,5 @@
 //! Answers the archive's requests on a leader: its state, changes of the catalog, and cuts for backups.
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::{ControlType, Error, ErrorCode, Offset, RaftIndex};
 use flowstone_storage::CatalogChange;
 
@@ -78,10 +77,6 @@ impl<M: Machine> Replica<M> {
 
     /// Queues a change of the catalog as a Raft proposal, and returns its index.
     pub(super) fn accept_catalog_change(&mut self, change: &CatalogChange) -> Result<RaftIndex, Error> {
-        if !gates::ARCHIVE.is_open_at(self.feature_level) {
-            let message = format!("the archive needs feature level {}; upgrade all brokers", gates::ARCHIVE);
-            return Err(Error::new(ErrorCode::Unsupported, message).with_partition(self.config.tp.partition));
-        }
         self.accept_control(ControlType::Archived, change.encode())
     }
 

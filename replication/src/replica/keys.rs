@@ -1,8 +1,7 @@
 //! Answers the requests about single keys, and drives the erasure of keys from this replica's log.
 
-use flowstone_basics::levels::gates;
-use flowstone_protocol::{ControlType, Error, ErrorCode, RaftIndex, Timestamp};
-use flowstone_storage::{Compaction, CompactionLimits, ErasureChange, Erasures};
+use flowstone_protocol::{ControlType, Error, RaftIndex, Timestamp};
+use flowstone_storage::{Compaction, CompactionLimits, ErasureChange};
 
 use super::{PARKED_MAX, Replica};
 use crate::effects::{Answer, Effects};
@@ -41,18 +40,10 @@ impl<M: Machine> Replica<M> {
 
     /// Queues a change of the erased keys as a Raft proposal, and returns its index.
     fn accept_erasure(&mut self, change: ErasureChange) -> Result<RaftIndex, Error> {
-        let is_many = matches!(change, ErasureChange::BeginAll { .. });
-        let gate = if is_many { gates::MANY_ERASURES } else { gates::ERASURE };
-        if !gate.is_open_at(self.feature_level) {
-            let message = format!(
-                "erasing needs feature level {gate}; upgrade all brokers, then run `flowstone cluster upgrade finish`"
-            );
-            return Err(Error::new(ErrorCode::Unsupported, message).with_partition(self.config.tp.partition));
-        }
         if let ErasureChange::BeginAll { now, keys } = &change {
             let log = self.log();
             if !log.erasures().has_room_for_all(keys, *now, log.log_start()) {
-                return Err(too_many_erasures(Erasures::MANY_KEYS_MAX).with_partition(self.config.tp.partition));
+                return Err(too_many_erasures().with_partition(self.config.tp.partition));
             }
         }
         if self.parked.len() >= PARKED_MAX {

@@ -51,10 +51,7 @@ impl<M: Machine> Replica<M> {
                 Some("the replica is already a voter")
             }
             MembershipChange::AddLearner(replica) if replica.get() == 0 => Some("0 is not a valid replica id"),
-            MembershipChange::Promote(replica) if voters.contains(&replica) => return Ok(None),
-            MembershipChange::Promote(replica) if !learners.contains(&replica) => {
-                Some("the replica is not a member: add it as a learner first")
-            }
+            MembershipChange::Promote(_) => Some("only a joint change promotes a learner"),
             // The first repetition of a removal is proposed as an empty change: see `GroupStatus::change_is_known`.
             MembershipChange::Remove(replica) if !members.contains(replica) && self.members.is_change_known() => {
                 return Ok(None);

@@ -10,7 +10,6 @@
 //! So a leader first marks the catalog as needed, through the Raft log. Replicas rely only on a catalog with this mark,
 //! and such a catalog is never dropped.
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::{Offset, RaftIndex, Timestamp};
 use flowstone_storage::segment_name::SegmentName;
 use flowstone_storage::{CatalogChange, NoRepair, OffsetCopy};
@@ -40,8 +39,7 @@ impl<M: Machine> Replica<M> {
 
     /// Marks the catalog as needed if the topic has a local limit, and drops it if the topic is no longer archived.
     pub(super) fn follow_archive_settings(&mut self) {
-        if gates::ARCHIVE.is_open_at(self.feature_level)
-            && let Some(change) = self.change_for_settings()
+        if let Some(change) = self.change_for_settings()
             // The next round of retention tries again.
             && let Err(error) = self.accept_catalog_change(&change)
         {

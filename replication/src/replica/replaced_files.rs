@@ -1,6 +1,5 @@
 //! Handles compaction and repair of a replica's log. Both replace some of the log's files.
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::{ControlFormat, Offset, RaftIndex, Timestamp};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{Compaction, CompactionLimits, OffsetCopy, RepairDone, Settled, StorageError};
@@ -64,7 +63,7 @@ impl<M: Machine> Replica<M> {
     /// from the archive. Requests a pass if the machine still remembers too many.
     fn forget_aborts(&mut self) {
         // A running repair accepts sources that are compacted as far as was needed when it began.
-        if !gates::FORGOTTEN_ABORTS.is_open_at(self.feature_level) || self.log().is_compacting() {
+        if self.log().is_compacting() {
             return;
         }
         let mut gone_to = self.log().aborts_gone_to();

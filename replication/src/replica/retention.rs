@@ -1,6 +1,5 @@
 //! Retention on the leader: deletes old records and expires the state of idle producers.
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::{ControlType, Error, Offset, RaftIndex, Timestamp};
 use flowstone_storage::{LogStart, RetentionConfig};
 
@@ -92,8 +91,7 @@ impl<M: Machine> Replica<M> {
         if target.is_some_and(|target| target > last_stable) && last_stable < high_watermark {
             // Records of an open transaction are not deleted for their age: nobody could read them after its commit.
             // They may be for the size of the log, as the disk could become full before the transaction times out.
-            let below_open = gates::RECORDS_END.is_open_at(self.feature_level).then_some(last_stable);
-            target = log.retention_target(&RetentionConfig { time: None, ..retention }, now).max(below_open);
+            target = log.retention_target(&RetentionConfig { time: None, ..retention }, now).max(Some(last_stable));
         }
         let target =
             target.map(|target| self.held_from_retention(now).unwrap_or(target).min(target).min(high_watermark));
@@ -106,32 +104,29 @@ impl<M: Machine> Replica<M> {
 
     /// Proposes a Raft entry that moves the log start offset to `to`, and returns the entry's index.
     ///
-    /// If the cluster's feature level allows it, the entry also stores the offset after the last deleted data record.
-    /// That offset may be below `to`, because control batches may follow the record. A consumer whose position lies
-    /// between the two offsets has missed no records.
+    /// The entry also stores the offset after the last deleted data record. That offset may be below `to`, because
+    /// control batches may follow the record. A consumer whose position lies between the two offsets has missed no
+    /// records.
     pub(super) fn accept_log_start(&mut self, to: Offset) -> Result<RaftIndex, Error> {
         // Records of aborted transactions count as records here. So a reader of committed transactions that stopped
         // before them gets OFFSET_OUT_OF_RANGE once they are deleted, although it has missed nothing. To exclude them,
         // the headers of deleted batches would have to be read from the disk, which would block the shard.
-        let records_end = gates::RECORDS_END.is_open_at(self.feature_level).then(|| {
-            let log = self.raft.log_mut();
-            let known = log.records_end_below(to);
-            let log_start = log.log_start();
-            match known {
-                Ok(Some(end)) => end,
-                // None of the deleted records is in a file that still exists.
-                Ok(None) => self.machine.records_end(log_start),
-                Err(error) => {
-                    tracing::warn!(
-                        tp = %self.config.tp, %error,
-                        "cannot determine the end of the deleted records: readers below the new log start get \
-                         OFFSET_OUT_OF_RANGE"
-                    );
-                    to
-                }
+        let log = self.raft.log_mut();
+        let (known, log_start) = (log.records_end_below(to), log.log_start());
+        let records_end = match known {
+            Ok(Some(end)) => end,
+            // None of the deleted records is in a file that still exists.
+            Ok(None) => self.machine.records_end(log_start),
+            Err(error) => {
+                tracing::warn!(
+                    tp = %self.config.tp, %error,
+                    "cannot determine the end of the deleted records: readers below the new log start get \
+                     OFFSET_OUT_OF_RANGE"
+                );
+                to
             }
-        });
-        self.accept_control(ControlType::LogStart, LogStart { offset: to, records_end }.encode())
+        };
+        self.accept_control(ControlType::LogStart, LogStart { offset: to, records_end: Some(records_end) }.encode())
     }
 
     /// Proposes to expire producers that have been idle for too long, as the leader has measured it. Each replica

@@ -58,7 +58,7 @@ impl<M: Machine> Replica<M> {
                     state.continues_at = Offset::ZERO;
                 }
                 let is_promotion = state.writers == Writers::Copier && writers != Writers::Copier;
-                if is_promotion && let Some(source_end) = source_end {
+                if is_promotion {
                     state.copied_to = Some(self.leadership.next_offset());
                     state.continues_at = source_end;
                 }

@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use flowstone_basics::levels;
 use flowstone_protocol::{ReplicaId, Timestamp};
 use flowstone_storage::{DataDirError, JournalConfig, OpenError};
 
@@ -139,7 +140,7 @@ impl Default for ShardsConfig {
             compaction_memory_bytes: 64 << 20,
             compaction_every: Duration::from_secs(15),
             seed: 0,
-            feature_level: 1,
+            feature_level: levels::OLDEST_SERVED,
             boot_id: flowstone_platform::machine::boot_id().unwrap_or_default(),
             soft_states: Arc::default(),
             doubt: Arc::default(),

@@ -5,7 +5,6 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, Offset, Term, Timestamp};
 use flowstone_replication::{
     Acks, ArchiveRequest, ArchiveStatus, Event, FlushMode, LogConfig, Machine, Offloading, OffsetQuery, Reconfigure,
@@ -49,7 +48,6 @@ pub(crate) fn append(offsets: Range<i64>) -> CatalogChange {
 /// Opens the replica in `place`, and makes it the leader.
 pub(crate) fn lead<M: Machine + Default>(place: &Place<M>, log: LogConfig) -> Shell<M> {
     let mut shell = Shell::open(&place.disk, &place.dir, log, None, M::default(), config(1)).unwrap();
-    shell.replica.set_feature_level(gates::ARCHIVE.level());
     shell.step([Event::Campaign]);
     shell
 }
@@ -103,7 +101,7 @@ fn change_is_answered_after_its_commit_with_whether_it_fits() {
 }
 
 #[test]
-fn change_of_an_earlier_term_or_below_level_3_is_not_proposed() {
+fn change_of_an_earlier_term_is_not_proposed() {
     let place = Place::new();
     let mut shell = lead(&place, archived(false));
     write(&mut shell, 3);
@@ -115,8 +113,6 @@ fn change_of_an_earlier_term_or_below_level_3_is_not_proposed() {
     assert_eq!(answered(late).unwrap_err().code, ErrorCode::NotLeader);
     let late = request(&mut shell, |reply| ArchiveRequest::Confirm(began_in, reply));
     assert_eq!(answered(late).unwrap_err().code, ErrorCode::NotLeader);
-    shell.replica.set_feature_level(gates::ARCHIVE.level() - 1);
-    assert_eq!(answered(change(&mut shell, append(0..4))).unwrap_err().code, ErrorCode::Unsupported);
     assert_eq!(shell.replica.status().end_offset, end);
 }
 

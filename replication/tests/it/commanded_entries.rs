@@ -70,7 +70,7 @@ impl Machine for Entries {
 /// Opens replica 1 of a new group.
 fn opened(voters: u64, control_format: ControlFormat, log: LogConfig) -> (SimDisk, Shell<Entries>) {
     let (disk, replica) = (SimDisk::new(1), ReplicaId::new(1));
-    let identity = ReplicaIdentity { replica, topic_partition: TP, feature_level: 4, control_format };
+    let identity = ReplicaIdentity { replica, topic_partition: TP, feature_level: 6, control_format };
     let members = Membership::of_voters((1..=voters).map(ReplicaId::new).collect());
     Log::create(&disk.shared(), Path::new(DIR), identity, members.encode()).unwrap();
     let shell = Shell::open(&disk.shared(), Path::new(DIR), log, None, Entries::default(), config(1)).unwrap();

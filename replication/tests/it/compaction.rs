@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 
 use crate::ledger::Ledger;
 use crate::manual::Jobs;
+use crate::shell::without_journal;
 
 const TP: TopicPartition = TopicPartition::new(TopicId::new(9), PartitionId::new(0));
 const BYTES_PER_SECOND: u64 = 1 << 20;
@@ -167,7 +168,7 @@ fn idle() -> ShardsConfig {
         checkpoint_bytes: 32 << 10,
         scrub_bytes_per_second: 0,
         compaction_bytes_per_second: 0,
-        ..ShardsConfig::default()
+        ..without_journal()
     }
 }
 

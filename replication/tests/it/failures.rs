@@ -16,7 +16,7 @@ use flowstone_storage::{DataDir, SimDisk};
 use tokio::sync::oneshot;
 
 use crate::ledger::{Ledger, batch};
-use crate::shell::{ask, until, wait};
+use crate::shell::{ask, until, wait, without_journal};
 
 struct Broker {
     shards: Shards<Ledger>,
@@ -26,7 +26,7 @@ struct Broker {
 fn start(disk: &SimDisk) -> Broker {
     let data_dir = DataDir::open_or_create(disk.shared(), Path::new("/data"), DirectoryId::new(1), 2).unwrap();
     let data_dir = Arc::new(data_dir);
-    let config = ShardsConfig { shards: 1, ..ShardsConfig::default() };
+    let config = ShardsConfig { shards: 1, ..without_journal() };
     let shards = Shards::start(config, Arc::clone(&data_dir), system_clock(), Arc::new(NoPeers)).unwrap();
     Broker { shards, data_dir }
 }

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use crate::ledger::{Ledger, batch};
 use crate::manual::Jobs;
-use crate::shell::{Shell, TP, config, create};
+use crate::shell::{Shell, TP, config, create, without_journal};
 
 const US: u64 = 11;
 const LEADER: u64 = 22;
@@ -197,7 +197,7 @@ impl Broker {
         let outbox = Arc::new(Outbox::default());
         jobs.set_now(now);
         let clock = Arc::new(|| Timestamp::new(1_700_000_000_000));
-        let config = ShardsConfig { shards: 1, ..ShardsConfig::default() };
+        let config = ShardsConfig { shards: 1, ..without_journal() };
         let shards = ManualShards::start(&config, Arc::clone(&dir), clock, jobs.clone(), outbox.clone()).unwrap();
         let mut broker = Self { dir, shards, jobs, outbox, now };
         let mut opened = broker.open(TP, US);

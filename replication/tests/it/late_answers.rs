@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 
 use crate::ledger::Ledger;
 use crate::manual::Jobs;
+use crate::shell::without_journal;
 
 const TP: TopicPartition = TopicPartition::new(TopicId::new(9), PartitionId::new(0));
 
@@ -41,7 +42,7 @@ fn late_data_for_closed_replica_is_ignored() {
     let mut now = Instant::now();
     jobs.set_now(now);
     let clock = Arc::new(|| Timestamp::new(1_700_000_000_000));
-    let config = ShardsConfig { shards: 1, ..ShardsConfig::default() };
+    let config = ShardsConfig { shards: 1, ..without_journal() };
     let mut shards = ManualShards::start(&config, Arc::clone(&dir), clock, jobs.clone(), asked.clone()).unwrap();
     let open = |shards: &ManualShards<Ledger>| {
         let spec = ReplicaSpec {

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::ledger::Ledger;
 use crate::manual::Jobs;
+use crate::shell::without_journal;
 
 /// Starts a broker, opens `count` partitions at once, and waits until it leads them all. `before` is called before the
 /// first one is opened. Returns the number of disk operations per partition that the opening took.
@@ -21,7 +22,7 @@ fn lead(sim: &SimDisk, count: u64, before: impl FnOnce()) -> u64 {
     let dir = Arc::new(DataDir::open_or_create(sim.shared(), Path::new("/data"), DirectoryId::new(1), 1).unwrap());
     let (jobs, mut now) = (Arc::new(Jobs::default()), Instant::now());
     jobs.set_now(now);
-    let config = ShardsConfig { shards: 1, ..ShardsConfig::default() };
+    let config = ShardsConfig { shards: 1, ..without_journal() };
     let clock = Arc::new(|| Timestamp::new(1_700_000_000_000));
     let mut shards = ManualShards::start(&config, Arc::clone(&dir), clock, jobs.clone(), Arc::new(NoPeers)).unwrap();
     before();

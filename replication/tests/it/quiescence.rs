@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 
 use crate::ledger::{Ledger, batch};
 use crate::manual::Jobs;
+use crate::shell::without_journal;
 
 const BROKERS: usize = 3;
 const GROUPS: usize = 12;
@@ -128,7 +129,7 @@ impl World {
             seed: at as u64,
             inline_flush_bytes_max: 0,
             scrub_bytes_per_second: 0,
-            ..ShardsConfig::default()
+            ..without_journal()
         };
         let wall = Arc::clone(&self.wall);
         let clock = Arc::new(move || Timestamp::new(wall.load(Ordering::Relaxed)));

@@ -17,7 +17,6 @@ fn leads(place: &Place<Ledger>, before: Option<Shell<Ledger>>) -> Shell<Ledger> 
     let log = LogConfig::default();
     let mut shell = Shell::open(&place.disk, &place.dir, log, hard_state, Ledger::default(), config).expect("opens");
     shell.now = now.unwrap_or(shell.now);
-    shell.replica.set_feature_level(2);
     shell.step([Event::Campaign]);
     // The files' times are real, and far ahead of this clock. So their records age from the first look at them.
     shell.step([Event::Retain]);
@@ -92,35 +91,6 @@ fn trim_to_the_end_frees_the_disk_without_a_round_of_retention() {
     assert_eq!(answered(answer), Ok(Offset::new(11)));
     assert!(shell.replica.status().size_bytes < 1_000, "{} bytes", shell.replica.status().size_bytes);
     assert!(next_read(&mut shell, 11).is_ok());
-}
-
-#[test]
-fn older_feature_level_gets_log_start_without_records_end() {
-    let place = Place::<Ledger>::new();
-    let mut shell = leads(&place, None);
-    shell.replica.set_feature_level(1);
-    answered(shell.produce(batch(1, 0, 1, 10), Acks::Quorum)).expect("stored");
-    let (to, answer) = reply();
-    shell.step([Event::Trim { to: TrimTo::HighWatermark, reply: to }]);
-    assert_eq!(answered(answer), Ok(Offset::new(2)));
-    assert_eq!(shell.replica.machine().let_go, None);
-}
-
-#[test]
-fn reader_at_end_continues_at_feature_level_1_and_after_it_rises() {
-    let place = Place::<Ledger>::new();
-    let mut shell = leads(&place, None);
-    answered(shell.produce(batch(1, 0, 1, 10), Acks::Quorum)).expect("stored");
-    // The new term's no-op is at offset 2, the position of a reader that has read the record at 1.
-    let mut shell = leads(&place, Some(shell));
-    shell.now = shell.now.after(60 * SECOND);
-    for (level, records) in [(1, 1), (2, 0)] {
-        shell.replica.set_feature_level(level);
-        assert!(shell.replica.may_retain(shell.now));
-        shell.step([Event::Retain]);
-        assert_eq!(shell.replica.status().records, records, "level {level}");
-        assert!(next_read(&mut shell, 2).is_ok(), "level {level}");
-    }
 }
 
 #[test]

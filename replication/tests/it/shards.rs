@@ -15,7 +15,7 @@ use flowstone_storage::{Checkpoint, DataDir, Disk, HardStateFile, RealDisk};
 use tokio::sync::oneshot;
 
 use crate::ledger::{Counter, Ledger, batch};
-use crate::shell::{ask, until, wait};
+use crate::shell::{ask, until, wait, without_journal};
 
 /// A test broker: its shards and its data directory. A restarted broker opens the same directory again.
 struct Broker {
@@ -35,7 +35,7 @@ fn start(path: &Path, config: ShardsConfig) -> Broker {
 }
 
 fn two_shards() -> ShardsConfig {
-    ShardsConfig { shards: 2, ..ShardsConfig::default() }
+    ShardsConfig { shards: 2, ..without_journal() }
 }
 
 fn tp(partition: i32) -> TopicPartition {
@@ -149,7 +149,7 @@ fn any_number_of_shards_shares_the_partitions_and_keeps_their_hard_states() {
     let temporary = tempfile::tempdir().unwrap();
     // The directory has four hard-state files.
     for (round, shards) in (0..).zip([16, 6, 3, 4]) {
-        let broker = start(temporary.path(), ShardsConfig { shards, ..ShardsConfig::default() });
+        let broker = start(temporary.path(), ShardsConfig { shards, ..without_journal() });
         let shard_of = broker.shards.shard_of();
         let counts = (0..shards).map(|shard| (0..1_024).filter(|&it| shard_of(tp(it)) == shard).count());
         assert!(counts.max().unwrap() * shards <= 1_024 * 5 / 4, "{shards} shards");
@@ -268,7 +268,7 @@ fn thousand_replicas_lead_after_restart_with_one_election_each() {
 fn replicas_of_a_shard_share_replay_limit() {
     let temporary = tempfile::tempdir().unwrap();
     // Two replicas share one shard, so each gets 1 000 entries, although a single one could have 1 500.
-    let config = ShardsConfig { shards: 1, replay_entries_max: 1_500, ..ShardsConfig::default() };
+    let config = ShardsConfig { shards: 1, replay_entries_max: 1_500, ..without_journal() };
     let broker = start(temporary.path(), config);
     let handles = [broker.lead(1), broker.lead(2)];
     let checkpoints = |partition| {
@@ -288,7 +288,7 @@ fn replicas_of_a_shard_share_replay_limit() {
 #[test]
 fn replica_with_megabytes_after_its_checkpoint_gets_one_without_further_writes() {
     let temporary = tempfile::tempdir().unwrap();
-    let config = ShardsConfig { shards: 1, retention_every: Duration::from_millis(32), ..ShardsConfig::default() };
+    let config = ShardsConfig { shards: 1, retention_every: Duration::from_millis(32), ..without_journal() };
     let broker = start(temporary.path(), config);
     let handle = broker.lead(1);
     for sequence in 0..9 {
@@ -376,7 +376,7 @@ fn missing_files_quarantine_only_their_replica() {
 #[test]
 fn answer_releases_byte_budget() {
     let temporary = tempfile::tempdir().unwrap();
-    let config = ShardsConfig { shards: 1, inbox_bytes_max: 1_000, ..ShardsConfig::default() };
+    let config = ShardsConfig { shards: 1, inbox_bytes_max: 1_000, ..without_journal() };
     let broker = start(temporary.path(), config);
     let handle = broker.lead(1);
     for sequence in 0..20 {
@@ -393,7 +393,7 @@ fn answer_releases_byte_budget() {
 #[test]
 fn relaxed_mode_flushes_in_background() {
     let temporary = tempfile::tempdir().unwrap();
-    let config = ShardsConfig { shards: 1, relaxed_flush_within: Duration::from_millis(5), ..ShardsConfig::default() };
+    let config = ShardsConfig { shards: 1, relaxed_flush_within: Duration::from_millis(5), ..without_journal() };
     let broker = start(temporary.path(), config);
     let mut relaxed = spec(&broker.data_dir, 1);
     relaxed.flush = FlushMode::Relaxed;
@@ -410,8 +410,7 @@ fn relaxed_mode_flushes_in_background() {
 #[test]
 fn closed_relaxed_replica_is_flushed() {
     let temporary = tempfile::tempdir().unwrap();
-    let config =
-        ShardsConfig { shards: 1, relaxed_flush_within: Duration::from_secs(3_600), ..ShardsConfig::default() };
+    let config = ShardsConfig { shards: 1, relaxed_flush_within: Duration::from_secs(3_600), ..without_journal() };
     let Broker { shards, data_dir } = start(temporary.path(), config);
     let mut relaxed = spec(&data_dir, 1);
     relaxed.flush = FlushMode::Relaxed;
@@ -427,7 +426,7 @@ fn closed_relaxed_replica_is_flushed() {
 #[test]
 fn retention_moves_the_log_start_and_frees_the_disk() {
     let temporary = tempfile::tempdir().unwrap();
-    let config = ShardsConfig { shards: 1, retention_every: Duration::from_millis(32), ..ShardsConfig::default() };
+    let config = ShardsConfig { shards: 1, retention_every: Duration::from_millis(32), ..without_journal() };
     let broker = start(temporary.path(), config);
     let mut small = spec(&broker.data_dir, 1);
     small.log.segment_bytes = 4_096;

@@ -14,7 +14,7 @@ use flowstone_protocol::{BatchHeader, Error, Offset, PartitionId, ReplicaId, Tim
 use flowstone_replication::effects::{CountOrder, Fetched, FlushOrder, HardStateNumber, SnapshotRequest};
 use flowstone_replication::{
     Acks, Effects, Ended, Event, FlushMode, LogConfig, Machine, Membership, PeerMessage, Permit, Produce, Produced,
-    ReadAnswer, ReadRequest, Replica, ReplicaConfig, Reply, RetentionConfig, Role,
+    ReadAnswer, ReadRequest, Replica, ReplicaConfig, Reply, RetentionConfig, Role, ShardsConfig,
 };
 use flowstone_storage::checkpoint::CREATION_INDEX;
 use flowstone_storage::{CheckpointJob, Disk, HardState, Log, RangeTicket, ReadError, RealDisk, ReplicaIdentity};
@@ -41,16 +41,23 @@ pub fn config(replica: u64) -> ReplicaConfig {
     }
 }
 
+/// Returns the settings of shards whose logs are flushed by themselves. The tests damage, delay and count the writes
+/// to these files.
+pub fn without_journal() -> ShardsConfig {
+    let mut config = ShardsConfig::default();
+    config.journal.bytes_max = 0;
+    config
+}
+
 /// Waits for an answer. Fails if the request is dropped without one.
 pub fn wait<T>(answer: oneshot::Receiver<T>) -> T {
     answer.blocking_recv().expect("every request is answered")
 }
 
-/// Waits until `condition` returns true. Checks without a pause, to see states that last only a moment. The test runner
-/// limits the time.
+/// Waits until `condition` returns true. The test runner limits the time.
 pub fn until(condition: impl Fn() -> bool) {
     while !condition() {
-        std::thread::yield_now();
+        std::thread::sleep(std::time::Duration::from_millis(1));
     }
 }
 
@@ -67,7 +74,7 @@ pub fn create(disk: &Arc<dyn Disk>, dir: &Path, replica: u64, voters: &[u64]) {
     let identity = ReplicaIdentity {
         replica: ReplicaId::new(replica),
         topic_partition: TP,
-        feature_level: 1,
+        feature_level: 6,
         control_format: ControlFormat::WithOffset,
     };
     let membership = Membership::of_voters(voters.iter().copied().map(ReplicaId::new).collect());

@@ -24,6 +24,7 @@ use flowstone_test_support::blocking::until;
 use tokio::sync::oneshot;
 
 use crate::ledger::{Ledger, batch};
+use crate::shell::without_journal;
 
 const PARTITIONS: i32 = 2;
 /// Index of the broker with the slow disk.
@@ -223,7 +224,7 @@ impl Cluster {
                 own: broker_id(at),
                 holds_entries: Arc::clone(&cluster.holds_entries),
             });
-            let config = ShardsConfig { shards: 1, seed: at as u64, ..ShardsConfig::default() };
+            let config = ShardsConfig { shards: 1, seed: at as u64, ..without_journal() };
             let shards = Arc::new(Shards::start(config, Arc::clone(&data_dir), system_clock(), link).unwrap());
             brokers.lock().unwrap().insert(broker_id(at), Arc::downgrade(&shards));
             let open = |partition: i32| {

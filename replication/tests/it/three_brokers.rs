@@ -27,7 +27,7 @@ use flowstone_storage::{Checkpoint, CompactionConfig, DataDir, Disk, HardStateFi
 use tokio::sync::oneshot;
 
 use crate::ledger::{Ledger, batch};
-use crate::shell::{self, wait};
+use crate::shell::{self, wait, without_journal};
 
 const TP: TopicPartition = TopicPartition::new(TopicId::new(5), PartitionId::new(0));
 /// Maximum time that a test waits. All waits end much sooner, except on an overloaded machine.
@@ -411,7 +411,7 @@ impl Cluster {
         until("the change of members is done", || {
             let at = self.leader();
             let view = self.group(at);
-            let target = Target { wanted: &wanted, leaving: &leaving, may_remove, down: &[], may_be_joint: false };
+            let target = Target { wanted: &wanted, leaving: &leaving, may_remove, down: &[] };
             let change = match target.next_step(&view) {
                 PlanStep::Nothing => {
                     let done = leaving.is_empty() && view.leader == Some(view.replica);
@@ -444,7 +444,7 @@ impl Cluster {
 }
 
 fn config() -> ShardsConfig {
-    ShardsConfig { shards: 1, ..ShardsConfig::default() }
+    ShardsConfig { shards: 1, ..without_journal() }
 }
 
 fn small_segments() -> LogConfig {
@@ -1020,7 +1020,7 @@ fn relaxed_copy_that_was_never_opened_reports_its_log_after_machine_restart() {
     let identity = ReplicaIdentity {
         replica: replica_id(99),
         topic_partition: TP,
-        feature_level: 1,
+        feature_level: 6,
         control_format: ControlFormat::WithOffset,
     };
     let members = Membership::of_voters(vec![replica_id(12), replica_id(13)]).encode();

@@ -257,7 +257,7 @@ fn compact(shell: &mut Shell<OneProducer>) {
 }
 
 #[test]
-fn many_aborted_transactions_are_compacted_and_forgotten_from_level_3_on() {
+fn many_aborted_transactions_are_compacted_and_forgotten() {
     let (disk, dir) = (SimDisk::new(1).shared(), PathBuf::from("/data/replica"));
     create(&disk, &dir, 1, &[1]);
     let log = LogConfig { compaction: Some(CompactionConfig::default()), ..LogConfig::default() };
@@ -269,12 +269,9 @@ fn many_aborted_transactions_are_compacted_and_forgotten_from_level_3_on() {
     };
     abort(&mut shell, 1);
     abort(&mut shell, 2);
-    shell.replica.set_feature_level(2);
-    compact(&mut shell);
     assert_eq!((shell.replica.aborts_forgotten_to(), shell.replica.status().records), (Offset::ZERO, 2));
 
     // The active segment is far from full, so only the machine's request makes a pass due.
-    shell.replica.set_feature_level(3);
     compact(&mut shell);
     assert_eq!((shell.replica.aborts_forgotten_to(), shell.replica.status().records), (Offset::new(5), 0));
     abort(&mut shell, 3);
@@ -341,7 +338,6 @@ fn records_of_open_transaction_outlive_their_retention_time() {
         config.retention = RetentionConfig { time: Some(Duration::from_secs(60)), bytes: None };
         let mut shell =
             Shell::open(&place.disk, &place.dir, LogConfig::default(), None, OneProducer::default(), config).unwrap();
-        shell.replica.set_feature_level(2);
         shell.step([Event::Campaign]);
         assert_eq!((write(&mut shell, false), write(&mut shell, true)), (1, 2));
         if sealed {

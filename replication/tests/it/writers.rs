@@ -76,7 +76,7 @@ impl Machine for Mirror {
 
 fn created(control_format: ControlFormat) -> SimDisk {
     let (disk, replica) = (SimDisk::new(1), ReplicaId::new(1));
-    let identity = ReplicaIdentity { replica, topic_partition: TP, feature_level: 3, control_format };
+    let identity = ReplicaIdentity { replica, topic_partition: TP, feature_level: 6, control_format };
     let members = Membership::alone(replica);
     Log::create(&disk.shared(), Path::new(DIR), identity, members.encode()).unwrap();
     disk
@@ -166,15 +166,14 @@ fn copy_after_the_promotion_is_refused_and_older_versions_change_nothing() {
     shell.holds_flushes = true;
     let promoted = unanswered(send(
         &mut shell,
-        WritersRequest::Set { writers: Writers::Clients, version: 5, source_end: Some(Offset::ZERO) },
+        WritersRequest::Set { writers: Writers::Clients, version: 5, source_end: Offset::ZERO },
     ));
     assert_eq!(copy(&mut shell, copied(2, 3, (4, 4))), Err(ErrorCode::NotAMirror), "even before its commit");
     shell.holds_flushes = false;
     shell.work();
     assert_eq!(outcome(promoted), Ok((true, 2, 4)));
     let mut set = |writers, version| {
-        let answer =
-            answered(send(&mut shell, WritersRequest::Set { writers, version, source_end: Some(Offset::ZERO) }));
+        let answer = answered(send(&mut shell, WritersRequest::Set { writers, version, source_end: Offset::ZERO }));
         answer.map(|answer| (answer.state.writers, answer.state.copied_to.map(Offset::get))).map_err(|error| error.code)
     };
     assert_eq!(set(Writers::Nobody, 5), Ok((Writers::Clients, Some(2))));

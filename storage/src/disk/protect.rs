@@ -12,10 +12,9 @@ pub(crate) const DIR_MODE: u32 = 0o700;
 /// Permission bits of the group and of all other users.
 const OF_OTHERS: u32 = 0o077;
 
-/// Makes `dir` and everything in it accessible only to the owner. This is needed because older releases also gave
-/// access to the group and to other users. A directory's permissions are changed after those of its contents, so a
-/// directory that is already private can be skipped entirely.
-// COMPAT(0.1.0): It created data directories that others could read.
+/// Makes `dir` and everything in it accessible only to the owner. A directory's permissions are changed after those
+/// of its contents, so a directory that is already private can be skipped entirely.
+// STORED(0.1.0): It created data directories that others could read.
 pub(crate) fn protect(dir: &Path) -> io::Result<()> {
     // The directory may be named by a symbolic link. Links inside it are not followed.
     let found = fs::metadata(dir)?;

@@ -16,8 +16,8 @@ const ARCHIVED: u32 = 3;
 const BEGIN_ALL: u32 = 4;
 
 impl Erasures {
-    /// Returns whether the list needs the format of feature level 5.
-    // COMPAT(0.3.0): It reads only a list without findings.
+    /// Returns whether the list is stored with its findings. Each list has one stored form.
+    // STORED(0.3.0): Its erasures have no findings.
     pub(crate) fn has_findings(&self) -> bool {
         self.all().iter().any(|erasure| erasure.finding != Finding::default())
     }

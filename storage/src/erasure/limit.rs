@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flowstone_protocol::{Offset, RaftIndex, Timestamp};
 
-use super::{ErasedKey, Erasure, Erasures, KeyHash};
+use super::{ErasedKey, Erasure, Erasures};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Number of keys from which the list forgets erasures that found nothing. It is low, because each key of a request
@@ -12,17 +12,10 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const FEW_KEYS: usize = 1_000;
 
 impl Erasures {
-    /// Number of keys from which the list forgets erasures below the log start. Below feature level 5, it is also
-    /// the limit.
+    /// Number of keys from which the list forgets erasures below the log start.
     pub const KEYS_MAX: usize = 100_000;
-    /// The limit from feature level 5 on. A checkpoint has the whole list, and must fit into one answer of a broker.
+    /// Maximum number of keys. A checkpoint has the whole list, and must fit into one answer of a broker.
     pub const MANY_KEYS_MAX: usize = 2_000_000;
-
-    /// Returns whether a single erasure of `key` may begin in a log that starts at `log_start`.
-    // COMPAT(0.3.0): Below feature level 5, an entry erases one key, and the list has the lower limit.
-    pub fn has_room_for(&self, key: KeyHash, log_start: Offset) -> bool {
-        self.all().len() < Self::KEYS_MAX || self.of(key).is_some() || self.all().iter().any(|it| it.end <= log_start)
-    }
 
     /// Returns whether one entry may begin the erasures of `keys`.
     pub fn has_room_for_all(&self, keys: &[ErasedKey], now: Timestamp, log_start: Offset) -> bool {

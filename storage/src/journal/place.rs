@@ -22,8 +22,6 @@ mod obsolete;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use flowstone_basics::levels::gates;
-
 use super::{FILES_MAX, Journal, bytes_on, lock};
 use crate::data_dir::layout::{JOURNAL_NAME, LOCK_NAME, MANIFEST_NAME};
 use crate::data_dir::manifest::{Entries, Manifest};
@@ -40,8 +38,6 @@ pub(crate) struct Place {
     wanted: Option<PathBuf>,
     /// Whether the manifest is known to name the current folder durably.
     is_in_manifest: bool,
-    /// 0 until the cluster's metadata is open.
-    feature_level: u32,
     bytes_max: u64,
     /// Whether the log already says that the files are not where the settings want them.
     has_reported_delay: bool,
@@ -56,11 +52,6 @@ impl Place {
 }
 
 impl Journal {
-    /// Sets the cluster's feature level. The journal uses a disk of its own from [`gates::JOURNAL_DIR`] on.
-    pub fn set_feature_level(&self, level: u32) {
-        lock(&self.place).feature_level = level;
-    }
-
     /// Returns the folder of the journal's files.
     pub(crate) fn dir(&self) -> PathBuf {
         lock(&self.place).outside().unwrap_or_else(|| self.root.join(JOURNAL_NAME))
@@ -97,22 +88,21 @@ impl Journal {
         std::mem::replace(&mut lock(&self.place).lacks_file, has_failed) != has_failed
     }
 
-    /// Moves the journal to its own disk, if it has no files and the feature level allows that. Call this before a
-    /// file is created, with the lock `upkeep`.
+    /// Moves the journal to its own disk, if it has no files. Call this before a file is created,
+    /// with the lock `upkeep`.
     pub(super) fn take_place(&self) -> io::Result<()> {
         let has_files = !self.state().files.numbers_in_use().is_empty();
         let mut place = lock(&self.place);
         if place.outside() == place.wanted {
             return Ok(());
         }
-        let is_free = !has_files && place.outside.is_none() && gates::JOURNAL_DIR.is_open_at(place.feature_level);
+        let is_free = !has_files && place.outside.is_none();
         let Some(folder) = place.wanted.clone().filter(|_| is_free) else {
             if !std::mem::replace(&mut place.has_reported_delay, true) {
-                let why = match place.outside.is_none() && !gates::JOURNAL_DIR.is_open_at(place.feature_level) {
-                    true => "the cluster's feature level is too low (see `flowstone cluster upgrade`)",
-                    false => "its folder from before the crash is still needed",
-                };
-                tracing::warn!("the journal is not where `storage.journal_dir` says until a later start, as {why}");
+                tracing::warn!(
+                    "the journal is not where `storage.journal_dir` says until a later start, as its folder from before \
+                     the crash is still needed"
+                );
             }
             return Ok(());
         };

@@ -3,8 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
-
 use super::Log;
 use crate::disk::{DiskFile, OpenMode};
 use crate::error::StorageError;
@@ -91,8 +89,7 @@ impl SegmentFlush {
 }
 
 impl Log {
-    /// Lets the log's small flushes use the journal of its data directory, once [`gates::JOURNAL`] is open. See
-    /// [`FlushGroup`](super::FlushGroup).
+    /// Lets the log's small flushes use the journal of its data directory. See [`FlushGroup`](super::FlushGroup).
     pub fn set_journal(&mut self, journal: Arc<Journal>) {
         self.journaled.journal = Some(journal);
     }
@@ -119,7 +116,7 @@ impl Log {
     pub(super) fn append_for_journal(&mut self) -> Option<Append> {
         let (name, can_wait) = (self.active.name, self.flushes.is_running());
         self.journaled.segments.retain(|it| it.id().name == name || it.is_held() || it.has_failed());
-        let journal = self.journaled.journal.as_ref().filter(|_| gates::JOURNAL.is_open_at(self.feature_level))?;
+        let journal = self.journaled.journal.as_ref()?;
         let known = self.journaled.segment(name).cloned();
         let flush = SmallFlush {
             replica: self.identity.replica,

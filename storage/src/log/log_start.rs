@@ -2,7 +2,7 @@
 //! records.
 //!
 //! ```text
-//! | log start, i64 | records end, i64: from feature level 2 on |     big-endian
+//! | log start, i64 | records end, i64 |     big-endian
 //!
 //!   offsets   0   1   2   3   4   5   6      C: a control batch
 //!             C   x   x   x   C   C   x      x: a record
@@ -20,8 +20,8 @@ use flowstone_protocol::{BatchError, Offset};
 pub struct LogStart {
     /// New log start offset: the first offset that can still be read.
     pub offset: Offset,
-    /// Offset after the last record that precedes the new log start. `None` if it is unknown, as in entries written
-    /// while the cluster was at feature level 1.
+    /// Offset after the last record that precedes the new log start. `None` if the entry does not say it. Encoding
+    /// then stores the log start, which promises nothing to readers below it.
     pub records_end: Option<Offset>,
 }
 
@@ -30,9 +30,7 @@ impl LogStart {
     pub fn encode(&self) -> Bytes {
         let mut payload = BytesMut::with_capacity(16);
         payload.put_i64(self.offset.get());
-        if let Some(end) = self.records_end {
-            payload.put_i64(end.get());
-        }
+        payload.put_i64(self.records_end.unwrap_or(self.offset).get());
         payload.freeze()
     }
 
@@ -42,7 +40,7 @@ impl LogStart {
     /// Fails if the payload has a wrong length.
     pub fn decode(payload: &[u8]) -> Result<Self, BatchError> {
         let (offset, end) = payload.split_at(payload.len().min(8));
-        // COMPAT(0.1.0): Entries of feature level 1 end after the offset.
+        // STORED(0.1.0): Its entries end after the offset.
         let records_end = if end.is_empty() { None } else { Some(log_start_of(end)?) };
         Ok(Self { offset: log_start_of(offset)?, records_end })
     }
@@ -53,13 +51,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn payload_with_and_without_records_end_round_trips() {
-        for records_end in [None, Some(Offset::new(4))] {
-            let start = LogStart { offset: Offset::new(6), records_end };
-            assert_eq!(LogStart::decode(&start.encode()), Ok(start));
-        }
-        let old = flowstone_protocol::control::log_start_payload(Offset::new(6));
-        assert_eq!(LogStart::decode(&old), Ok(LogStart { offset: Offset::new(6), records_end: None }));
+    fn payload_is_read_with_and_without_records_end() {
+        let start =
+            |records_end: Option<i64>| LogStart { offset: Offset::new(6), records_end: records_end.map(Offset::new) };
+        assert_eq!(LogStart::decode(&start(Some(4)).encode()), Ok(start(Some(4))));
+        assert_eq!(LogStart::decode(&start(None).encode()), Ok(start(Some(6))));
+        assert_eq!(LogStart::decode(&[0, 0, 0, 0, 0, 0, 0, 6]), Ok(start(None)));
         for length in [0, 7, 9, 15, 17] {
             assert!(LogStart::decode(&[0; 24][..length]).is_err(), "{length} bytes");
         }

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::{Offset, RaftIndex, Timestamp};
 
 use crate::checkpoint::Checkpoint;
@@ -14,7 +13,7 @@ use crate::segment::Sealed;
 
 /// Grace period after the last append, during which retention does not expire the active segment. If the retention time
 /// is shorter, that time is used instead. The grace period lets consumers read records with old timestamps whose
-/// arrival is not known, as below [`gates::ARRIVAL_TIMES`]. The value equals Kafka's retention check interval.
+/// arrival is not known, as at feature level 6. The value equals Kafka's retention check interval.
 const READABLE_FOR_MIN: Duration = Duration::from_secs(5 * 60);
 
 /// Retention limits of a topic. A limit that is `None` does not apply.
@@ -45,11 +44,7 @@ impl Log {
     /// The log start is not moved just to delete control batches. Each move writes another control batch, so the moves
     /// would never end.
     ///
-    /// Once [`gates::RECORDS_END`] is open, a segment whose records are all below the log start is
-    /// deleted regardless of its age and size. At lower levels it is not, because every reader that has read all
-    /// records would get [`ReadError::OutOfRange`] after the deletion.
-    ///
-    /// [`ReadError::OutOfRange`]: crate::ReadError::OutOfRange
+    /// A segment whose records are all below the log start is deleted regardless of its age and size.
     pub fn retention_target(&mut self, retention: &RetentionConfig, now: Timestamp) -> Option<Offset> {
         let mut target = None;
         let mut from = self.log_start;
@@ -73,7 +68,6 @@ impl Log {
         }
         let first = self.sealed.partition_point(|segment| segment.end_offset <= from);
         let mut bytes = self.sealed.iter().skip(first).map(|segment| segment.bytes).sum::<u64>() + self.active.end;
-        let may_empty = gates::RECORDS_END.is_open_at(self.feature_level);
         for number in first..self.sealed.len() {
             let segment = &self.sealed[number];
             let (end_offset, segment_bytes, records) = (segment.end_offset, segment.bytes, segment.records);
@@ -81,7 +75,7 @@ impl Log {
                 return target;
             }
             let age = self.age_of(segment, now);
-            let may_go = retention.allows_deleting(age, bytes - segment_bytes) || (may_empty && self.is_spent(number));
+            let may_go = retention.allows_deleting(age, bytes - segment_bytes) || self.is_spent(number);
             if records > 0 && !may_go {
                 return target;
             }
@@ -91,15 +85,12 @@ impl Log {
             }
         }
         let is_all_committed = self.end_offset == self.high_watermark;
-        let is_spent = may_empty && is_all_committed && self.is_active_spent();
+        let is_spent = is_all_committed && self.is_active_spent();
         if is_spent && self.end_offset > self.log_start { Some(self.end_offset) } else { target }
     }
 
     /// Returns whether retention or offloading may have work to do: the log has sealed or offloaded segments, or its
     /// active segment may be due to roll or expire.
-    ///
-    /// This check ignores the cluster's feature level, although the level limits what retention may delete. The log's
-    /// copy of the level may be outdated, because an idle log learns the current level only when retention runs.
     pub fn may_retain(&self, retention: &RetentionConfig, now: Timestamp) -> bool {
         let is_due = |born: Timestamp| {
             // If the clock was ahead, closing the segment corrects `born`.

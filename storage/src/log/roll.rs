@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, OnceLock};
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::Timestamp;
 
 use super::Log;
@@ -24,9 +23,8 @@ impl Log {
     }
 
     /// Rolls the active segment if it is older than `LogConfig::segment_age`, so that retention works on an idle log.
-    /// If [`gates::RECORDS_END`] is open, also rolls a segment whose records have all
-    /// expired. Returns whether the segment was rolled. A failed roll, for example on a full disk, is retried by the
-    /// next call.
+    /// Also rolls a segment whose records have all expired. Returns whether the segment was rolled. A failed roll, for
+    /// example on a full disk, is retried by the next call.
     pub fn roll_if_due(&mut self, retention: &RetentionConfig, now: Timestamp) -> Result<bool, StorageError> {
         self.roll_if_due_by(retention, now, now)
     }
@@ -39,10 +37,9 @@ impl Log {
         earliest: Timestamp,
     ) -> Result<bool, StorageError> {
         self.check_writable()?;
-        let may_empty = gates::RECORDS_END.is_open_at(self.feature_level);
         // If nothing lies above the log start, it need not move for the segment to be deleted.
         let is_spent = self.log_start == self.end_offset && self.is_active_spent();
-        let is_expired = may_empty && (is_spent || self.is_active_expired_by(retention, now, earliest));
+        let is_expired = is_spent || self.is_active_expired_by(retention, now, earliest);
         if !self.is_old(now) && !is_expired {
             return Ok(false);
         }

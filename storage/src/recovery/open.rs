@@ -268,7 +268,7 @@ impl Log {
             index_blocks: VecDeque::new(),
             repairing: Arc::default(),
             reserved_bytes: 0,
-            feature_level: 1,
+            feature_level: 0,
             is_roll_overdue: false,
             used_journal: false,
             small_bytes: u32::MAX,

@@ -128,7 +128,7 @@ pub enum Bug {
     JournalWithoutName,
     /// Injected bug: closing the journal removes files whose entries are still needed.
     RemoveNeededJournal,
-    /// Injected bug: creates journal files in a data directory that older releases would open.
+    /// Injected bug: creates journal files in a data directory whose manifest allows none.
     JournalBeforeManifest,
     /// Injected bug: counts a log's flush although one that began before it is still running.
     CountLaterFlushFirst,
@@ -280,8 +280,6 @@ pub enum Bug {
     FinishAbortedAccepts,
     /// Injected bug: a queue's new leader forgets which dead letters were sent back.
     ForgetReturned,
-    /// Injected bug: a move changes one voter at a time, although all brokers can read joint changes.
-    ChangeVotersSingly,
     /// Injected bug: a move swaps the voters while it can still be cancelled.
     SwapBeforeMayRemove,
     /// Injected bug: the checkpoint of a joint group lacks its old voters.
@@ -402,8 +400,7 @@ impl Bug {
     ];
 
     /// The bugs that break a rule of moves. The simulator's runs with moves must find them.
-    pub const OF_MOVES: [Self; 4] =
-        [Self::ChangeVotersSingly, Self::SwapBeforeMayRemove, Self::ForgetOutgoingVoters, Self::SwapWithoutProbe];
+    pub const OF_MOVES: [Self; 3] = [Self::SwapBeforeMayRemove, Self::ForgetOutgoingVoters, Self::SwapWithoutProbe];
 
     /// The bugs that break a rule of queues. The simulator's runs with queues must find them.
     pub const OF_QUEUES: [Self; 11] = [

@@ -30,7 +30,7 @@ fn identity() -> ReplicaIdentity {
     ReplicaIdentity {
         replica: ReplicaId::new(1),
         topic_partition: TopicPartition::new(TopicId::new(1), PartitionId::new(0)),
-        feature_level: 1,
+        feature_level: 6,
         control_format: ControlFormat::WithOffset,
     }
 }

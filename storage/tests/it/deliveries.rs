@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_basics::levels::gates;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::{
     BatchHeader, Compression, ControlFormat, ControlType, Offset, RaftIndex, RecordBatchBuilder, Term, Timestamp,
@@ -25,7 +24,6 @@ const SECOND: Duration = Duration::from_secs(1);
 fn elected(format: u64, segment_bytes: u64) -> (SimDisk, Log) {
     source::choose_format(format);
     let (sim, mut log) = source::created(1, segment_bytes);
-    log.set_feature_level(gates::RECORDS_END.level());
     let body = EntryBody::Control { ctype: ControlType::NoOp, payload: Bytes::new() };
     log.append(&[LogEntry { index: log.last_index().next(), term: Term::new(2), body }], NOW).unwrap();
     (sim, log)

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_basics::levels::gates;
 use flowstone_protocol::control::ControlFormat;
 use flowstone_protocol::{
     Compression, ControlType, DirectoryId, PartitionId, RaftIndex, RecordBatchBuilder, ReplicaId, Term, Timestamp,
@@ -46,19 +45,18 @@ pub(crate) fn open_log(data: &DataDir, number: usize, flushed: RaftIndex) -> Res
 }
 
 impl Writers {
-    fn new(disk: Arc<dyn Disk>, root: &Path, count: usize, feature_level: u32) -> Self {
-        Self::on(open_data(disk, root), count, feature_level)
+    fn new(disk: Arc<dyn Disk>, root: &Path, count: usize) -> Self {
+        Self::on(open_data(disk, root), count)
     }
 
     /// Creates logs, and writes to them until they use the journal, if they may.
-    pub(crate) fn on(data: DataDir, count: usize, feature_level: u32) -> Self {
+    pub(crate) fn on(data: DataDir, count: usize) -> Self {
         let create = |number| {
             let (replica, control_format) = (ReplicaId::new(number as u64 + 1), ControlFormat::WithOffset);
-            let identity = ReplicaIdentity { replica, topic_partition: tp(number), feature_level, control_format };
+            let identity = ReplicaIdentity { replica, topic_partition: tp(number), feature_level: 6, control_format };
             Log::create(data.disk(), &data.replica_dir(tp(number)), identity, Bytes::new()).expect("created");
             let mut log = open_log(&data, number, RaftIndex::new(1)).expect("opened");
             log.set_journal(Arc::clone(data.journal()));
-            log.set_feature_level(feature_level);
             append(&mut log, EntryBody::Control { ctype: ControlType::NoOp, payload: Bytes::new() });
             log
         };
@@ -71,7 +69,7 @@ impl Writers {
     }
 
     fn simulated(disk: &SimDisk, count: usize) -> Self {
-        Self::new(disk.shared(), Path::new(ROOT), count, gates::JOURNAL.level())
+        Self::new(disk.shared(), Path::new(ROOT), count)
     }
 
     /// Appends a record of `bytes` to a log, and returns its flush.
@@ -282,15 +280,13 @@ fn small_flushes_of_many_logs_cost_one_write_and_one_flush() {
 }
 
 #[test]
-fn large_flushes_a_single_log_and_older_clusters_go_without_the_journal() {
+fn large_flushes_and_a_single_log_go_without_the_journal() {
     assert_eq!(Writers::simulated(&SimDisk::new(1), 5).round(70_000), 0);
-    for (logs, level) in [(1, gates::JOURNAL.level()), (5, gates::JOURNAL.level() - 1)] {
-        let disk = SimDisk::new(1);
-        let mut writers = Writers::new(disk.shared(), Path::new(ROOT), logs, level);
-        assert_eq!((0..100).map(|_| writers.round(100)).sum::<usize>(), 0);
-        assert_eq!(journal_files(&disk), Vec::<PathBuf>::new());
-        assert_eq!(disk.bytes(&Path::new(ROOT).join("manifest")).expect("there")[8], 1, "the format's version");
-    }
+    let disk = SimDisk::new(1);
+    let mut writers = Writers::simulated(&disk, 1);
+    assert_eq!((0..100).map(|_| writers.round(100)).sum::<usize>(), 0);
+    assert_eq!(journal_files(&disk), Vec::<PathBuf>::new());
+    assert_eq!(disk.bytes(&Path::new(ROOT).join("manifest")).expect("there")[8], 1, "the format's version");
 }
 
 #[test]
@@ -320,7 +316,7 @@ fn journal_leaves_a_small_disk_to_the_logs() {
 #[test]
 fn journal_holds_fewer_segments_open_than_the_disk_allows() {
     let root = tempfile::tempdir().expect("a folder");
-    let mut writers = Writers::new(Arc::new(RealDisk::new(32)), root.path(), 24, gates::JOURNAL.level());
+    let mut writers = Writers::new(Arc::new(RealDisk::new(32)), root.path(), 24);
     for _ in 0..10 {
         assert!((1..=16).contains(&writers.round(100)));
     }
@@ -329,7 +325,7 @@ fn journal_holds_fewer_segments_open_than_the_disk_allows() {
 #[test]
 fn real_segments_get_back_what_only_the_journal_had() {
     let root = tempfile::tempdir().expect("a folder");
-    let last = Writers::new(Arc::new(RealDisk::default()), root.path(), 20, gates::JOURNAL.level()).lose_rounds(30);
+    let last = Writers::new(Arc::new(RealDisk::default()), root.path(), 20).lose_rounds(30);
     let data = open_data(Arc::new(RealDisk::default()), root.path());
     for number in 0..20 {
         assert_eq!(open_log(&data, number, last).expect("nothing is lost").last_index(), last);

@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_basics::levels::gates;
 use flowstone_protocol::control::ControlFormat;
 use flowstone_protocol::{
     Compression, ControlType, DirectoryId, PartitionId, RaftIndex, RecordBatchBuilder, ReplicaId, Term, Timestamp,
@@ -312,7 +311,6 @@ impl Run {
             assert!(is_same, "log {number} has another entry {at}");
         }
         log.set_journal(journal);
-        log.set_feature_level(gates::JOURNAL.level());
         (tracked.flushed, tracked.noted, tracked.is_damaged) = (found, found, false);
         tracked.log = Some(log);
     }
@@ -403,7 +401,7 @@ impl Run {
         // A file stays behind only if its removal fails, which no fault here causes.
         assert!(bytes as u64 <= self.journal_bytes, "the journal has {bytes} bytes");
         let manifest = self.disk.bytes(&Path::new(ROOT).join("manifest")).expect("a manifest");
-        assert!(files.is_empty() || manifest[8] == 2, "older releases would open a directory with a journal");
+        assert!(files.is_empty() || manifest[8] == 2, "the manifest allows no journal");
     }
 
     fn truncate(&mut self, number: usize) {

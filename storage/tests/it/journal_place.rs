@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::{DirectoryId, RaftIndex};
 use flowstone_storage::data_dir::{JOURNAL_LOST_NOTE, JournalLocation, JournalPlaceError, RELAXED_NAME};
 use flowstone_storage::sim_disk::{Crash, Operation};
@@ -40,14 +39,13 @@ fn open(disk: &SimDisk, location: &JournalLocation) -> Result<DataDir, DataDirEr
     open_at(disk.shared(), Path::new(ROOT), 1, location)
 }
 
-fn write(data: DataDir, level: u32) -> Writers {
-    data.journal().set_feature_level(level);
-    Writers::on(data, LOGS, level)
+fn write(data: DataDir) -> Writers {
+    Writers::on(data, LOGS)
 }
 
 /// Leaves a data directory whose last records are only in the journal. Returns the last index of its logs.
 fn crashed(disk: &SimDisk, dir: Option<&str>) -> RaftIndex {
-    let last = write(open(disk, &at(dir, 1)).expect("opened"), gates::JOURNAL_DIR.level()).lose_rounds(5);
+    let last = write(open(disk, &at(dir, 1)).expect("opened")).lose_rounds(5);
     disk.restart(Crash::Power);
     last
 }
@@ -86,7 +84,7 @@ fn setting_that_is_added_changed_or_removed_after_a_crash_loses_nothing() {
         for after in [None, Some(FAST), Some(OTHER)] {
             let disk = disk(1);
             let last = crashed(&disk, before);
-            assert_eq!(format_version(&disk), if before.is_some() { 3 } else { 2 }, "older releases are kept out");
+            assert_eq!(format_version(&disk), if before.is_some() { 3 } else { 2 });
             assert_complete(&open(&disk, &at(after, 2)).expect("opened"), last);
             assert_eq!(format_version(&disk), 2);
             assert!([FAST, OTHER, "/data/journal"].iter().all(|dir| names(&disk, dir).is_empty()));
@@ -95,19 +93,10 @@ fn setting_that_is_added_changed_or_removed_after_a_crash_loses_nothing() {
 }
 
 #[test]
-fn journal_stays_in_the_data_directory_below_its_feature_level() {
-    let disk = disk(1);
-    let mut writers = write(open(&disk, &at(Some(FAST), 1)).expect("opened"), gates::JOURNAL.level());
-    assert_eq!(writers.round(100), LOGS);
-    assert_eq!((format_version(&disk), names(&disk, FAST).len(), names(&disk, "/data/journal").len()), (2, 0, 1));
-}
-
-#[test]
 fn cleanly_stopped_data_directory_needs_no_journal_even_if_that_cannot_be_removed() {
     for removal_fails in [false, true] {
         let disk = disk(1);
-        let Writers { data, logs } =
-            write(open(&disk, &at(Some(FAST), 1)).expect("opened"), gates::JOURNAL_DIR.level());
+        let Writers { data, logs } = write(open(&disk, &at(Some(FAST), 1)).expect("opened"));
         let last = logs.into_iter().map(|log| log.close().expect("closed")).last().expect("logs");
         data.journal().renew().expect("flushed");
         if removal_fails {
@@ -173,7 +162,7 @@ fn journal_of_a_wiped_or_older_data_directory_is_neither_replayed_nor_removed() 
         let last = crashed(&disk, Some(FAST));
         let other = open_at(disk.shared(), Path::new("/new"), id, &at(Some(FAST), 2)).expect("opened");
         assert_eq!(other.journal().metrics().replayed, 0);
-        assert_eq!(write(other, gates::JOURNAL_DIR.level()).round(100), LOGS);
+        assert_eq!(write(other).round(100), LOGS);
         assert_complete(&open(&disk, &at(Some(FAST), 3)).expect("opened"), last);
     }
 }
@@ -212,7 +201,7 @@ fn replay_that_fails_keeps_the_old_folder_until_it_has_succeeded() {
 #[test]
 fn renewal_replaces_the_files_on_the_journals_disk() {
     let disk = disk(1);
-    let mut writers = write(open(&disk, &at(Some(FAST), 1)).expect("opened"), gates::JOURNAL_DIR.level());
+    let mut writers = write(open(&disk, &at(Some(FAST), 1)).expect("opened"));
     let folder = only_folder(&disk, FAST);
     assert_eq!(names(&disk, &folder).len(), 2);
     writers.data.journal().renew().expect("renewed");
@@ -226,7 +215,7 @@ fn renewal_replaces_the_files_on_the_journals_disk() {
 #[test]
 fn folder_that_could_not_be_removed_keeps_an_erasure_from_ending_until_it_is_gone() {
     let disk = disk(1);
-    let Writers { data, logs } = write(open(&disk, &at(Some(FAST), 1)).expect("opened"), gates::JOURNAL_DIR.level());
+    let Writers { data, logs } = write(open(&disk, &at(Some(FAST), 1)).expect("opened"));
     drop(logs);
     (0..LOGS).for_each(|number| data.journal().settle(tp(number)).expect("flushed"));
     // The flush after the removal of its files fails, so they may come back.
@@ -252,7 +241,7 @@ fn started_copy_of_a_data_directory_leaves_the_journal_to_the_original() {
     let [root, copy, fast] = ["data", "copy", "fast"].map(|name| folder.path().join(name));
     disk.create_dir_all(&fast).expect("a folder");
     let open = |root: &Path, start| open_at(disk.clone(), root, 1, &at(fast.to_str(), start)).expect("opened");
-    let last = write(open(&root, 1), gates::JOURNAL_DIR.level()).lose_rounds(5);
+    let last = write(open(&root, 1)).lose_rounds(5);
     copy_folder(&root, &copy);
     assert_complete(&open(&copy, 2), last);
     assert_eq!(names(&*disk, &fast).len(), 1);
@@ -277,8 +266,7 @@ fn copy_of_a_running_data_directory_cannot_take_its_journal() {
     let (folder, disk) = (tempfile::tempdir().expect("a folder"), Arc::new(RealDisk::default()));
     let [root, copy, fast] = ["data", "copy", "fast"].map(|name| folder.path().join(name));
     [&copy, &fast].iter().for_each(|dir| disk.create_dir_all(dir).expect("a folder"));
-    let mut writers =
-        write(open_at(disk.clone(), &root, 1, &at(fast.to_str(), 1)).expect("opened"), gates::JOURNAL_DIR.level());
+    let mut writers = write(open_at(disk.clone(), &root, 1, &at(fast.to_str(), 1)).expect("opened"));
     std::fs::copy(root.join("manifest"), copy.join("manifest")).expect("copied");
     let error = open_at(disk.clone(), &copy, 1, &at(fast.to_str(), 2)).expect_err("in use");
     assert!(matches!(error, DataDirError::Journal(JournalPlaceError::Locked { .. })), "{error}");

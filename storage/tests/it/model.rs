@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_basics::levels::gates;
 use flowstone_basics::random::Random;
 use flowstone_protocol::batch::stamped_prefix;
 use flowstone_protocol::control::{ControlFormat, encode_control};
@@ -142,7 +141,7 @@ fn identity(control_format: ControlFormat) -> ReplicaIdentity {
     ReplicaIdentity {
         replica: ReplicaId::new(REPLICA),
         topic_partition: TopicPartition::new(TopicId::new(5), PartitionId::new(3)),
-        feature_level: 1,
+        feature_level: 6,
         control_format,
     }
 }
@@ -554,7 +553,6 @@ impl Run {
         let now = Timestamp::new(self.now + 1_000);
         let time = self.random.one_in(2).then(|| Duration::from_millis(self.random.within(50, 5_000)));
         self.log().note_time(now);
-        self.log().set_feature_level(gates::RECORDS_END.level());
         match self.log().roll_if_due(&RetentionConfig { time, bytes: None }, now) {
             Ok(rolled) => self.counts.rolls += u64::from(rolled),
             Err(_) => assert!(!self.log().is_poisoned() || self.disk.is_crashed()),

@@ -43,7 +43,7 @@ fn open_data_directory_of_earlier_release_becomes_private() {
     let identity = ReplicaIdentity {
         replica: ReplicaId::new(1),
         topic_partition,
-        feature_level: 1,
+        feature_level: 6,
         control_format: ControlFormat::WithOffset,
     };
     Log::create(&disk, &dir.replica_dir(topic_partition), identity, Bytes::new()).expect("created");

@@ -52,11 +52,9 @@ fn by_time(time: Duration) -> RetentionConfig {
     RetentionConfig { time: Some(time), bytes: None }
 }
 
-/// Returns a log with a no-op at offset 0 and three records at offsets 1 to 3, all with this `timestamp`. The log's
-/// feature level is high enough that retention may delete all of its records once they expire.
+/// Returns a log with a no-op at offset 0 and three records at offsets 1 to 3, all with this `timestamp`.
 fn three_records(timestamp: Timestamp) -> (SimDisk, Log) {
     let (sim, mut log) = created(1, 1 << 20);
-    log.set_feature_level(gates::RECORDS_END.level());
     no_op(&mut log);
     records(&mut log, &[timestamp; 3]);
     (sim, log)
@@ -89,21 +87,16 @@ fn expired_records_of_active_segment_are_deleted_and_control_batches_are_not() {
 }
 
 #[test]
-fn active_segment_is_emptied_only_from_feature_level_2_on() {
+fn active_segment_is_emptied_if_its_records_are_expired_or_trimmed() {
     let retention = by_time(10 * SECOND);
     let late = NOW.after(11 * SECOND);
     let (_sim, mut expired) = three_records(NOW);
     let (_sim, mut spent) = three_records(NOW);
     no_op(&mut spent);
     spent.set_log_start(Offset::new(4));
-    for (level, is_emptied) in [(1, false), (gates::RECORDS_END.level(), true)] {
-        expired.set_feature_level(level);
-        assert!(expired.may_retain(&retention, late), "the level may have risen since the last round");
-        assert_eq!(expired.roll_if_due(&retention, late).ok(), Some(is_emptied));
-        spent.set_feature_level(level);
-        let target = spent.retention_target(&RetentionConfig::default(), NOW);
-        assert_eq!(target, is_emptied.then_some(spent.high_watermark()));
-    }
+    assert!(expired.may_retain(&retention, late));
+    assert_eq!(expired.roll_if_due(&retention, late).ok(), Some(true));
+    assert_eq!(spent.retention_target(&RetentionConfig::default(), NOW), Some(spent.high_watermark()));
 }
 
 #[test]

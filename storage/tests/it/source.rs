@@ -34,7 +34,7 @@ pub(crate) fn identity(replica: u64) -> ReplicaIdentity {
     ReplicaIdentity {
         replica: ReplicaId::new(replica),
         topic_partition: TopicPartition::new(TopicId::new(5), PartitionId::new(3)),
-        feature_level: 1,
+        feature_level: 6,
         control_format: FORMAT.get().unwrap_or_default(),
     }
 }

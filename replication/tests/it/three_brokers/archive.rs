@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::{BatchHeader, ErrorCode, LeaderEpoch, Offset, Term};
 use flowstone_replication::{
     Health, LogConfig, PullRequest, PullWhat, ReadRequest, RetentionConfig, ShardsConfig, Start,
@@ -30,7 +29,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 fn quick() -> ShardsConfig {
     let (tick, retention_every) = (Duration::from_millis(30), Duration::from_millis(50));
-    ShardsConfig { tick, retention_every, feature_level: gates::ARCHIVE.level(), ..config() }
+    ShardsConfig { tick, retention_every, ..config() }
 }
 
 /// Returns the settings of a log whose local limit is far from reached.
