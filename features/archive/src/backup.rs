@@ -28,7 +28,7 @@ pub(crate) mod keys;
 mod lacking;
 pub(crate) mod manifest;
 mod participant;
-pub(crate) mod progress;
+mod progress;
 pub(crate) mod reading;
 mod save;
 mod schedule;

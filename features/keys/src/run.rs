@@ -26,7 +26,7 @@ use crate::span::Span;
 
 const MAGIC: [u8; 8] = *b"FLOWKEYS";
 const VERSION: u32 = 1;
-/// Version of a run of a topic with another partitioner than murmur2, which needs feature level 4.
+/// Version of a run of a topic with another partitioner than murmur2.
 const VERSION_WITH_STRAYS: u32 = 2;
 /// A frame is smaller than this, even with the largest blocks.
 const FRAME_BYTES_MAX: u64 = 2 << 20;

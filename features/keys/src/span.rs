@@ -82,8 +82,7 @@ impl Span {
         self.start.max(self.thinned_to).max(self.dropped_to)
     }
 
-    /// Returns whether the span is stored with its [`Strays`]. Release 0.2.0 cannot read those, and knows only murmur2.
-    // COMPAT(0.2.0): A span of a murmur2 topic keeps the format of that release.
+    /// Returns whether the span is stored with its [`Strays`]. Those of a murmur2 topic follow from its other fields.
     pub(crate) fn stores_strays(&self) -> bool {
         !self.strays.are_by(KeyPartitioner::Murmur2)
     }

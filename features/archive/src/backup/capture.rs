@@ -63,17 +63,19 @@ impl<'a> Round<'a> {
         Self { here, backup, sessions, answers }
     }
 
-    /// Runs the step `Progress` if the cluster needs it, and returns whether it did.
+    /// Runs the step `Progress`. Returns false if an injected bug has left it out.
     pub(super) async fn capture_progress(&mut self) -> bool {
         let is_skipped =
             [Bug::ProgressAtCut, Bug::ProgressAfterPause, Bug::CutBeforeOffsets].into_iter().any(is_injected);
-        !is_skipped && self.step_progress().await
+        if !is_skipped {
+            self.step_progress().await;
+        }
+        !is_skipped
     }
 
-    async fn step_progress(&mut self) -> bool {
-        let Some(topics) = self.here.saver.cluster.table().with(progress::wanted) else { return false };
+    async fn step_progress(&mut self) {
+        let topics = self.here.saver.cluster.table().with(progress::wanted);
         self.step(Request { queue_topics: topics.into_iter().collect(), ..request(Step::Progress) }).await;
-        true
     }
 
     /// Runs the steps from `Pause` to `Resume`, and returns the metadata that belongs to the cuts.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::archive::BackupId;
 use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand, MetadataReply};
 use flowstone_coordination::metadata::losses::Losses;
@@ -258,11 +257,9 @@ impl Controller {
             partitions: count(table.partition_count()),
             missing: count(composed.missing.len()),
             bytes: composed.parts.iter().flat_map(|part| part.partitions.values()).sum(),
-            by_hand: matches!(purpose, Purpose::ByHand) && expiry::may_pin(&table),
+            by_hand: matches!(purpose, Purpose::ByHand),
             topic_deleted: None,
-            lacking: gates::LACKING_TOPICS
-                .is_open_at(table.feature_level())
-                .then(|| lacking::topics(&table, &composed.missing)),
+            lacking: Some(lacking::topics(&table, &composed.missing)),
         };
         let backups = expiry::note_deletions(index.backups, index.newest.as_ref(), &table, summary.clock);
         // The backups up to a stranger's may have the only copy of topics that this cluster has forgotten.
@@ -280,9 +277,7 @@ impl Controller {
         let taken = Taken { manifest, table, files, confirmed: composed.confirmed, missing: composed.missing, term };
         self.confirm_newest(&taken).await?;
         // Until the next backup lists this one, only the copy tells a lost manifest from a failed attempt.
-        if gates::ARCHIVE_LOSSES.is_open_at(taken.table.feature_level())
-            && let Err(error) = store.put(&keys::copy(id), vec![file]).await
-        {
+        if let Err(error) = store.put(&keys::copy(id), vec![file]).await {
             tracing::warn!(number = id.number, %error, "cannot write the copy of a backup's manifest");
         }
         Ok(taken)

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::archive::BackupId;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::Timestamp;
@@ -43,11 +42,6 @@ pub(super) fn aged_to(previous: Option<&Summary>, at: Timestamp, interval: Durat
     if is_ordinary { at } else { at.before(lead) }
 }
 
-/// Returns whether manifests may say why a backup stays for the whole retention.
-pub(super) fn may_pin(table: &MetadataTable) -> bool {
-    gates::ARCHIVE_LOSSES.is_open_at(table.feature_level())
-}
-
 /// Returns `earlier`, with a mark on the backup `previous` if it has a topic that the metadata `table` of the next backup
 /// lacks. `clock` is that next backup's.
 pub(super) fn note_deletions(
@@ -56,7 +50,7 @@ pub(super) fn note_deletions(
     table: &MetadataTable,
     clock: Duration,
 ) -> Vec<Summary> {
-    let Some(previous) = previous.filter(|_| may_pin(table)) else { return earlier };
+    let Some(previous) = previous else { return earlier };
     if previous.parts.iter().flat_map(|part| part.partitions.keys()).any(|tp| table.topic(tp.topic).is_none()) {
         pin(&mut earlier, previous.summary.id, clock);
     }

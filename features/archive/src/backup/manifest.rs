@@ -216,6 +216,7 @@ struct SummaryMessage {
     by_hand: bool,
     #[prost(uint64, optional, tag = "11")]
     topic_deleted_ms: Option<u64>,
+    // STORED(0.4.0): Its manifests lack this field.
     #[prost(message, optional, tag = "12")]
     lacking: Option<pb::LackingTopics>,
 }

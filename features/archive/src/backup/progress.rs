@@ -10,10 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::groups::state::Group;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_coordination::metadata::upgrade::supported_level;
 use flowstone_protocol::internal::{Deliveries, ProducersCheckpoint};
 use flowstone_protocol::{ReplicaId, Term, TopicPartition};
 use flowstone_storage::Checkpoint;
@@ -34,17 +32,11 @@ pub(super) struct Progress {
     pub(super) groups: BTreeMap<Leadership, Groups>,
 }
 
-/// Returns whether all running brokers know the step that captures the progress.
-pub(crate) fn is_supported(table: &MetadataTable) -> bool {
-    let mut running = table.brokers().filter(|broker| !broker.fenced);
-    running.all(|broker| gates::PROGRESS_BEFORE_CUTS.is_open_at(supported_level(table, broker)))
-}
-
-/// Returns the names of the topics that queues read; `None` if a broker does not know the step.
+/// Returns the names of the topics that queues read.
 ///
 /// A cluster without queues needs the step too: its first queue may finish a job between two cuts.
-pub(super) fn wanted(table: &MetadataTable) -> Option<BTreeSet<String>> {
-    is_supported(table).then(|| table.queue_table().all().flat_map(|queue| queue.topics.keys().cloned()).collect())
+pub(super) fn wanted(table: &MetadataTable) -> BTreeSet<String> {
+    table.queue_table().all().flat_map(|queue| queue.topics.keys().cloned()).collect()
 }
 
 /// Decodes the state of a user's partition from a checkpoint that this process has just made.

@@ -34,7 +34,7 @@ type Cut = Option<Result<PartitionCut, Error>>;
 /// What a broker has captured in memory.
 #[derive(Default)]
 pub(super) struct Captured {
-    /// `None` if the controller has left that step out.
+    /// `None` until that step has run.
     pub(super) progress: Option<Progress>,
     pub(super) groups: Vec<(Led, Groups)>,
     pub(super) partitions: Vec<(Led, Cut)>,

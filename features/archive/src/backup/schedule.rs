@@ -86,9 +86,7 @@ impl Backups {
         let turn = self.controller.turn().await;
         let taken = self.controller.take(&turn, Purpose::ByHand, progress).await?;
         drop(turn);
-        // Below its feature level, the manifest does not store this.
-        let lacking = Some(super::lacking::topics(&taken.table, &taken.missing));
-        let mut summary = Summary { lacking, ..taken.manifest.summary };
+        let mut summary = taken.manifest.summary;
         // The operator may have put files back, or have given records up. The status has the error of a failed check.
         if self.controller.watch.is_open(&self.controller.losses.get()) {
             report(progress, "checking the archive's losses", 0, 0);

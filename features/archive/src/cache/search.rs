@@ -8,8 +8,7 @@ use bytes::Bytes;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::record::records;
 use flowstone_protocol::{BatchError, BatchHeader, Error, Offset, Timestamp};
-use flowstone_storage::read::{DECOMPRESSED_BYTES_MAX, FoundRecord};
-use flowstone_storage::{ArchivedObject, Catalog, Settled};
+use flowstone_storage::{ArchivedObject, Catalog, DECOMPRESSED_BYTES_MAX, FoundRecord, Settled};
 
 use super::Cache;
 use crate::env::blocking;

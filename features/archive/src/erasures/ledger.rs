@@ -5,7 +5,6 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::archive::Origin;
 use flowstone_coordination::metadata::table::MetadataTable;
@@ -27,7 +26,7 @@ const CHECKED_FOR: Duration = Duration::from_secs(600);
 
 type Metadata = Box<dyn Fn() -> Published<MetadataTable> + Send + Sync>;
 
-/// One broker's writer of the files about erasures. It writes nothing below feature level 5.
+/// One broker's writer of the files about erasures.
 pub struct Ledger {
     cluster: ClusterId,
     store: Arc<dyn Store>,
@@ -63,9 +62,8 @@ impl Ledger {
     /// Returns the archive's number and the topic's predecessors; `None` if nothing is to be written for `tp`.
     fn setting(&self, tp: TopicPartition) -> Option<(u128, Vec<Origin>)> {
         self.metadata.get()?().with(|table| {
-            let has_level = gates::ERASED_COPIES.is_open_at(table.feature_level());
             let predecessors = table.topic(tp.topic).map(|topic| predecessors(table, topic));
-            Some((table.archive().id().filter(|_| has_level)?, predecessors.unwrap_or_default()))
+            Some((table.archive().id()?, predecessors.unwrap_or_default()))
         })
     }
 

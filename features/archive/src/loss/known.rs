@@ -3,46 +3,34 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand};
 use flowstone_coordination::metadata::losses::Losses;
-use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::Error;
-use parking_lot::Mutex;
 
 use crate::backup::cluster::{Cluster, deposed};
 use crate::env::{Env, timeout};
 
-/// The losses in the metadata. Below the feature level that stores them, only this process knows them.
+/// The losses in the metadata.
 pub(crate) struct KnownLosses {
     cluster: Arc<dyn Cluster>,
     env: Arc<dyn Env>,
     /// Timeout of a command.
     limit: Duration,
-    /// Nothing awaits while this is locked.
-    unstored: Mutex<Arc<Losses>>,
-}
-
-fn stores_losses(table: &MetadataTable) -> bool {
-    gates::ARCHIVE_LOSSES.is_open_at(table.feature_level())
 }
 
 impl KnownLosses {
     pub(crate) fn new(cluster: Arc<dyn Cluster>, env: Arc<dyn Env>, limit: Duration) -> Self {
-        Self { cluster, env, limit, unstored: Mutex::default() }
+        Self { cluster, env, limit }
     }
 
     pub(crate) fn get(&self) -> Arc<Losses> {
-        let stored = |table: &MetadataTable| stores_losses(table).then(|| Arc::clone(table.archive().losses()));
-        self.cluster.table().with(stored).unwrap_or_else(|| Arc::clone(&self.unstored.lock()))
+        self.cluster.table().with(|table| Arc::clone(table.archive().losses()))
     }
 
     /// Replaces the losses `old` by `new`, and returns these.
     pub(crate) async fn replace(&self, old: Arc<Losses>, new: Losses) -> Result<Arc<Losses>, Error> {
         let new = Arc::new(new);
-        if !self.cluster.table().with(stores_losses) {
-            *self.unstored.lock() = Arc::clone(&new);
-        } else if new != old {
+        if new != old {
             let command = MetadataCommand::Archive(ArchiveCommand::SetLosses { old, new: Arc::clone(&new) });
             timeout(&*self.env, self.limit + self.cluster.slowness(), self.cluster.command(command))
                 .await

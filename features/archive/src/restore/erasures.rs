@@ -5,9 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::table::Topic;
-use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_inventory::some_of;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, Offset, Timestamp, TopicId, TopicPartition};
 use flowstone_storage::{Checkpoint, ErasedKey, ErasureChange};
@@ -56,7 +54,6 @@ impl Restorer {
             source.omissions.warnings.push(format!("{message}; keys that were erased after the backup may be back"));
         }
         if let Some(names) = names(&source.loaded, later.keys.keys()) {
-            check_level(&table, gates::ERASED_COPIES, "applying the erasures that came after this backup")?;
             source.omissions.warnings.push(format!(
                 "keys that were erased after the backup stay erased in {names}; `--without-erasures` restores them"
             ));

@@ -7,18 +7,29 @@ use std::time::Duration;
 use flowstone_coordination::config::units::show_duration;
 use flowstone_coordination::metadata::archive::BackupId;
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
+use flowstone_coordination::metadata::upgrade::supported_level;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, Timestamp, TopicId, pb};
 use futures::future::join_all;
 
 use super::{Restorer, own_cluster, step};
 use crate::Store;
 use crate::backup::reading::{read_manifest, read_metadata};
-use crate::backup::{self, Loaded, Manifest, Report, Summary, Timing, expiry, progress};
+use crate::backup::{self, Loaded, Manifest, Report, Summary, Timing, expiry};
 
 /// Number of backups that are read at once.
 const READS_AT_ONCE: usize = 8;
 /// Number of earlier topics of the same name that a restore names.
 const NAMESAKES_MAX: usize = 3;
+
+/// Brokers that support this feature level capture the progress of queues before a backup's cuts.
+// STORED(0.3.0): Its backups captured the progress with the cuts.
+const PROGRESS_BEFORE_CUTS_LEVEL: i32 = 5;
+
+/// Returns whether all brokers that took part in the backup with the metadata `table` captured the progress first.
+fn has_progress_before_cuts(table: &MetadataTable) -> bool {
+    let mut running = table.brokers().filter(|broker| !broker.fenced);
+    running.all(|broker| supported_level(table, broker) >= PROGRESS_BEFORE_CUTS_LEVEL)
+}
 
 /// The backup that a restore takes.
 #[derive(Debug, Default)]
@@ -186,7 +197,7 @@ impl Restorer {
         let (number, mut warnings) = (chosen.id.number, Vec::new());
         let is_restored = |it: &Arc<Topic>| topic.is_none_or(|id| id == it.id);
         if table.queue_table().all().any(|queue| queue.topics_in(table).any(is_restored))
-            && !progress::is_supported(table)
+            && !has_progress_before_cuts(table)
         {
             warnings.push(format!(
                 "brokers of an older release took part in backup {number}, so the jobs that were finished while it was \

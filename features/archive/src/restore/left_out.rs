@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::access::{Acl, Resource};
 use flowstone_coordination::config::cluster::{ClusterConfig, SECURITY_ACCESS};
 use flowstone_coordination::internal_topics::AUDIT_TOPIC;
@@ -130,10 +129,13 @@ fn warnings(way: Way, lacking: impl Fn(Kind) -> Option<String>) -> Vec<String> {
     Kind::ALL.iter().filter_map(|&kind| Some(way.answer(kind).warning(kind, &lacking(kind)?))).collect()
 }
 
-/// Below feature level 5, the archive knows no later erasures. This then names the topics that can have some.
-// COMPAT(0.3.0): It wrote no files about erasures.
+/// The feature level from which a cluster has written its erasures into the archive.
+// STORED(0.3.0): It wrote no files about erasures.
+const ERASURE_FILES_LEVEL: i32 = 5;
+
+/// Names the topics that can have later erasures, if the archive does not know those.
 fn later_erasures<'a>(old: &MetadataTable, topics: impl Iterator<Item = &'a Topic>) -> Option<String> {
-    let is_unknown = !gates::ERASED_COPIES.is_open_at(old.feature_level());
+    let is_unknown = old.feature_level() < ERASURE_FILES_LEVEL;
     let erasable = topics.filter(|topic| is_unknown && old.is_archived(topic)).map(|topic| &topic.name);
     some_of(erasable).map(|names| format!("later ones in {names}, if there were any"))
 }

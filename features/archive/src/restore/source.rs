@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::archive::BackupId;
-use flowstone_coordination::metadata::upgrade::{check_level, check_level_at_least};
+use flowstone_coordination::metadata::upgrade::check_level_at_least;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, TopicId};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{ArchivedObject, ObjectName};
@@ -82,13 +81,8 @@ impl Restorer {
         progress: &Report,
     ) -> Result<(), Error> {
         let (store, env, table) = (&*self.store, &*self.env, self.controller.table());
-        // Checkpoints and settings are restored as they are, and older brokers may not read them.
+        // Checkpoints and settings are restored as they are, and brokers of the last release may not read those of level 7.
         check_level_at_least(&table, source.loaded.table.feature_level().unsigned_abs(), "restoring this backup")?;
-        // An older broker opens no replica from a backup that lacks a broker's file.
-        let may_lack = gates::ARCHIVE_LOSSES.is_open_at(table.feature_level());
-        if care.skip_lost {
-            check_level(&table, gates::ARCHIVE_LOSSES, "`--skip-lost`")?;
-        }
         let suspects = self.suspects(&source.loaded);
         if care.skip_lost {
             let mut survey = Survey::new(store, env, (care.read, suspects), scope.topic.is_some()).await?;
@@ -96,7 +90,7 @@ impl Restorer {
         }
         let id = source.loaded.manifest.summary.id;
         for (part, error) in std::mem::take(&mut source.unread) {
-            let is_needed = !may_lack || part.partitions.keys().any(|tp| source.needs(scope, *tp));
+            let is_needed = part.partitions.keys().any(|tp| source.needs(scope, *tp));
             if is_needed {
                 return Err(refusal(store, env, error.message, (id, scope.topic), &[], progress).await);
             }

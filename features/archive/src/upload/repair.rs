@@ -62,7 +62,7 @@ impl Uploads {
 impl Work {
     /// Puts `object` again, and returns true, if the log still gives it.
     async fn put_again(&self, object: &ArchivedObject) -> Result<bool, Error> {
-        // COMPAT(0.2.0): Its objects also have the batches without an offset.
+        // STORED(0.2.0): Its objects also have the batches without an offset.
         for add in [add_with_offsets as Add, ObjectWriter::add as Add] {
             let memory = self.uploader.transfers.reserve(object.bytes).await;
             let (written, source, _) = self.read(object.offsets(), object.bytes + PIECE_BYTES, add).await?;

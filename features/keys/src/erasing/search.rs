@@ -7,8 +7,7 @@ use bytes::Bytes;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::record::{headers_at, records};
 use flowstone_protocol::{BatchError, Offset, pb};
-use flowstone_storage::DECOMPRESSED_BYTES_MAX;
-use flowstone_storage::{Erasures, KeyHash};
+use flowstone_storage::{DECOMPRESSED_BYTES_MAX, Erasures, KeyHash};
 
 /// The header in which a serializer may name the schema of a key.
 const SCHEMA_HEADER: &[u8] = b"__key_schema_id";
