@@ -18,9 +18,6 @@ use crate::{Offset, PartitionId, Timestamp, pb};
 pub const RANGES_MAX: usize = 64;
 /// With a partition's number, the name of the read-only topic setting that shows its ranges to Kafka's clients.
 pub const SETTING_PREFIX: &str = "flowstone.lost.offsets.";
-/// Warning of a command that loses records in a cluster which cannot store that.
-pub const NOT_REMEMBERED: &str = "the loss cannot be remembered below feature level 5, so reads by key, queues and \
-                                  mirrors will not know of it";
 
 /// The lost ranges of one partition, sorted by their first offsets. Those of different losses may overlap. Cheap to
 /// clone.

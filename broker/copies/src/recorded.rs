@@ -124,8 +124,5 @@ impl Copies {
 
 /// Returns the mirrors for which an erasure in `topic` leaves an order.
 fn ordered_mirrors(table: &MetadataTable, topic: TopicId) -> Vec<MirrorCopy<'_>> {
-    match table.topic(topic) {
-        Some(topic) if table.has_erasure_orders() => mirrors(table, topic),
-        _ => Vec::new(),
-    }
+    table.topic(topic).map_or_else(Vec::new, |topic| mirrors(table, topic))
 }

@@ -64,7 +64,7 @@ pub fn register<'a>(
             Ok(registration) => copies.registered(&table, &registration, &answers),
             Err(error) => pb::RegisteredMirror { problem: error.message, ..Default::default() },
         });
-        Ok(pb::RegisterMirrorResponse { topics: topics.collect(), has_orders: table.has_erasure_orders() })
+        Ok(pb::RegisterMirrorResponse { topics: topics.collect(), has_orders: true })
     })
 }
 
@@ -93,10 +93,6 @@ fn check<'a>(
 
     report.reported_by = caller.principal().to_owned();
     report.topic = name;
-    if !table.has_erasure_orders() {
-        report.topic.clear();
-        report.has_parted = None;
-    }
 
     let living = successor(table, topic).filter(|living| caller.may(Operation::Read, Resource::Topic(&living.name)));
     Ok(Registration { topic, report, living })
@@ -110,10 +106,7 @@ fn takes_unknown(table: &MetadataTable, topic: TopicId, report: &pb::KnownMirror
     let is_related =
         table.cluster_id() == Some(source) || restored_from == Some(source) || successor(table, topic).is_some();
 
-    is_related
-        && table.has_erasure_orders()
-        && TopicName::new(report.topic.as_str()).is_ok()
-        && table.orphaned_mirrors().count() < ORPHANS_MAX
+    is_related && TopicName::new(report.topic.as_str()).is_ok() && table.orphaned_mirrors().count() < ORPHANS_MAX
 }
 
 /// Returns `topic` if it lives, and otherwise a topic that was restored from it.

@@ -28,7 +28,7 @@ pub struct Transaction {
 /// In what company a record is delivered, after attempts that another job of its worker may have ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Caution {
-    /// It has had no such attempt at feature level 5.
+    /// It has had no such attempt, or release 0.3.0 has stored it.
     #[default]
     None,
     /// It has had one, and still comes like any other record.

@@ -53,20 +53,6 @@ fn refused(result: Result<usize, Error>, code: ErrorCode, part: &str) {
 }
 
 #[test]
-fn everything_is_refused_until_the_feature_level_is_reached() {
-    let mut cluster = Cluster::at_level(1);
-    for result in [
-        cluster.principals(Local, [change("User:ann")]),
-        cluster.acls(&[allow("User:ann", AclOperation::Read, "orders")], &[]),
-        cluster.quotas(&[("User:ann", "requests", Some(1))]),
-        cluster.set_mode(Local, Some("observe")),
-        cluster.run(MetadataCommand::EnsureAuditTopic { topic_id: TopicId::new(7), seed: 1 }),
-    ] {
-        refused(result, ErrorCode::Unsupported, "upgrade all brokers");
-    }
-}
-
-#[test]
 fn invalid_principal_change_refuses_the_whole_command() {
     let mut cluster = with_root();
     let before = Arc::clone(cluster.rules());
@@ -264,7 +250,7 @@ fn quotas_of_client_ids_apply_in_kafkas_order() {
         ("ClientId:app", ClientId),
         ("ClientId:*", ClientId),
     ];
-    let mut cluster = Cluster::at_level(5);
+    let mut cluster = Cluster::new();
     for (value, (entity, _)) in (1..).zip(order) {
         cluster.quotas(&[(entity, "requests", Some(value))]).expect("valid");
     }
@@ -285,7 +271,6 @@ fn quotas_of_client_ids_apply_in_kafkas_order() {
     ] {
         refused(cluster.quotas(&[(entity, key, Some(1))]), ErrorCode::InvalidRequest, part);
     }
-    refused(Cluster::at_level(4).quotas(&[("ClientId:*", "requests", Some(1))]), ErrorCode::Unsupported, "level 5");
 }
 
 #[test]
@@ -335,7 +320,7 @@ fn checkpoint_of_level_1_opens_without_rules_and_stays_the_same() {
 
 #[test]
 fn rules_are_replaced_only_when_they_change() {
-    let mut cluster = Cluster::at_level(1);
+    let mut cluster = Cluster::new();
     let before = Arc::clone(cluster.rules());
     let set = vec![("log.level".to_owned(), "debug".to_owned())];
     let alter = AlterClusterConfig { set, unset: Vec::new(), authority: Operator, validate_only: false };

@@ -6,7 +6,6 @@ use std::fmt;
 use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{LogoutsChanged, PrincipalRemoved};
-use flowstone_protocol::quota_entity::split_client_id;
 use flowstone_protocol::{Error, ErrorCode, Offset, Timestamp, pb};
 
 use super::acl::Acl;
@@ -77,19 +76,6 @@ impl AccessCommand {
         let (Self::Principals { changes, .. } | Self::OwnUsers { changes, .. }) = self else { return BTreeSet::new() };
         changes.iter().filter(|change| deletes_user(change)).map(|change| change.principal.as_str()).collect()
     }
-
-    /// Returns whether the command sets a quota on changes of partitions, or on time.
-    pub(crate) fn limits_work(&self) -> bool {
-        let Self::Quotas(request) = self else { return false };
-        let mut set = request.quotas.iter().filter(|quota| quota.value.is_some());
-        set.any(|quota| QuotaKey::parse(&quota.key).is_ok_and(QuotaKey::limits_work))
-    }
-
-    /// Returns whether the command sets a quota of a client id.
-    pub(crate) fn limits_client_id(&self) -> bool {
-        let Self::Quotas(request) = self else { return false };
-        request.quotas.iter().any(|quota| quota.value.is_some() && split_client_id(&quota.entity).is_some())
-    }
 }
 
 impl fmt::Debug for AccessCommand {
@@ -147,20 +133,6 @@ pub(crate) fn decide(
         }
         AccessCommand::LogOut { .. } => Ok(Vec::new()),
     }
-}
-
-/// Checks that the cluster's feature level is high enough for all brokers to read metadata records about users, ACLs
-/// and quotas. `what` names the feature in the error.
-pub(crate) fn check_level(feature_level: i32, what: &str) -> Result<(), Error> {
-    if gates::ACCESS_CONTROL.is_open_at(feature_level) {
-        return Ok(());
-    }
-    let message = format!(
-        "{what} can be used from feature level {} on, but the cluster is at level {feature_level}; \
-         upgrade all brokers, and check with `flowstone cluster describe`",
-        gates::ACCESS_CONTROL
-    );
-    Err(Error::new(ErrorCode::Unsupported, message))
 }
 
 /// Checks that the cluster's feature level allows these `changes` of principals.

@@ -42,7 +42,7 @@ impl<'a> CopyPlan<'a> {
             }
         }
         if let Some(listed) = quotas {
-            quotas::compare(&mut plan, &listed.quotas, feature_level);
+            quotas::compare(&mut plan, &listed.quotas);
         }
         own::name_extra(&mut plan, lists, &request.password_users);
         plan.sort();

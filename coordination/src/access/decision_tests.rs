@@ -55,9 +55,7 @@ fn subject_follows_its_own_acls_and_those_of_its_topic() {
         allow("User:bob", AclOperation::All, "orders"),
         on_subject(denial(allow("User:bob", AclOperation::Write, "*"))),
     ];
-    let refused = Cluster::at_level(3).acls(&acls, &[]).expect_err("older brokers cannot read it");
-    assert!(refused.message.starts_with("an ACL on a subject needs feature level 4"), "{refused:?}");
-    let mut cluster = Cluster::at_level(4);
+    let mut cluster = Cluster::new();
     cluster.acls(&acls, &[]).expect("valid");
     let table = cluster.restored();
     for (user, operation, resource, is_allowed) in [

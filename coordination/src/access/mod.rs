@@ -46,7 +46,7 @@ pub(crate) mod testing;
 
 pub use acl::Acl;
 pub use commands::{AccessCommand, Authority, check_level_of_changes};
-pub(crate) use commands::{check_level, check_mode_change, decide};
+pub(crate) use commands::{check_mode_change, decide};
 pub use copies::Copies;
 pub use copy::CopyPlan;
 pub use decision::Decision;

@@ -54,8 +54,7 @@ impl QuotaKey {
         }
     }
 
-    /// Returns whether this kind limits the work that a client causes. These kinds wait for
-    /// [`flowstone_basics::levels::gates::WORK_QUOTAS`].
+    /// Returns whether this kind limits the work that a client causes.
     pub fn limits_work(self) -> bool {
         matches!(self, Self::ControllerMutationRate | Self::RequestPercentage)
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
+use flowstone_basics::levels::OLDEST_SERVED;
 use flowstone_protocol::internal::MetadataRecord;
 use flowstone_protocol::{ClusterId, Error, Timestamp, pb};
 use prost::Message;
@@ -22,7 +22,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new() -> Self {
-        Self::at_level(gates::ACCESS_CONTROL.level().cast_signed())
+        Self::at_level(OLDEST_SERVED.cast_signed())
     }
 
     pub(crate) fn at_level(feature_level: i32) -> Self {

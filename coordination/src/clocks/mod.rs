@@ -71,10 +71,8 @@ pub struct Comparison {
     pub ignored: BTreeSet<BrokerId>,
     /// The time on the middle one of the clocks that count, or on the later of two.
     pub median: Option<Timestamp>,
-    /// Whether most brokers agree with the median.
+    /// Whether most brokers agree with the median. Only then do the brokers in `apart` give up their leaderships.
     pub has_majority: bool,
-    /// Whether the brokers in `apart` give up their leaderships. That takes a majority that agrees with the median.
-    pub moves_leaders: bool,
     /// The brokers whose clocks are far from the median.
     pub apart: BTreeSet<BrokerId>,
     /// The brokers for whose first answer deletions wait, each with the length of the wait so far.
@@ -84,7 +82,7 @@ pub struct Comparison {
 impl Comparison {
     /// Returns the brokers whose clocks are far from the majority's. They should not lead.
     pub fn outvoted(&self) -> impl Iterator<Item = BrokerId> {
-        self.apart.iter().copied().filter(|_| self.moves_leaders)
+        self.apart.iter().copied().filter(|_| self.has_majority)
     }
 }
 
@@ -217,11 +215,7 @@ impl Clocks {
         let apart: BTreeSet<BrokerId> = times.keys().copied().filter(is_apart).collect();
         let agreeing = counted.len() - apart.difference(&ignored).count();
         let has_majority = 2 * agreeing > counted.len() + awaited.len();
-        // COMPAT(0.4.0): Its brokers would delete by their own clock, and give each leadership back.
-        let mut reports = self.peers.values().filter_map(|peer| peer.report(self.now));
-        let do_all_compare = reports.all(|report| report.standing != Standing::Unknown);
-        let moves_leaders = has_majority && do_all_compare;
-        Comparison { times, ignored, median, has_majority, moves_leaders, apart, awaited }
+        Comparison { times, ignored, median, has_majority, apart, awaited }
     }
 
     /// Returns the other brokers' clocks that count.

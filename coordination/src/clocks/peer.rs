@@ -25,8 +25,6 @@ pub enum Standing {
     SteadySince(Timestamp),
     /// The clock has leapt, and nothing has confirmed it.
     Doubted,
-    /// The broker's release does not say.
-    Unknown,
 }
 
 #[derive(Debug)]

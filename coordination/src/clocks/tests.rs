@@ -285,18 +285,6 @@ fn answer_that_waited_for_a_paused_process_is_dropped() {
 }
 
 #[test]
-fn clocks_of_an_older_release_count_but_get_no_leaderships() {
-    let mut cluster = Cluster::new(&[MONTH, 0, 0]);
-    cluster.restart(0, MONTH);
-    let report = Report { wall: cluster.true_time(), standing: Standing::Unknown };
-    for asked in cluster.brokers[0].questions() {
-        cluster.brokers[0].answered(asked, Some(report), cluster.now);
-    }
-    assert_eq!(cluster.deletes_by()[0], Some(0));
-    assert!(cluster.outvoted(0).is_empty());
-}
-
-#[test]
 fn broker_without_a_last_run_waits_with_those_that_doubt_its_time() {
     for (error, deletes_by) in [(MONTH, None), (0, Some(0))] {
         let mut cluster = Cluster::new(&[0, 0, 0]);

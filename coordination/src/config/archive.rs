@@ -12,7 +12,7 @@ pub const ENABLE: &str = "remote.storage.enable";
 pub const LOCAL_MS: &str = "local.retention.ms";
 /// Topic setting for the size above which archived records leave the brokers' disks.
 pub const LOCAL_BYTES: &str = "local.retention.bytes";
-/// All topic settings of the archive. They need [`ARCHIVE`](flowstone_basics::levels::gates::ARCHIVE).
+/// All topic settings of the archive.
 pub const OF_TOPICS: [&str; 3] = [LOCAL_BYTES, LOCAL_MS, ENABLE];
 /// Value of a local limit that means "the same as `retention.ms` or `retention.bytes`".
 pub(crate) const AS_RETENTION: &str = "-2";

@@ -1,4 +1,4 @@
-//! The cluster's settings for the autopilot. They need [`AUTOPILOT`](flowstone_basics::levels::gates::AUTOPILOT).
+//! The cluster's settings for the autopilot.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,7 +21,7 @@ const PERCENTS: RangeInclusive<u8> = 10..=95;
 #[derive(Debug)]
 pub struct Key {
     pub name: &'static str,
-    /// Empty for [`MODE`], whose default depends on how the cluster has reached its feature level.
+    /// Empty for [`MODE`], whose default depends on the release that formed the cluster.
     pub default: &'static str,
     pub doc: &'static str,
 }

@@ -1,9 +1,8 @@
-//! The *guards*: Kafka's settings that would lose or expose records if they were ignored, and that take effect from
-//! feature level 6 on.
+//! The *guards*: Kafka's settings that would lose or expose records if they were ignored.
 //!
-//! Older releases store only the [given text](given) of such a setting. That text is *dormant*: it reads back, but has no
-//! effect. Setting the value again stores the setting itself. The controller does that when the cluster reaches
-//! [`gates::SAFE_DEFAULTS`].
+//! Releases up to 0.4.0 have stored only the [given text](given) of such a setting. That text is *dormant*: it reads back,
+//! but has no effect. Setting the value again stores the setting itself. The controller does that when the cluster
+//! reaches [`SAFE_DEFAULTS`](flowstone_basics::levels::gates::SAFE_DEFAULTS).
 
 use flowstone_basics::levels::gates;
 use flowstone_protocol::BrokerId;
@@ -59,11 +58,13 @@ impl Guard {
     }
 
     /// Returns the dormant text among a topic's own settings.
+    // STORED(0.4.0): It stored only the given text of a guard.
     pub fn dormant_in_topic<'a>(&self, overrides: &'a TopicOverrides) -> Option<&'a str> {
         given::text(overrides, self.name).filter(|_| !overrides.contains_key(self.name))
     }
 
     /// Returns the dormant text among the settings of one broker, or else among the defaults of all brokers.
+    // STORED(0.4.0): It stored only the given text of a guard's default.
     pub fn dormant_in_brokers<'a>(&self, cluster: &'a ClusterConfig, broker: Option<BrokerId>) -> Option<&'a str> {
         let name = self.in_broker?;
         let setting = broker.map_or_else(|| name.to_owned(), |id| given::of_broker(id, name));

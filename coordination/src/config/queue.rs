@@ -40,8 +40,7 @@ pub const OF_CREATION: [(&str, &str); 4] =
 /// The value that a queue stores when a Kafka client creates it, unless it or the cluster has another one.
 pub const OF_SUBSCRIPTION: (&str, &str) = (ISOLATION, "read_committed");
 
-/// The keys that need the feature level [`QUEUE_CONTROL`](flowstone_basics::levels::gates::QUEUE_CONTROL) or a later one. A
-/// queue's description lists them only where they are set.
+/// The keys that a queue's description lists only where they are set.
 pub const CONTROL_KEYS: [&str; 4] = [DELIVERS_ERASURES, DROPS_FAILED, HOLD_BYTES, PAUSED];
 
 /// The keys that are set for a queue, with their values in canonical form.

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::partitioner::{KEY_PARTITIONER, KeyPartitioner};
 use flowstone_protocol::{Compression, Error, ErrorCode};
 use flowstone_storage::CompactionConfig;
@@ -396,8 +395,8 @@ pub fn listed_keys(overrides: &TopicOverrides) -> impl Iterator<Item = &'static 
     TOPIC_KEYS.iter().filter(|key| !is_listed_if_set(key.name) || overrides.contains_key(key.name))
 }
 
-/// Returns whether a topic lists the setting `name` only if it sets it. Tools copy every listed value, also to older
-/// clusters.
+/// Returns whether a topic lists the setting `name` only if it sets it. Tools copy every listed value, also to
+/// clusters that lack the setting.
 pub fn is_listed_if_set(name: &str) -> bool {
     [OVERDUE_BYTES, PROTECTED, REPLICATION].contains(&name) || validation::LISTED_IF_SET.contains(&name)
 }
@@ -607,27 +606,6 @@ impl TopicConfig {
             return Ok(());
         };
         Err(Error::new(ErrorCode::InvalidConfig, format!("a topic with `{KEY_INDEX}` {why}")))
-    }
-
-    /// Checks that the cluster's feature level permits these topic settings. A low feature level forbids settings that
-    /// older brokers do not support.
-    ///
-    /// # Errors
-    /// `INVALID_CONFIG` if `segment.bytes` is below `max.message.bytes` and the feature level is too low to allow such
-    /// small segments.
-    pub fn check_level(&self, feature_level: i32) -> Result<(), Error> {
-        let is_small = self.segment_bytes < self.max_message_bytes as u64;
-        if !is_small || gates::SMALL_SEGMENTS.is_open_at(feature_level) {
-            return Ok(());
-        }
-        Err(Error::new(
-            ErrorCode::InvalidConfig,
-            format!(
-                "segment.bytes ({}) is below max.message.bytes ({}), which the cluster's older brokers do not \
-                 support; upgrade them first, raise segment.bytes, or lower max.message.bytes",
-                self.segment_bytes, self.max_message_bytes
-            ),
-        ))
     }
 
     /// Checks `min.insync.replicas` against the replication factor, and `max.message.bytes` against the broker's batch
@@ -896,13 +874,11 @@ mod tests {
     }
 
     #[test]
-    fn segment_smaller_than_the_largest_message_needs_feature_level_2() {
+    fn segment_may_be_smaller_than_the_largest_message() {
         // A common setting: the default of max.message.bytes is 12 bytes larger.
         let small = resolve(&[("segment.bytes", "1048576")]).expect("a larger batch has a segment of its own");
-        assert!(small.check_level(2).is_ok());
-        let error = small.check_level(1).expect_err("older brokers would refuse its replicas");
-        assert!(error.message.contains("below max.message.bytes"), "{}", error.message);
-        assert!(resolve(&[("segment.bytes", "1048588")]).expect("valid").check_level(1).is_ok());
+        assert!(small.segment_bytes < small.max_message_bytes as u64);
+        assert_eq!(small.check(1, 1 << 24), Ok(()));
     }
 
     #[test]

@@ -14,8 +14,7 @@ pub const CONFLUENT_VALUE: &str = "confluent.value.schema.validation";
 pub const CONFLUENT_KEY_SUBJECTS: &str = "confluent.key.subject.name.strategy";
 pub const CONFLUENT_VALUE_SUBJECTS: &str = "confluent.value.subject.name.strategy";
 
-/// The settings that a topic lists only if it sets them. Tools copy every listed value, also to older clusters.
-// COMPAT(0.3.0): Its brokers refuse these names.
+/// The settings that a topic lists only if it sets them. Tools copy every listed value, also to clusters that lack them.
 pub const LISTED_IF_SET: [&str; 5] =
     [FORMATS, CONFLUENT_KEY, CONFLUENT_KEY_SUBJECTS, CONFLUENT_VALUE, CONFLUENT_VALUE_SUBJECTS];
 

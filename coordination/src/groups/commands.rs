@@ -53,7 +53,7 @@ pub enum GroupCommand {
     /// Adds a member to a group, or lets an existing member rejoin after it has reconnected or restarted.
     Join(Join),
     /// Like `Join`, but for a member that polls for its assignment with heartbeats (see [`Member::given_at`]). Other
-    /// members receive their assignments on an open response stream. Requires feature level 2 or higher.
+    /// members receive their assignments on an open response stream.
     JoinPolling(Join),
     /// Reports the partitions that a member owns, or changes its subscription.
     Report(Report),
@@ -66,8 +66,7 @@ pub enum GroupCommand {
     /// Stores the result of a completed rebalance in a group that uses Kafka's classic protocol (`JoinGroup` and
     /// `SyncGroup`).
     StoreGeneration(FinishedGeneration),
-    /// Lets the coordinator assign the partitions of a classic group, and adds a member that needs this. This command
-    /// and the next three require feature level 6 or higher.
+    /// Lets the coordinator assign the partitions of a classic group, and adds a member that needs this.
     Convert(Box<Conversion>),
     /// Makes a group classic again, because it has only classic members left.
     Revert(Reversion),
@@ -112,7 +111,7 @@ pub enum GroupCommand {
     /// repetition cannot undo a commit.
     Restore(Vec<RestoredGroup>),
     /// Stores offsets that a mirror's copier has read at its source, in a group without members. Offsets that the group
-    /// has committed itself are kept. Requires feature level 3 or higher.
+    /// has committed itself are kept.
     Copy {
         group: Arc<str>,
         offsets: Vec<(TopicPartition, NewOffset)>,
@@ -146,7 +145,6 @@ pub struct Join {
     pub client_id: String,
     pub host: String,
     /// Authenticated identity of the member's client, for permission checks. `None` means [`Identity::anonymous`].
-    /// `Some` is allowed only if the cluster's feature level is at least 2.
     pub identity: Option<Arc<Identity>>,
     pub rack: String,
     pub subscription: Subscription,
@@ -210,9 +208,7 @@ pub struct NewOffset {
 pub enum NegativeOffsets {
     #[default]
     Refuse,
-    /// Removes the partition's committed offset. In a transaction, the offset is refused.
-    Remove,
-    /// Stores the offset like any other, as Kafka does. Requires feature level 3 or higher.
+    /// Stores the offset like any other, as Kafka does.
     Store,
 }
 

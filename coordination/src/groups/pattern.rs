@@ -38,7 +38,7 @@ pub fn compile(pattern: &str) -> Result<Regex, Error> {
 ///
 /// # Errors
 /// As for [`compile`].
-// COMPAT(level-2): Its members have stored patterns in the other syntax.
+// STORED(level-2): Its members have stored patterns in the other syntax.
 pub fn compile_re2(pattern: &str, alphabet: Alphabet) -> Result<Regex, Error> {
     check_length(pattern, RE2_BYTES_MAX)?;
     let translated = re2::translate(pattern, alphabet)

@@ -23,7 +23,7 @@ const ENABLE: MetadataCommand = MetadataCommand::Archive(ArchiveCommand::Enable 
 
 fn enabled() -> Cluster {
     let mut cluster = Cluster::of(3);
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel, ENABLE]);
+    cluster.run_all(vec![ENABLE]);
     cluster
 }
 
@@ -78,20 +78,10 @@ fn restored_topic(cluster: &mut Cluster, hold: Option<HoldId>) -> MetadataComman
 }
 
 #[test]
-fn settings_of_the_archive_need_its_level_and_an_enabled_archive() {
+fn settings_of_the_archive_need_an_enabled_archive() {
     let mut cluster = Cluster::of(3);
     cluster.create("orders", 1, 3);
     let archived = [("remote.storage.enable", "true")];
-    assert_refused(alter(&mut cluster, "orders", &archived), ErrorCode::InvalidConfig, "feature level 3");
-    assert_refused(configure(&mut cluster, &[("backup.interval", "1m")]), ErrorCode::InvalidConfig, "feature level 3");
-    assert_refused(configure(&mut cluster, &[("cluster.name", "a")]), ErrorCode::InvalidConfig, "feature level 4");
-    let attempts = [("group.share.delivery.count.limit", "3")];
-    assert_refused(configure(&mut cluster, &attempts), ErrorCode::InvalidConfig, "feature level 5");
-    let copy_limit = [("limits.pull_bytes_per_second", "1 MiB")];
-    assert_refused(configure(&mut cluster, &copy_limit), ErrorCode::InvalidConfig, "feature level 4");
-    assert_refused(cluster.run(ENABLE), ErrorCode::Unsupported, "feature level 3");
-
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
     assert_refused(alter(&mut cluster, "orders", &archived), ErrorCode::InvalidConfig, "archive enable");
     alter(&mut cluster, "orders", &[("local.retention.ms", "8d")]).expect("without effect");
     assert_refused(

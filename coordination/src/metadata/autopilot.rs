@@ -6,12 +6,12 @@ use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{AutopilotChanged, BrokerMaintenance};
 use flowstone_protocol::{BrokerId, Timestamp};
 
-/// The stored state of the autopilot. It has its default value below feature level 4.
+/// The stored state of the autopilot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AutopilotState {
     pub is_paused: bool,
     /// Whether the cluster was formed below feature level 4. Its people may have placed partitions that have no pins.
-    // COMPAT(0.2.0): Its moves left no pins.
+    // STORED(0.2.0): Its moves left no pins.
     pub is_upgraded: bool,
     /// The brokers in maintenance, each with the planned end. A broker stays here until the controller has seen that
     /// time pass, so readers need no clock.

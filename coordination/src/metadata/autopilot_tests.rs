@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_protocol::{BrokerId, ClusterId, Error, ErrorCode, Timestamp, TopicId};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicId};
 
 use super::change::{PartitionEntry, Rule};
 use super::commands::{AddPartitions, AlterClusterConfig, AutopilotCommand, MetadataCommand, MetadataReply};
 use super::table::MetadataTable;
-use super::testing::{Cluster, rules};
+use super::testing::Cluster;
 use super::upkeep;
 use super::usage::{DiskUsage, Measured, Usage};
 use crate::access::Authority;
-use crate::config::autopilot::{MODE, Mode};
+use crate::config::autopilot::MODE;
 use crate::coordinator::StateMachine;
 use crate::internal_topics::InternalTopic;
 
@@ -40,8 +40,7 @@ fn drain(id: i32) -> MetadataCommand {
 
 fn switched_on(count: usize) -> Cluster {
     let mut cluster = Cluster::of(count);
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
-    set_mode(&mut cluster, "on").expect("level 4");
+    set_mode(&mut cluster, "on").expect("valid");
     cluster
 }
 
@@ -58,33 +57,6 @@ fn first(cluster: &Cluster, name: &str) -> PartitionEntry {
 fn assert_refused(result: Result<MetadataReply, Error>, code: ErrorCode, part: &str) {
     let error = result.expect_err(part);
     assert!(error.code == code && error.message.contains(part), "{error:?}");
-}
-
-#[test]
-fn nothing_is_stored_below_level_4_and_an_upgraded_cluster_advises() {
-    let mut cluster = Cluster::of(3);
-    assert_refused(set_mode(&mut cluster, "on"), ErrorCode::InvalidConfig, "feature level 4");
-    assert_refused(run(&mut cluster, maintain(1, Some(60), false)), ErrorCode::Unsupported, "upgrade finish");
-    let topic = cluster.creation("assigned", 1, 1);
-    cluster.run_all(vec![MetadataCommand::CreateAssignedTopic { topic, assigned: vec![brokers(&[1])] }]);
-    cluster.move_to("assigned", 0, &[2]).expect("begun");
-    let entry = first(&cluster, "assigned").assignment();
-    assert_eq!(
-        (entry.is_pinned, entry.mover.show(), cluster.table().autopilot().checkpoint_record()),
-        (false, 0, None)
-    );
-    assert_eq!(cluster.table().autopilot_settings().mode, Mode::Advise);
-
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
-    assert_eq!([cluster.table(), &reread(&cluster)].map(|it| it.autopilot_settings().mode), [Mode::Advise; 2]);
-
-    let mut formed = MetadataTable::new(rules());
-    let voters = cluster.table().bootstrap_record().expect("formed").voters.clone();
-    let found = MetadataCommand::Found { cluster: ClusterId::new(9), voters, feature_level: 4 };
-    for record in formed.decide(found, Timestamp::new(1)).0 {
-        formed.apply(record, formed.applied().next()).expect("decided");
-    }
-    assert_eq!(formed.autopilot_settings().mode, Mode::On);
 }
 
 #[test]

@@ -83,14 +83,10 @@ fn restarted_broker_keeps_replica_and_changes_address() {
 }
 
 #[test]
-fn addresses_for_kafka_clients_wait_for_all_brokers() {
-    let mut cluster = Cluster::of(1);
-    assert_eq!(broker(&cluster, 1).kafka_listeners, [], "the cluster is at level 1");
-    cluster.run(MetadataCommand::RaiseFeatureLevel).expect("raised");
-    let again = registration(1, 1, "", cluster.incarnation(1));
-    cluster.run(MetadataCommand::RegisterBroker(again.clone())).expect("the same incarnation registers again");
-    assert_eq!(again.kafka_listeners.len(), 1);
-    assert_eq!(broker(&cluster, 1).kafka_listeners, again.kafka_listeners);
+fn addresses_for_kafka_clients_are_stored() {
+    let listeners = registration(1, 1, "", 1).kafka_listeners;
+    assert_eq!(listeners.len(), 1);
+    assert_eq!(broker(&Cluster::of(1), 1).kafka_listeners, listeners);
 }
 
 #[test]

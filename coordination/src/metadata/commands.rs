@@ -29,7 +29,6 @@ mod upgrade;
 
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::QueueRequest;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::lost::LostRange;
@@ -124,7 +123,7 @@ pub enum MetadataCommand {
     DeleteTopicById(TopicId),
     /// Deletes a topic so that it can come back, or changes such a topic.
     Deleted(DeletedCommand),
-    /// Moves a partition's replicas to brokers that a person has chosen. From feature level 4 on, this pins it.
+    /// Moves a partition's replicas to brokers that a person has chosen, and pins it there.
     MovePartition(MovePartition),
     /// Moves a partition's replicas to brokers that a program has chosen, as for a drain. A pin stays as it is.
     ShiftPartition(MovePartition),
@@ -162,7 +161,7 @@ pub enum MetadataCommand {
     Ordered { by: Orderer, command: Box<MetadataCommand> },
     /// Carries out `command` for the autopilot. If that succeeds, adds `action` to its history, with the present time.
     Acting { action: Box<StoredAction>, command: Box<MetadataCommand> },
-    /// Adds actions to the autopilot's history that [`Self::Acting`] has not stored. Does nothing below feature level 5.
+    /// Adds actions to the autopilot's history that [`Self::Acting`] has not stored.
     NoteActions(Vec<StoredAction>),
 }
 
@@ -412,12 +411,10 @@ fn decide_knowing(
         MetadataCommand::Ordered { by, command } => decide_knowing(table, usage, &by, *command, now),
         MetadataCommand::Acting { action, command } => {
             let (mut records, reply) = decide_knowing(table, usage, by, *command, now)?;
-            records.extend(show_acted([&StoredAction { at: now, ..*action }]).filter(|_| table.stores_past_actions()));
+            records.extend(show_acted([&StoredAction { at: now, ..*action }]));
             Ok((records, reply))
         }
-        MetadataCommand::NoteActions(actions) => {
-            Ok((Vec::from_iter(show_acted(&actions).filter(|_| table.stores_past_actions())), MetadataReply::Done))
-        }
+        MetadataCommand::NoteActions(actions) => Ok((Vec::from_iter(show_acted(&actions)), MetadataReply::Done)),
         // A restore registers the mirrors of its backup.
         MetadataCommand::Mirror(command @ MirrorCommand::Register(_)) => mirrors::decide(table, usage, command, now),
         MetadataCommand::CreateTopic(_)
@@ -455,14 +452,6 @@ fn decide_knowing(
         MetadataCommand::ReplaceBroker(replace) => brokers::replace(table, usage, &replace, &by.user),
         MetadataCommand::AlterClusterConfig(alter) => config::alter(table, &alter),
         MetadataCommand::Access(command) => {
-            access::check_level(table.feature_level(), "users, roles, ACLs and quotas")?;
-            schemas::check_acls(table, &command)?;
-            if command.limits_client_id() {
-                super::upgrade::check_level(table, gates::CLIENT_QUOTAS, "a quota for a client id")?;
-            }
-            if command.limits_work() {
-                super::upgrade::check_level(table, gates::WORK_QUOTAS, "a quota on changes of partitions or on time")?;
-            }
             if let AccessCommand::Copy { request, .. } = &command {
                 check_access_copy(table, request)?;
             }

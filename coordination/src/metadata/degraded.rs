@@ -31,7 +31,7 @@ const FRESH_FOR: Duration = Duration::from_secs(3);
 /// The controller's comparison of the brokers' timings.
 #[derive(Debug, Default)]
 pub struct Detector {
-    /// Last timings of each broker, and when they arrived. Brokers of older releases send none, and are never judged.
+    /// Last timings of each broker, and when they arrived.
     timings: BTreeMap<BrokerId, (Instant, Timings)>,
     slow_since: BTreeMap<BrokerId, Instant>,
     judged_at: Option<Instant>,

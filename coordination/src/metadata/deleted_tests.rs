@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flowstone_deliveries::QueueId;
-use flowstone_protocol::internal::{ConfigValue, QueueAction, QueueRequest, QueueTopic};
+use flowstone_protocol::internal::metadata_record::Record as Kind;
+use flowstone_protocol::internal::{ConfigValue, FeatureLevelRaised, QueueAction, QueueRequest, QueueTopic};
 use flowstone_protocol::{
-    BrokerId, ClusterId, Error, ErrorCode, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp,
-    TopicId, TopicPartition, pb,
+    BrokerId, Error, ErrorCode, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicId,
+    TopicPartition, pb,
 };
 
 use super::commands::{AlterClusterConfig, CreateTopic, DeletedCommand, MetadataCommand, MetadataRules, SpaceCommand};
@@ -15,7 +16,7 @@ use super::deletion::Deletion;
 use super::give_way::{self, Candidate, Purge, Reason};
 use super::owed_markers::OwedMarker;
 use super::records::show_topic;
-use super::table::{FEATURE_LEVEL, MetadataTable};
+use super::table::MetadataTable;
 use super::testing::{Cluster, rules};
 use super::upkeep;
 use super::usage::{DiskUsage, Usage};
@@ -40,7 +41,7 @@ fn set(key: &str, value: &str) -> MetadataCommand {
 /// Returns a cluster that keeps what is deleted for an hour.
 fn keeping(brokers: usize) -> Cluster {
     let mut cluster = Cluster::of(brokers);
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel, set("undelete.window", "1h")]);
+    cluster.run_all(vec![set("undelete.window", "1h")]);
     cluster
 }
 
@@ -122,19 +123,12 @@ impl Cluster {
 
 #[test]
 fn new_cluster_keeps_deletions_and_so_does_an_upgraded_one() {
-    let window_after = |feature_level| {
-        let mut table = MetadataTable::new(MetadataRules { undelete_window: HOUR, ..rules() });
-        let found = MetadataCommand::Found { cluster: ClusterId::new(9), voters: Vec::new(), feature_level };
-        for record in table.decide(found, Timestamp::new(1)).0 {
-            table.apply(record, Offset::ZERO).expect("valid");
-        }
-        MetadataTable::from_checkpoint(&table.checkpoint()).expect("valid").default_undelete_window()
-    };
-    assert_eq!(window_after(FEATURE_LEVEL), Some(HOUR));
-    assert_eq!(window_after(5), None);
+    let rules = MetadataRules { undelete_window: HOUR, ..rules() };
+    let new = MetadataTable::from_checkpoint(&Cluster::with_rules(&[""], rules.clone()).table().checkpoint());
+    assert_eq!(new.expect("valid").default_undelete_window(), Some(HOUR));
 
-    let mut upgraded = Cluster::with_rules(&[""], MetadataRules { undelete_window: HOUR, ..rules() });
-    assert_eq!(upgraded.run(set("undelete.window", "1h")).expect_err("too early").code, ErrorCode::InvalidConfig);
+    let mut upgraded = Cluster::of_old_release(5, rules);
+    upgraded.apply(Kind::FeatureLevelRaised(FeatureLevelRaised { feature_level: 6, undelete_window_ms: None }));
     upgraded.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
     upgraded.create("orders", 1, 1);
     upgraded.delete_by("orders", "User:ann");
@@ -229,7 +223,7 @@ fn lowered_limits_of_the_cluster_neither_purge_nor_refuse_a_deleted_topic() {
 fn too_many_deletions_are_refused_if_promised_and_cost_only_unpromised_ones_otherwise() {
     let rules = MetadataRules { partitions_per_topic_max: 10_000, partitions_max: 20_000, ..rules() };
     let mut cluster = Cluster::with_rules(&[""], rules);
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel, set("undelete.window", "1h")]);
+    cluster.run_all(vec![set("undelete.window", "1h")]);
     cluster.create("precious", 1, 1);
     cluster.delete_by("precious", "User:ann");
     let mut delete = |is_promised| {

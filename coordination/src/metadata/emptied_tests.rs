@@ -1,6 +1,6 @@
 //! Tests of the recovery of a partition as an empty log.
 
-use flowstone_protocol::{Error, ErrorCode, Offset, PartitionId, TopicPartition};
+use flowstone_protocol::{Error, Offset, PartitionId, TopicPartition};
 use flowstone_replication::{RECOVERED_TERMS, Start};
 
 use super::change::PartitionEntry;
@@ -14,7 +14,6 @@ use crate::coordinator::StateMachine;
 /// Returns five brokers, and a partition that broker 4 leads in epoch 6, with a second replica on broker 5.
 fn cluster() -> (Cluster, TopicPartition) {
     let mut cluster = Cluster::of(5);
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
     cluster.create_on("orders", &[&[4, 5]]);
     let tp = TopicPartition::new(cluster.topic("orders").id, PartitionId::new(0));
     cluster.lead(tp, 4, 6);
@@ -50,11 +49,10 @@ fn first_log(cluster: &Cluster, tp: TopicPartition) -> (i64, u64) {
 }
 
 #[test]
-fn live_majority_metadata_and_low_feature_level_are_refused() {
+fn live_majority_and_metadata_are_refused() {
     let (mut cluster, tp) = cluster();
     assert!(empty(&mut cluster, tp, &[]).expect_err("alive").message.contains("seems to be alive"));
     assert!(empty(&mut cluster, METADATA_PARTITION, &[]).expect_err("metadata").message.contains("--from BROKER"));
-    assert_eq!(empty(&mut Cluster::of(3), tp, &[]).expect_err("level 1").code, ErrorCode::Unsupported);
 }
 
 #[test]

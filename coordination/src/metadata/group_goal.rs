@@ -3,7 +3,6 @@
 
 use std::collections::HashSet;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::{BrokerId, LeaderEpoch, ReplicaId, TopicPartition};
 use flowstone_replication::membership_plan::{PlanStep, Target, forced_step};
 use flowstone_replication::{GroupStatus, MembershipChange};
@@ -24,7 +23,6 @@ pub struct GroupGoal {
     /// Replicas that should be in the Raft group as permanent learners: they are never promoted to voters.
     observers: Vec<ReplicaId>,
     may_remove: bool,
-    may_be_joint: bool,
     is_changing: bool,
     /// Leader epoch of the partition in the metadata from which this `GroupGoal` was derived. If the leader's own epoch
     /// differs, that metadata may be stale, and the leader must not change the Raft group's members based on it. `None`
@@ -51,7 +49,6 @@ impl GroupGoal {
             leaving: entry.leaving().iter().map(|place| place.replica).collect(),
             observers,
             may_remove: entry.may_remove(),
-            may_be_joint: gates::JOINT_CHANGES.is_open_at(table.feature_level()),
             is_changing: entry.is_changing(),
             epoch: (tp != METADATA_PARTITION).then(|| entry.leader().map_or(LeaderEpoch::NONE, |leader| leader.epoch)),
             preferred,
@@ -116,8 +113,7 @@ impl GroupGoal {
         voting.members.retain(|member| !self.observers.contains(&member.replica));
         let is_down = |replica: &ReplicaId| self.broker_of(*replica).is_none_or(|broker| unfit.cannot_store(broker));
         let down: Vec<ReplicaId> = wanted.iter().copied().filter(is_down).collect();
-        let Self { may_remove, may_be_joint, .. } = *self;
-        let target = Target { wanted: &wanted, leaving: &self.leaving, may_remove, down: &down, may_be_joint };
+        let target = Target { wanted: &wanted, leaving: &self.leaving, may_remove: self.may_remove, down: &down };
         match (target.next_step(&voting), self.observers.iter().find(|replica| !view.membership.contains(**replica))) {
             (PlanStep::Nothing, Some(observer)) => PlanStep::Change(MembershipChange::AddLearner(*observer)),
             (step, _) => step,
@@ -221,7 +217,6 @@ mod tests {
             leaving: Vec::new(),
             observers: Vec::new(),
             may_remove: false,
-            may_be_joint: true,
             is_changing: false,
             epoch: LeaderEpoch::from_term(Term::new(1)),
             preferred: Some((BrokerId::new(preferred), replica(preferred as u64))),

@@ -1,6 +1,6 @@
 //! What a source stores about the mirrors of its topics, so that erasures reach them and their status names them.
 //!
-//! From feature level 6 on, a mirror stays known when its topic is deleted: the copier never deletes a copy.
+//! A mirror stays known when its topic is deleted: the copier never deletes a copy.
 
 pub mod orders;
 #[cfg(test)]
@@ -110,8 +110,8 @@ impl KnownMirrors {
         self.mirrors.remove(&topic);
     }
 
-    /// Keeps the mirrors of a topic that is gone for good. Those from before feature level 6 lack its name.
-    // COMPAT(0.4.0): It stored a mirror without the name of its topic.
+    /// Keeps the mirrors of a topic that is gone for good. Gives its name to those that lack it.
+    // STORED(0.4.0): It stored a mirror without the name of its topic.
     pub(super) fn outlive_topic(&mut self, topic: TopicId, name: &str) {
         let Some(mirrors) = self.mirrors.get_mut(&topic) else { return };
         for mirror in Arc::make_mut(mirrors).values_mut().filter(|mirror| mirror.topic.is_empty()) {

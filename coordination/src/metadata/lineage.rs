@@ -89,7 +89,7 @@ impl Chain {
         (digests.len() as u64 <= length).then_some(Self { length, digests })
     }
 
-    /// Returns `None` for an empty chain, so that nothing is stored below the feature level.
+    /// Returns `None` for an empty chain, which is not stored.
     pub(super) fn to_stored(&self) -> Option<DigestChain> {
         (self.length > 0).then(|| DigestChain { length: self.length, digests: self.digests.iter().copied().collect() })
     }

@@ -58,7 +58,7 @@ impl Probes {
     }
 }
 
-/// The controller's collection of the brokers that each broker cannot reach. Brokers of older releases report none.
+/// The controller's collection of the brokers that each broker cannot reach.
 #[derive(Debug, Default)]
 pub struct Links(BTreeMap<BrokerId, Report>);
 

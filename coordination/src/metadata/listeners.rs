@@ -30,7 +30,6 @@ pub(super) fn lacking(table: &MetadataTable) -> Vec<BrokerId> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::commands::MetadataCommand;
     use super::super::testing::Cluster;
     use super::*;
 
@@ -46,7 +45,6 @@ mod tests {
         ];
         for (listeners, expected) in rows {
             let mut cluster = Cluster::of(listeners.len());
-            cluster.run(MetadataCommand::RaiseFeatureLevel).expect("raised");
             (1..).zip(listeners).for_each(|(id, names)| cluster.restart_with_listeners(id, names));
             let found: Vec<i32> = lacking(cluster.table()).into_iter().map(BrokerId::get).collect();
             assert_eq!(found, expected, "{listeners:?}");

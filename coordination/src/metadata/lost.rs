@@ -23,7 +23,6 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::{BrokerId, LeaderEpoch, RaftIndex, ReplicaId, Term, TopicPartition};
 
 use super::change::PartitionEntry;
@@ -150,8 +149,8 @@ fn settle(
             }
         }
     }
-    // With joint changes, no new replica votes while the move can be cancelled.
-    let only_old_vote = gates::JOINT_CHANGES.is_open_at(table.feature_level()) && !entry.may_remove();
+    // No new replica votes while the move can be cancelled.
+    let only_old_vote = !entry.may_remove();
     let has_majority_of = |is_counted: &dyn Fn(&ReplicaLocation) -> bool| {
         possible_voter_sets
             .iter()
@@ -270,7 +269,6 @@ mod tests {
     #[test]
     fn lost_target_of_a_single_replica_is_replaced() {
         let (mut cluster, mut story) = (Cluster::of(3), Story::new());
-        cluster.run(MetadataCommand::RaiseFeatureLevel).expect("raised");
         cluster.create_on("t", &[&[1]]);
         cluster.move_to("t", 0, &[2]).expect("begun");
         let topic = cluster.topic("t");

@@ -22,7 +22,7 @@ pub struct Mirror {
     /// `None` until the topic is promoted.
     pub end: Option<MirrorEnd>,
     /// After the promotion: the offset below which each partition has the source's records. A partition is missing
-    /// until its leader has reported that, and for ever if it was promoted below feature level 6.
+    /// until its leader has reported that, and for ever if a release up to 0.4.0 has promoted it.
     pub copied_ends: BTreeMap<PartitionId, Offset>,
     pub progress: MirrorProgress,
     /// Whether retention waits for the first recovery point. The source's queues arrive only with it, and may hold
@@ -75,6 +75,12 @@ pub struct Trouble {
 }
 
 impl Mirror {
+    /// Returns the state of a topic that becomes a mirror topic at `created_at`.
+    pub(super) fn new(name: String, source: MirrorSource, created_at: Timestamp) -> Self {
+        let (copied_ends, progress) = Default::default();
+        Self { name, source, created_at, end: None, copied_ends, progress, awaits_queues: false }
+    }
+
     pub fn to_pb(&self) -> pb::MirrorOrigin {
         let MirrorSource { cluster, topic, topic_id } = self.source.clone();
         pb::MirrorOrigin {

@@ -13,12 +13,6 @@ use crate::access::Authority;
 use crate::config::topic::KEY_INDEX;
 use crate::coordinator::StateMachine;
 
-fn cluster() -> Cluster {
-    let mut cluster = Cluster::of(1);
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
-    cluster
-}
-
 fn source(cluster: &str, id: u128) -> MirrorSource {
     MirrorSource { cluster: cluster.to_owned(), topic: "orders".to_owned(), topic_id: TopicId::new(id) }
 }
@@ -61,17 +55,8 @@ impl Cluster {
 }
 
 #[test]
-fn nothing_new_is_stored_below_feature_level_3() {
-    let mut cluster = Cluster::of(1);
-    cluster.create("plain", 1, 1);
-    assert_eq!(code(cluster.create_mirror("copy", "edge", source("a", 7))), Some(ErrorCode::Unsupported));
-    assert_eq!(code(cluster.freeze("plain", false)), Some(ErrorCode::Unsupported));
-    assert_eq!(cluster.alter_to("plain", &[(KEY_INDEX, "false")], &[], 0), Some(ErrorCode::InvalidConfig));
-}
-
-#[test]
 fn mirror_topic_is_created_once_and_never_over_another_topic() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::of(1);
     cluster.create("plain", 1, 1);
     assert_eq!(cluster.create_mirror("copy", "edge", source("a", 7)), Ok(1));
     assert_eq!(cluster.create_mirror("copy", "edge", source("a", 7)), Ok(0));
@@ -97,7 +82,7 @@ fn mirror_topic_is_created_once_and_never_over_another_topic() {
 
 #[test]
 fn promotion_is_final_and_each_change_of_writers_has_a_higher_version() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::of(1);
     cluster.create("plain", 1, 1);
     cluster.create_mirror("copy", "edge", source("a", 7)).expect("created");
     let tp = TopicPartition::new(cluster.topic("copy").id, PartitionId::new(1));
@@ -124,7 +109,7 @@ fn promotion_is_final_and_each_change_of_writers_has_a_higher_version() {
 
 #[test]
 fn end_of_a_promoted_partition_is_stored_once_and_only_for_the_present_promotion() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::of(1);
     cluster.create_mirror("copy", "edge", source("a", 7)).expect("created");
     let id = cluster.topic("copy").id;
     let report = |partition, writers_version, offset| {
@@ -147,7 +132,7 @@ fn end_of_a_promoted_partition_is_stored_once_and_only_for_the_present_promotion
 
 #[test]
 fn report_is_stored_if_a_partition_changes_or_a_minute_has_passed() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::of(1);
     cluster.create_mirror("copy", "edge", source("a", 7)).expect("created");
     let id = cluster.topic("copy").id;
     // The reported second, partition, reason and skipped offsets; then the stored second, stops and skipped offsets.
@@ -178,7 +163,7 @@ fn report_is_stored_if_a_partition_changes_or_a_minute_has_passed() {
 
 #[test]
 fn pass_and_its_end_are_stored_at_once() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::of(1);
     cluster.create_mirror("copy", "edge", source("a", 7)).expect("created");
     let (id, at) = (cluster.topic("copy").id, |second: i64| Some(Timestamp::new(second * 1000)));
     for (caught_up_at, passed_at, records) in
@@ -194,7 +179,7 @@ fn pass_and_its_end_are_stored_at_once() {
 #[test]
 fn indexed_topic_keeps_its_records_flushes_and_partitions() {
     let (invalid, on) = (Some(ErrorCode::InvalidConfig), (KEY_INDEX, "true"));
-    let mut cluster = cluster();
+    let mut cluster = Cluster::of(1);
     cluster.create("events", 1, 1);
     assert_eq!(cluster.alter_to("events", &[on], &[], 0), invalid);
     assert_eq!(cluster.alter_to("events", &[on, ("cleanup.policy", "compact,delete")], &[], 0), invalid);
@@ -218,7 +203,7 @@ fn indexed_topic_keeps_its_records_flushes_and_partitions() {
 
 #[test]
 fn known_mirror_loses_progress_only_with_its_history_or_its_topic() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::of(1);
     cluster.create_mirror("orders", "chain", source("first", 1)).unwrap();
     let topic = cluster.table().topic_named("orders").unwrap().id;
     // The mirror topic's id, the user, the mirror's history and its progress; then what is stored.
@@ -247,7 +232,7 @@ fn known_mirror_loses_progress_only_with_its_history_or_its_topic() {
 
 #[test]
 fn mirror_topic_awaits_queues_until_its_first_recovery_point() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::of(1);
     let (topic, mirror) = (cluster.creation("copy", 1, 1), "edge".to_owned());
     cluster
         .mirror(MirrorCommand::Create { topic, mirror, source: source("a", 7), awaits_queues: true })
@@ -264,7 +249,7 @@ fn mirror_topic_awaits_queues_until_its_first_recovery_point() {
 
 #[test]
 fn history_takes_only_its_next_revision_survives_a_checkpoint_and_ends_with_its_mirror() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::of(1);
     let store = |cluster: &mut Cluster, revision: u64, verdict: Option<MirrorVerdict>| {
         let history = Box::new(MirrorHistory { revision, followed: None, verdict });
         cluster.mirror(MirrorCommand::History { mirror: "m".to_owned(), history }).map_err(|error| error.code)

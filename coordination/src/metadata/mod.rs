@@ -86,6 +86,8 @@ mod queue_tests;
 #[cfg(test)]
 mod refusal_tests;
 #[cfg(test)]
+mod replay_tests;
+#[cfg(test)]
 mod scaling_tests;
 #[cfg(test)]
 mod schemas_tests;

@@ -1,4 +1,4 @@
-//! Who has ordered a move, and how. The metadata stores this from feature level 5 on.
+//! Who has ordered a move, and how.
 
 use flowstone_protocol::internal::MoveOrder;
 

@@ -1,7 +1,5 @@
-//! Tests of what the metadata stores from feature level 5 on: who has ordered a move, and the autopilot's history.
+//! Tests of what the metadata stores about moves: who has ordered them, and the autopilot's history.
 
-use flowstone_protocol::internal::metadata_record::Record as Kind;
-use flowstone_protocol::internal::{FeatureLevelRaised, MetadataRecord};
 use flowstone_protocol::{BrokerId, Timestamp};
 
 use super::change::Rule;
@@ -14,16 +12,10 @@ use super::upkeep;
 use super::usage::Usage;
 use crate::coordinator::StateMachine;
 
-/// Returns a cluster of five brokers at level 1, with one partition of `t` on brokers 1, 2 and 3.
-fn at_level_1() -> Cluster {
+/// Returns a cluster of five brokers, with one partition of `t` on brokers 1, 2 and 3.
+fn cluster() -> Cluster {
     let mut cluster = Cluster::of(5);
     cluster.create_on("t", &[&[1, 2, 3]]);
-    cluster
-}
-
-fn at_newest_level() -> Cluster {
-    let mut cluster = at_level_1();
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
     cluster
 }
 
@@ -84,7 +76,7 @@ fn acting(cluster: &mut Cluster, to: &[i32]) -> MetadataCommand {
 
 #[test]
 fn order_lasts_as_long_as_its_move() {
-    let mut cluster = at_newest_level();
+    let mut cluster = cluster();
     let command = shift(&mut cluster, &[4, 2, 3]).ordered_by("User:ada", Some(OrderKind::Rebalance));
     cluster.run_all(vec![command]);
     assert_eq!(order(&cluster), "rebalance by User:ada");
@@ -103,7 +95,7 @@ fn order_lasts_as_long_as_its_move() {
 #[test]
 fn added_replica_is_cancelled_only_if_a_user_has_ordered_it() {
     for (user, is_cancelled) in [("User:ada", true), ("", false)] {
-        let mut cluster = at_newest_level();
+        let mut cluster = cluster();
         let entry = |cluster: &Cluster| cluster.topic("t").entries().next().expect("there").1.clone();
         let before = entry(&cluster);
         let grow = shift(&mut cluster, &[1, 2, 3, 4]).ordered_by(user, None);
@@ -120,7 +112,7 @@ fn added_replica_is_cancelled_only_if_a_user_has_ordered_it() {
 
 #[test]
 fn later_moves_of_a_drain_name_its_user() {
-    let mut cluster = at_newest_level();
+    let mut cluster = cluster();
     cluster.run_all(vec![drain(1).ordered_by("User:ada", None).knowing(Usage::default)]);
     cluster.run_all(upkeep::due(&reread(&cluster), &Usage::default(), 9, 1));
     assert_eq!(order(&cluster), "drain by User:ada");
@@ -129,7 +121,7 @@ fn later_moves_of_a_drain_name_its_user() {
 
 #[test]
 fn replacements_have_orders_and_are_not_taken_for_cancelled_moves() {
-    let mut cluster = at_newest_level();
+    let mut cluster = cluster();
     let topic = cluster.topic("t");
     let (tp, entry) = topic.entries().next().expect("there");
     cluster.run_all(vec![MetadataCommand::ReplaceReplica { tp, replica: entry.replicas()[0].replica, seed: 1 }]);
@@ -144,26 +136,8 @@ fn replacements_have_orders_and_are_not_taken_for_cancelled_moves() {
 }
 
 #[test]
-fn level_4_stores_neither_orders_nor_actions() {
-    let mut cluster = at_level_1();
-    let mut table = cluster.table().clone();
-    let raised = Kind::FeatureLevelRaised(FeatureLevelRaised { feature_level: 4, undelete_window_ms: None });
-    table.apply(MetadataRecord { record: Some(raised) }, table.applied().next()).expect("supported");
-    let noted = MetadataCommand::NoteActions(vec![action(&cluster, &[4, 2, 3])]);
-    for command in [acting(&mut cluster, &[4, 2, 3]), cancel(), drain(2), noted] {
-        let (records, reply) = table.decide(command.ordered_by("User:ada", None), Timestamp::new(1));
-        reply.expect("decided");
-        let text = format!("{records:?}");
-        assert!(["User:ada", "MoveOrder", "AutopilotActed"].iter().all(|new| !text.contains(new)), "{text}");
-        for record in records {
-            table.apply(record, table.applied().next()).expect("decided");
-        }
-    }
-}
-
-#[test]
 fn record_that_ends_a_move_sets_its_outcome() {
-    let mut cluster = at_newest_level();
+    let mut cluster = cluster();
     let outcomes = |cluster: &Cluster| {
         assert_eq!(reread(cluster).past_actions(), cluster.table().past_actions());
         Vec::from_iter(cluster.table().past_actions().iter().map(|past| past.outcome.as_str()))
@@ -186,7 +160,7 @@ fn record_that_ends_a_move_sets_its_outcome() {
 
 #[test]
 fn stored_history_and_its_texts_are_bounded() {
-    let mut cluster = at_newest_level();
+    let mut cluster = cluster();
     let refused = StoredAction { outcome: Outcome::Refused("ä".repeat(9_000)), ..action(&cluster, &[4, 2, 3]) };
     let actions = (0..300).map(|bytes| StoredAction { bytes, ..refused.clone() });
     cluster.run_all(vec![MetadataCommand::NoteActions(actions.collect())]);

@@ -22,13 +22,9 @@ fn refusal(cluster: &mut Cluster, topic: Option<&str>, settings: &str) -> Option
 }
 
 #[test]
-fn settings_wait_for_their_level_and_are_checked() {
+fn settings_are_checked() {
     let cluster = &mut Cluster::of(1);
     cluster.create("t", 1, 1);
-    for (topic, settings) in [(Some("t"), "flowstone.replication=bucket"), (None, "parcels.gather=100ms")] {
-        assert!(refusal(cluster, topic, settings).is_some_and(|why| why.contains("level 6")), "{settings}");
-    }
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
     for (topic, settings, cause) in [
         (Some("t"), "flowstone.replication=s3", "direct, bucket"),
         (Some("__consumer_offsets"), "flowstone.replication=bucket", "`__consumer_offsets`"),

@@ -1,4 +1,4 @@
-//! The autopilot's history of actions, as the metadata stores it from feature level 5 on.
+//! The autopilot's history of actions, as the metadata stores it.
 //!
 //! An action is stored together with the change that it makes. The end of a move costs no record: the record that ends
 //! the move also sets the outcome, so it does not matter which controller has begun it.

@@ -48,7 +48,6 @@ fn refusal_of_deletion(cluster: &mut Cluster) -> Option<ErrorCode> {
 /// Returns a cluster of four brokers with the protected topic `t`, which has three replicas and these settings.
 fn with_protected(settings: Pairs<'_>) -> Cluster {
     let mut cluster = Cluster::of(4);
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
     cluster.create_on("t", &[&[1, 2, 3]]);
     assert_eq!(alter(&mut cluster, &[settings, &[(PROTECTED, "true")]].concat(), &[]), None);
     cluster
@@ -121,7 +120,6 @@ fn protected_partition_moves_and_grows_but_never_shrinks() {
 #[test]
 fn only_the_own_copier_passes_the_protection_and_only_until_the_promotion() {
     let mut cluster = Cluster::of(1);
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
     let mut topic = cluster.creation("t", 1, 1);
     topic.configs = pairs(&[(PROTECTED, "true")]);
     let source = MirrorSource { cluster: "far".to_owned(), topic: "t".to_owned(), topic_id: TopicId::new(7) };
@@ -141,13 +139,10 @@ fn only_the_own_copier_passes_the_protection_and_only_until_the_promotion() {
 }
 
 #[test]
-fn both_settings_wait_for_their_feature_level_and_the_cluster_can_forbid_all_deletions() {
+fn cluster_can_forbid_all_deletions() {
     let cluster = &mut Cluster::of(1);
     cluster.create("t", 1, 1);
     let forbidding = [(DELETE_TOPIC_ENABLE, "False")];
-    assert_eq!(alter(cluster, &[(PROTECTED, "true")], &[]), Some(ErrorCode::InvalidConfig));
-    assert_eq!(configure(cluster, &forbidding, &[]), Some(ErrorCode::InvalidConfig));
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
     assert_eq!(configure(cluster, &[(DELETE_TOPIC_ENABLE, "no")], &[]), Some(ErrorCode::InvalidConfig));
     assert_eq!(configure(cluster, &forbidding, &[]), None);
     assert_eq!(refusal_of_deletion(cluster), Some(ErrorCode::TopicDeletionDisabled));

@@ -21,7 +21,7 @@ const HOLD: HoldId = HoldId { backup: BACKUP, random: 9 };
 fn empty() -> Cluster {
     let mut cluster = Cluster::of(1);
     let enable = MetadataCommand::Archive(ArchiveCommand::Enable { id: 3, validate_only: false });
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel, enable]);
+    cluster.run_all(vec![enable]);
     cluster
 }
 
@@ -177,7 +177,7 @@ fn cluster_has_10_000_names() {
 }
 
 #[test]
-fn restored_cluster_gets_the_queues_once_and_an_old_one_has_none() {
+fn restored_cluster_gets_the_queues_once() {
     let old = Arc::clone(with_mail().table().queue_table());
     let mut cluster = empty();
     cluster.change_queue(request(QueueAction::Subscribe, "mail", 2)).expect("created");
@@ -185,9 +185,6 @@ fn restored_cluster_gets_the_queues_once_and_an_old_one_has_none() {
     let before = cluster.log.len();
     cluster.run_all(vec![MetadataCommand::Restore(RestoreCommand::Queues(Arc::clone(&old))); 2]);
     assert_eq!((cluster.table().queue_table(), cluster.log.len() - before), (&old, 1));
-
-    let refused = Cluster::of(1).change_queue(request(QueueAction::Subscribe, "mail", 1));
-    assert_eq!(refused.map_err(|error| error.code), Err(ErrorCode::Unsupported));
 }
 
 #[test]

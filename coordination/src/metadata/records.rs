@@ -340,7 +340,6 @@ pub(super) fn show_fenced(broker: BrokerId, fenced: bool) -> Kind {
     Kind::BrokerFenced(BrokerFenced { broker_id: broker.get(), fenced })
 }
 
-/// `user` must be empty below feature level 5.
 pub(super) fn show_draining(broker: BrokerId, draining: bool, user: &str) -> Kind {
     Kind::BrokerDraining(BrokerDraining { broker_id: broker.get(), draining, user: user.to_owned() })
 }

@@ -162,8 +162,6 @@ fn defaults_that_break_topics_are_refused() {
     c.run(alter("single", 0, &[("min.insync.replicas", "1")], &[])).expect("of its own");
     c.run(two()).expect("no topic conflicts any more");
     check(c, create("n", 1, 1, &[]), InvalidConfig, "above the majority (1)", "lower it to 1");
-    let small = configure(&[("topic.segment.bytes", "65536")], &[]);
-    check(c, small, InvalidConfig, "topic `pair`", "flowstone topic alter pair -c KEY=VALUE");
     let c = &mut Cluster::of(1);
     check(c, two(), InvalidConfig, "new topics", "lower it to 1");
 }
@@ -232,7 +230,6 @@ fn decommission_is_refused_until_drain_ends() {
 #[test]
 fn empty_value_is_refused_without_a_given_text_of_the_same_setting() {
     let c = &mut Cluster::of(1);
-    c.run(MetadataCommand::RaiseFeatureLevel).expect("raised");
     let empty_beside = |text| create("t", 1, 1, &[("cleanup.policy", ""), text]);
     let refused = c.run(empty_beside(("retention.ms:given", "5"))).expect_err("the text is of another setting");
     assert!(refused.code == ErrorCode::InvalidConfig && refused.message.contains("cleanup.policy"), "{refused}");

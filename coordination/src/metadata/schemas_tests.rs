@@ -8,7 +8,7 @@ use super::commands::{
     RestoredRegistry,
 };
 use super::mirror::MirrorSource;
-use super::table::{METADATA_PARTITION, MetadataTable};
+use super::table::MetadataTable;
 use super::testing::Cluster;
 use super::upkeep;
 use crate::access::testing::allow;
@@ -19,12 +19,6 @@ use crate::internal_topics::InternalTopic::Schemas;
 const NAME: &str = "__schemas";
 const ENSURE: MetadataCommand =
     MetadataCommand::EnsureInternalTopic { topic: Schemas, topic_id: TopicId::new(5), seed: 1 };
-
-fn newest() -> Cluster {
-    let mut cluster = Cluster::of(3);
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
-    cluster
-}
 
 fn reloaded(cluster: &Cluster) -> MetadataTable {
     MetadataTable::from_checkpoint(&cluster.table().checkpoint()).expect("valid")
@@ -55,7 +49,7 @@ fn recover(cluster: &mut Cluster, tp: TopicPartition) {
 
 #[test]
 fn topic_of_a_user_keeps_the_name_until_it_is_deleted() {
-    let mut cluster = newest();
+    let mut cluster = Cluster::of(3);
     let read_all = pb::AlterAclsRequest { add: vec![allow("User:ann", pb::AclOperation::Read, "*")], remove: vec![] };
     cluster.run_all(vec![MetadataCommand::Access(AccessCommand::Acls(read_all))]);
     let state = |table: &MetadataTable| {
@@ -78,16 +72,8 @@ fn topic_of_a_user_keeps_the_name_until_it_is_deleted() {
 }
 
 #[test]
-fn nothing_is_stored_or_counted_below_feature_level_4() {
-    let mut cluster = Cluster::of(3);
-    assert_refused(cluster.run(ENSURE), ErrorCode::Unsupported, "the schema registry needs feature level 4");
-    recover(&mut cluster, METADATA_PARTITION);
-    assert_eq!(cluster.table().schema_losses(), 0);
-}
-
-#[test]
 fn recoveries_of_the_registry_and_of_the_metadata_are_losses() {
-    let mut cluster = newest();
+    let mut cluster = Cluster::of(3);
     cluster.run_all(vec![ENSURE]);
     cluster.create("orders", 1, 3);
     for (topic, losses) in [("orders", 0), (NAME, 1), ("__cluster_metadata", 2), (NAME, 3)] {
@@ -99,7 +85,7 @@ fn recoveries_of_the_registry_and_of_the_metadata_are_losses() {
 
 #[test]
 fn first_and_last_promotion_of_a_mirror_are_losses() {
-    let mut cluster = newest();
+    let mut cluster = Cluster::of(3);
     for (id, name) in (1..).zip(["a", "b", "c", "d"]) {
         let source = MirrorSource { cluster: "edge".to_owned(), topic: name.to_owned(), topic_id: TopicId::new(id) };
         let topic = cluster.creation(name, 1, 1);
@@ -120,7 +106,7 @@ fn first_and_last_promotion_of_a_mirror_are_losses() {
 
 #[test]
 fn repeated_steps_of_a_restore_replace_the_registry_once_and_count_one_loss() {
-    let mut cluster = newest();
+    let mut cluster = Cluster::of(3);
     let hold = HoldId { backup: BackupId { cluster: ClusterId::new(5), number: 7, random: 8 }, random: 9 };
     let enable = MetadataCommand::Archive(ArchiveCommand::Enable { id: 3, validate_only: false });
     let step = |registry| MetadataCommand::Restore(RestoreCommand::Schemas(RestoreSchemas { losses: 2, registry }));

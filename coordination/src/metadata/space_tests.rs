@@ -40,7 +40,7 @@ fn creation_of_space(name: &str, prefix: &str, rules: &[&str]) -> MetadataComman
 fn upgraded() -> Cluster {
     let mut cluster = Cluster::of(3);
     let enable = MetadataCommand::Archive(ArchiveCommand::Enable { id: 7, validate_only: false });
-    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel, enable]);
+    cluster.run_all(vec![enable]);
     cluster
 }
 
@@ -194,8 +194,7 @@ fn restoration(create: CreateTopic, hold: Option<HoldId>, beyond_limits: bool) -
 }
 
 #[test]
-fn space_needs_its_level_a_free_name_and_a_free_prefix() {
-    assert_eq!(code(Cluster::of(3).run(creation_of_space("ads", "ads.", &[]))), Some(ErrorCode::Unsupported));
+fn space_needs_a_free_name_and_a_free_prefix() {
     let mut cluster = with_ads(&[]);
     assert_eq!(code(cluster.run(creation_of_space("ads", "b", &[]))), Some(ErrorCode::SpaceAlreadyExists));
     assert_eq!(code(cluster.run(creation_of_space("b", "ad", &[]))), Some(ErrorCode::InvalidRequest));

@@ -27,7 +27,6 @@ use super::chunked::Chunked;
 use super::known_mirrors::KnownMirrors;
 use super::lineage::Lineage;
 use super::mirror::Mirror;
-use super::order::{Order, OrderKind};
 use super::owed_markers::OwedMarkers;
 use super::past_actions::PastActions;
 use super::queues::{Queue, QueueTable};
@@ -50,6 +49,9 @@ pub const METADATA_PARTITION: TopicPartition =
     TopicPartition { topic: METADATA_TOPIC_ID, partition: PartitionId::new(0) };
 /// Newest feature level (version of the storage formats) that this release can write and read.
 pub const FEATURE_LEVEL: i32 = flowstone_basics::levels::NEWEST.cast_signed();
+/// The first feature level with the autopilot. A cluster that was formed below it has moves without pins.
+// STORED(0.2.0): Its clusters have a lower level, and the record that raises it marks them as upgraded.
+const LEVEL_OF_AUTOPILOT: i32 = 4;
 /// Number of recent topic deletions that the metadata table remembers. Code that follows the table's changes must
 /// reread the whole table if it has missed more deletions than this.
 const DELETIONS_MAX: usize = 1024;
@@ -90,8 +92,7 @@ pub struct BrokerEntry {
     pub incarnation: u64,
     /// The newest feature level (version of the storage formats) that the broker's release supports.
     pub feature_level: i32,
-    /// Addresses advertised to Kafka clients. Empty if the broker has no Kafka listener, or registered while some
-    /// brokers were still too old to read this field.
+    /// Addresses advertised to Kafka clients. Empty if the broker has no Kafka listener.
     pub kafka_listeners: Vec<KafkaListener>,
     /// Whether the broker is fenced, because its heartbeats timed out or it is shutting down. No replicas are moved to
     /// a fenced broker.
@@ -161,6 +162,30 @@ pub struct Topic {
 }
 
 impl Topic {
+    /// Returns a user's topic that has no settings and no past, and was created by the record at offset `at`.
+    pub(super) fn new(id: TopicId, name: &str, partitions: Chunked<PartitionEntry>, at: Offset) -> Self {
+        Self {
+            id,
+            name: name.to_owned(),
+            replication_factor: partitions.get(0).map_or(0, |first| first.replicas().len() as u32),
+            internal: false,
+            overrides: TopicOverrides::new(),
+            control_format: ControlFormat::WithOffset,
+            partitions,
+            changed_at: at,
+            had_local_limit: false,
+            was_rearranged: false,
+            origins: Arc::default(),
+            former_names: Arc::default(),
+            returns: 0,
+            absence: None,
+            mirror: None,
+            is_frozen: false,
+            writers_version: 0,
+            lost: BTreeMap::new(),
+        }
+    }
+
     /// Returns what `partition` is known to have lost.
     pub fn lost(&self, partition: PartitionId) -> LostRanges {
         self.lost.get(&partition).cloned().unwrap_or_default()
@@ -265,7 +290,6 @@ pub struct MetadataRules {
     /// This list lets the error message tell such a key from an unknown key.
     pub broker_keys: Vec<&'static str>,
     /// Control batch format for new topics: whether internal control batches, such as Raft no-ops, occupy an offset.
-    /// The format is used only once the cluster's feature level supports it.
     pub control_format: ControlFormat,
     /// Default topic settings to store in the metadata if this broker bootstraps a new cluster.
     pub topic_defaults: TopicOverrides,
@@ -425,7 +449,7 @@ impl MetadataTable {
         gates::AUTOPILOT.is_open_at(self.feature_level())
     }
 
-    /// Returns the autopilot's history. It is empty unless [`Self::stores_past_actions`] holds.
+    /// Returns the autopilot's history.
     pub fn past_actions(&self) -> &PastActions {
         &self.past_actions
     }
@@ -435,12 +459,6 @@ impl MetadataTable {
         gates::AUTOPILOT_HISTORY.is_open_at(self.feature_level())
     }
 
-    /// Returns the order to store with a move; `None` if the feature level does not allow that.
-    pub(super) fn order(&self, kind: OrderKind, user: &str) -> Option<Order> {
-        let is_stored = gates::MOVE_ORDERS.is_open_at(self.feature_level());
-        is_stored.then(|| Order::new(kind, user))
-    }
-
     /// Returns the principal that has ordered the drain of `broker`; empty if it is unknown.
     pub(super) fn drained_by(&self, broker: BrokerId) -> &str {
         self.drained_by.get(&broker).map_or("", |user| user)
@@ -448,7 +466,8 @@ impl MetadataTable {
 
     /// Returns the autopilot's mode while `autopilot.mode` is unset: `on` if the cluster was formed with an autopilot.
     pub fn autopilot_default_mode(&self) -> Mode {
-        if self.has_autopilot() && !self.autopilot.is_upgraded { Mode::On } else { Mode::Advise }
+        let was_formed_with_it = self.feature_level() >= LEVEL_OF_AUTOPILOT && !self.autopilot.is_upgraded;
+        if was_formed_with_it { Mode::On } else { Mode::Advise }
     }
 
     pub fn autopilot_settings(&self) -> Settings {
@@ -557,9 +576,6 @@ impl MetadataTable {
     /// Adds the ranges that mirror topics have in `later`. A backup takes its metadata before its cuts, and a copier may
     /// pass a hole in between.
     pub fn add_mirror_losses(&mut self, later: &Self) {
-        if !self.remembers_losses() {
-            return;
-        }
         for newer in later.topics().filter(|topic| topic.mirror.is_some() && !topic.lost.is_empty()) {
             let Some(topic) = self.topics.get_mut(&newer.id).map(Arc::make_mut) else { continue };
             for (partition, lost) in newer.lost.range(..PartitionId::new(topic.partitions.len() as i32)) {

@@ -16,7 +16,7 @@ use super::commands::{
     MoveProgress, RecoverPartition, ReplaceBroker,
 };
 use super::placement::SeededRandom;
-use super::table::{METADATA_TOPIC, MetadataTable, ReplicaLocation, Topic};
+use super::table::{FEATURE_LEVEL, METADATA_TOPIC, MetadataTable, ReplicaLocation, Topic};
 use super::testing::{Cluster, registration, rules};
 use crate::coordinator::{Coordinator, Published, StateMachine};
 
@@ -41,7 +41,11 @@ impl Controller {
         let voter =
             ReplicaLocation { broker: BrokerId::new(1), directory: DirectoryId::new(7), replica: ReplicaId::new(70) };
         controller
-            .run(MetadataCommand::Found { cluster: ClusterId::new(9), voters: vec![voter], feature_level: 1 })
+            .run(MetadataCommand::Found {
+                cluster: ClusterId::new(9),
+                voters: vec![voter],
+                feature_level: FEATURE_LEVEL,
+            })
             .expect("founded");
         controller.run(register(1, 7)).expect("registered");
         controller
@@ -234,7 +238,7 @@ fn second_bootstrap_and_foreign_directory_change_nothing() {
     let voter =
         ReplicaLocation { broker: BrokerId::new(2), directory: DirectoryId::new(8), replica: ReplicaId::new(80) };
     controller
-        .run(MetadataCommand::Found { cluster: ClusterId::new(10), voters: vec![voter], feature_level: 1 })
+        .run(MetadataCommand::Found { cluster: ClusterId::new(10), voters: vec![voter], feature_level: FEATURE_LEVEL })
         .expect("founded");
     assert_eq!(controller.log.len(), before, "nothing was appended");
     assert_eq!(

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use flowstone_protocol::internal::MetadataRecord;
+use flowstone_protocol::internal::metadata_record::Record as Kind;
+use flowstone_protocol::internal::{ClusterFounded, MetadataRecord};
 use flowstone_protocol::{
     BrokerId, ClusterId, ControlFormat, DirectoryId, Error, LeaderEpoch, Offset, ReplicaId, Timestamp, TopicId,
     TopicPartition,
@@ -13,6 +14,7 @@ use super::commands::{
     Registration,
 };
 use super::placement::SeededRandom;
+use super::records::show_place;
 use super::table::{FEATURE_LEVEL, KafkaListener, MetadataTable, ReplicaLocation, Topic};
 use crate::coordinator::StateMachine;
 
@@ -79,16 +81,46 @@ impl Cluster {
 
     /// Returns a cluster whose voters have the ids 1 to `voters`. No broker has registered yet.
     pub(super) fn founded(voters: usize, rules: MetadataRules) -> Self {
-        let mut cluster =
-            Self { table: MetadataTable::new(rules), log: Vec::new(), draws: SeededRandom::from_seed(0xc0ffee) };
+        let mut cluster = Self::empty(rules);
         let voters = (1..=voters).map(|id| ReplicaLocation {
             broker: BrokerId::new(id as i32),
             directory: DirectoryId::new(id as u128),
             replica: ReplicaId::new(1_000 + id as u64),
         });
         let voters = voters.collect();
-        cluster.run(MetadataCommand::Found { cluster: ClusterId::new(9), voters, feature_level: 1 }).expect("created");
         cluster
+            .run(MetadataCommand::Found { cluster: ClusterId::new(9), voters, feature_level: FEATURE_LEVEL })
+            .expect("created");
+        cluster
+    }
+
+    /// Returns a cluster of one broker that a release up to 0.4.0 has formed at this level.
+    pub(super) fn of_old_release(feature_level: i32, rules: MetadataRules) -> Self {
+        let mut cluster = Self::empty(rules);
+        let voter = ReplicaLocation {
+            broker: BrokerId::new(1),
+            directory: DirectoryId::new(1),
+            replica: ReplicaId::new(1_001),
+        };
+        cluster.apply(Kind::ClusterFounded(ClusterFounded {
+            cluster_id: ClusterId::new(9).to_bytes().to_vec().into(),
+            feature_level,
+            voters: vec![show_place(&voter)],
+            undelete_window_ms: None,
+        }));
+        cluster.register(1);
+        cluster
+    }
+
+    fn empty(rules: MetadataRules) -> Self {
+        Self { table: MetadataTable::new(rules), log: Vec::new(), draws: SeededRandom::from_seed(0xc0ffee) }
+    }
+
+    /// Applies a record as if the log had it.
+    pub(super) fn apply(&mut self, record: Kind) {
+        let (record, at) = (MetadataRecord { record: Some(record) }, Offset::new(self.log.len() as i64));
+        self.table.apply(record.clone(), at).expect("the record fits this state");
+        self.log.push(record);
     }
 
     pub(super) fn table(&self) -> &MetadataTable {
@@ -101,11 +133,7 @@ impl Cluster {
 
     pub(super) fn run(&mut self, command: MetadataCommand) -> Result<MetadataReply, Error> {
         let (records, reply) = self.table.decide(command, Timestamp::new(1_700_000_000_000));
-        for record in records {
-            let at = Offset::new(self.log.len() as i64);
-            self.table.apply(record.clone(), at).expect("the record was created from this state");
-            self.log.push(record);
-        }
+        records.into_iter().for_each(|record| self.apply(record.record.expect("a known kind")));
         reply
     }
 

@@ -69,9 +69,6 @@ fn person_cannot_move_a_replica_to_an_unfit_broker_but_may_leave_one_there() {
 #[test]
 fn broker_without_the_listener_is_no_preferred_leader_of_a_new_topic_or_after_a_drain() {
     let mut cluster = Cluster::of(4);
-    // Listeners are stored from feature level 2 on.
-    cluster.run(MetadataCommand::RaiseFeatureLevel).expect("raised");
-    (1..=3).for_each(|id| cluster.restart_with_listeners(id, &["default"]));
     cluster.restart_with_listeners(4, &[]);
     cluster.create("t", 6, 3);
     assert_eq!(replicas_and_preferred(&cluster, 4), (0, 0));

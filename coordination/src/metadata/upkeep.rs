@@ -206,7 +206,6 @@ mod tests {
     #[test]
     fn audit_topic_has_one_partition_and_gets_replicas_as_brokers_join() {
         let mut cluster = Cluster::of(1);
-        cluster.run(MetadataCommand::RaiseFeatureLevel).expect("raised");
         cluster.run(MetadataCommand::EnsureAuditTopic { topic_id: TopicId::new(70), seed: 5 }).expect("created");
         cluster.register(2);
         cluster.register(3);

@@ -149,7 +149,7 @@ fn producer(state: ProducerState) -> Result<Producer, Error> {
             timestamp: Timestamp::new(ended.timestamp),
         }),
     };
-    // COMPAT(0.1.0): Its checkpoints may lack `last_index`.
+    // STORED(0.1.0): Its checkpoints may lack `last_index`.
     let last_of_batches = state.batches.last().map_or(0, |batch| batch.raft_index);
     Ok(Producer {
         epoch: epoch(state.producer_epoch)?,

@@ -45,7 +45,7 @@ pub enum TransactionCommand {
         producer: ProducerId,
         epoch: ProducerEpoch,
         commit: bool,
-        /// Whether a commit also begins the next transaction, with the same partitions. Needs feature level 2.
+        /// Whether a commit also begins the next transaction, with the same partitions.
         begins_next: bool,
         version: TransactionVersion,
         fresh: ProducerId,

@@ -67,7 +67,7 @@ impl Default for TransactionRules {
 #[repr(i32)]
 pub enum TransactionVersion {
     /// The producer explicitly adds each partition to its transaction before writing to it, and keeps its epoch across
-    /// transactions. Needs a cluster feature level of at least 2.
+    /// transactions.
     V1 = 1,
     /// The first write to a partition adds that partition to the transaction, and each transaction has its own producer
     /// epoch.

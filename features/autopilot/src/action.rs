@@ -68,7 +68,7 @@ impl Action {
     }
 
     /// Returns the outcome at the moment at which the metadata accepts the action.
-    pub(crate) fn first_outcome(&self) -> Outcome {
+    fn first_outcome(&self) -> Outcome {
         if self.kind == ActionKind::Move { Outcome::UnderWay } else { Outcome::Done }
     }
 

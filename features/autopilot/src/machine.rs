@@ -39,10 +39,8 @@ pub struct Autopilot {
     /// Empty if a live broker had sent no recent report at the last plan.
     shares: BTreeMap<BrokerId, Share>,
     measured: Arc<Measured>,
-    /// The actions that the metadata lacks, the oldest first: all below feature level 5, and else the refused ones.
+    /// The refused actions that the metadata lacks, the oldest first.
     history: VecDeque<PastAction>,
-    /// Whether the metadata stored accepted actions at the last step.
-    is_history_stored: bool,
 }
 
 /// The facts whose change calls for a plan before the next report interval.
@@ -68,7 +66,6 @@ impl Autopilot {
             shares: BTreeMap::new(),
             measured: Arc::default(),
             history: VecDeque::new(),
-            is_history_stored: false,
         }
     }
 
@@ -94,16 +91,9 @@ impl Autopilot {
     #[must_use]
     pub fn step(&mut self, table: &MetadataTable, usage: &Usage, now: Instant) -> Vec<Action> {
         let (settings, times) = (table.autopilot_settings(), Times::of(table));
-        self.is_history_stored = table.stores_past_actions();
         self.loads.forget_removed_copies(table);
         self.loads.sample(table, &times, now);
-        for (tp, has_arrived) in self.watch.observe(table, &usage.unfit, &self.loads, &times, now) {
-            self.has_news = true;
-            for past in self.history.iter_mut().filter(|past| past.action.tp == tp && past.outcome == Outcome::UnderWay)
-            {
-                past.outcome = if has_arrived { Outcome::Done } else { Outcome::Cancelled };
-            }
-        }
+        self.has_news |= self.watch.observe(table, &usage.unfit, &self.loads, &times, now);
         if !self.is_plan_due(table, &times, now) {
             return Vec::new();
         }
@@ -156,32 +146,26 @@ impl Autopilot {
 
     /// Takes the result of [`Action::command`]. `at` is the time of day for the history.
     pub fn done(&mut self, action: Action, result: Result<(), &Error>, now: Instant, at: Timestamp) {
-        let outcome = match result {
-            Ok(()) => {
-                self.watch.carried_out(&action, now);
-                self.has_news = true;
-                if self.is_history_stored {
-                    return;
-                }
-                action.first_outcome()
-            }
-            Err(error) => Outcome::Refused(error.message.clone()),
+        let Err(error) = result else {
+            self.watch.carried_out(&action, now);
+            self.has_news = true;
+            return;
         };
         if self.history.len() == HISTORY_MAX {
             self.history.pop_front();
         }
-        self.history.push_back(PastAction { at, action, outcome });
+        self.history.push_back(PastAction { at, action, outcome: Outcome::Refused(error.message.clone()) });
     }
 
     /// Returns the command that stores the actions that the metadata lacks, and forgets them. Returns `None` if there
-    /// are none, or below feature level 5. Submit it before the actions of the same step.
+    /// are none. Submit it before the actions of the same step.
     #[must_use]
     pub fn take_unstored(&mut self) -> Option<MetadataCommand> {
-        let is_due = self.is_history_stored && !self.history.is_empty();
+        let is_due = !self.history.is_empty();
         is_due.then(|| MetadataCommand::NoteActions(self.history.drain(..).map(|past| past.to_stored()).collect()))
     }
 
-    /// Plans `partition rebalance`, in any mode and at any feature level. `sizes` has the present size of each
+    /// Plans `partition rebalance`, in any mode. `sizes` has the present size of each
     /// partition. The plan adds at most `copies_max` replicas, and none if `leaders_only` is set.
     ///
     /// A person has asked, so this plan knows no band, rest or brake, and moves pinned partitions too. It skips

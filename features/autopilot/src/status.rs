@@ -27,7 +27,7 @@ pub struct Status {
     pub advice: Vec<Action>,
     /// What the last plan could not do, the most urgent first. Empty in the mode `off`.
     pub obstacles: Vec<Obstacle>,
-    /// The last 200 actions, the newest first. Below feature level 5, only those of this controller.
+    /// The last 200 actions, the newest first.
     pub history: Vec<PastAction>,
 }
 

@@ -138,8 +138,7 @@ impl Watch {
         }
     }
 
-    /// Compares the metadata with what was seen before. Returns the moves that have ended, each with whether it has
-    /// reached its target.
+    /// Compares the metadata with what was seen before. Returns whether a move has ended.
     pub(crate) fn observe(
         &mut self,
         table: &MetadataTable,
@@ -147,7 +146,7 @@ impl Watch {
         loads: &Loads,
         times: &Times,
         now: Instant,
-    ) -> Vec<(TopicPartition, bool)> {
+    ) -> bool {
         let is_first = self.known.is_none();
         self.observe_deaths(table, unfit, now);
         self.observe_brokers(table, unfit, now);
@@ -164,9 +163,9 @@ impl Watch {
         self.led.retain(|_, since| is_recent(since));
         self.shunned.retain(|_, since| is_recent(since));
         self.landed.retain(|(_, _, at)| now.saturating_duration_since(*at) < DISK_LAG);
-        let ended = self.land(table, now);
+        let has_landed = self.land(table, now);
         self.observe_progress(table, unfit, loads, is_split, now);
-        ended
+        has_landed
     }
 
     fn observe_deaths(&mut self, table: &MetadataTable, unfit: &UnfitBrokers, now: Instant) {
@@ -213,8 +212,8 @@ impl Watch {
         }
     }
 
-    fn land(&mut self, table: &MetadataTable, now: Instant) -> Vec<(TopicPartition, bool)> {
-        let mut ended = Vec::new();
+    fn land(&mut self, table: &MetadataTable, now: Instant) -> bool {
+        let mut has_landed = false;
         for (tp, flight) in std::mem::take(&mut self.flights) {
             let entry = table.partition(tp);
             let target = entry.map(|entry| brokers(entry.replicas())).unwrap_or_default();
@@ -223,13 +222,13 @@ impl Watch {
                 continue;
             }
             let has_arrived = flight.joining.iter().all(|broker| target.contains(broker));
-            ended.push((tp, has_arrived));
+            has_landed = true;
             self.moved.insert(tp, now);
             if has_arrived {
                 self.landed.push((tp, flight, now));
             }
         }
-        ended
+        has_landed
     }
 
     fn observe_progress(

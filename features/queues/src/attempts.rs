@@ -45,7 +45,7 @@ impl Company {
         let earlier = record.deliveries.saturating_sub(record.phase.is_held().into());
         match record.caution {
             // The record was its worker's only job, so its last two attempts come alone.
-            // COMPAT(0.3.0): It stored no caution, so this rule also covers all records that it interrupted.
+            // STORED(0.3.0): It stored no caution, so this rule also covers all records that it interrupted.
             Caution::None if record.has_expired && earlier.saturating_add(2) >= rules.deliveries_max => Self::Alone,
             Caution::None | Caution::Noted => Self::Any,
             Caution::Few(_) => Self::Few,
@@ -72,13 +72,9 @@ pub(crate) fn next_attempt(record: &OpenRecord, failure: Failure, crowd: u32, ru
     let was_last_beside_long_jobs = attempts_left == 0 && crowd > 1;
     match (failure, Company::of(record, rules)) {
         (Failure::Released, _) | (_, Company::Isolated) => own_failure,
-        (Failure::Interrupted, Company::Alone) if was_last_beside_long_jobs && rules.has_queue_control => {
-            Some(Caution::Isolated)
-        }
+        (Failure::Interrupted, Company::Alone) if was_last_beside_long_jobs => Some(Caution::Isolated),
         (_, Company::Alone) => own_failure,
         (Failure::ReleasedByKafka, _) => after_batch_release(record, crowd, attempts_left, rules).or(own_failure),
-        // Without that gate, an entry cannot store a new caution.
-        (Failure::Interrupted, _) if !rules.has_queue_control => Some(record.caution),
         (Failure::Interrupted, _) => Some(after_interruption(record.caution, crowd, attempts_left)),
     }
 }
@@ -86,7 +82,7 @@ pub(crate) fn next_attempt(record: &OpenRecord, failure: Failure, crowd: u32, ru
 /// Returns the caution that shrinks the batch of a record which a Kafka client has released; `None` if the batch stays.
 fn after_batch_release(record: &OpenRecord, crowd: u32, attempts_left: u32, rules: &Rules) -> Option<Caution> {
     // As in Kafka, releases shrink a batch only from the third delivery on.
-    let may_shrink = rules.has_queue_control && rules.deliveries_max > 2 && record.deliveries >= 2;
+    let may_shrink = rules.deliveries_max > 2 && record.deliveries >= 2;
     match attempts_left {
         2 if may_shrink => Some(few(crowd.isqrt())),
         0 | 1 if may_shrink => Some(Caution::Alone),

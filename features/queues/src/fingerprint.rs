@@ -15,9 +15,6 @@ const LETTER_HEADERS: &[u8] = b"__dlq.errors.";
 /// What a dead letter knows of its job's record. A record is that job only if it fits all that is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fingerprint {
-    /// The murmur2 of the value. Brokers of release 0.4.0 send and compare only this.
-    // COMPAT(0.4.0): Its brokers know no checksum of the content.
-    pub value: Option<u32>,
     /// The checksum of the letter's copy of the key, value and headers.
     pub content: Option<u32>,
     /// The [`record_checksum`] in the letter's header.
@@ -30,7 +27,6 @@ impl Fingerprint {
     /// Returns the fingerprint in a dead letter. `checksum` is from its header, if it [needed one](needs_checksum).
     pub fn of_letter(letter: &Record, checksum: Option<u32>) -> Self {
         Self {
-            value: letter.value.as_deref().map(murmur2),
             content: has_content(letter).then(|| murmur2(&content(letter))),
             record: checksum,
             written_by: checksum.is_none().then_some(letter.timestamp),
@@ -39,8 +35,7 @@ impl Fingerprint {
 
     /// Returns whether `record` is the letter's job.
     pub fn fits(&self, record: &Record) -> bool {
-        self.value.is_none_or(|value| record.value.as_deref().map(murmur2) == Some(value))
-            && self.content.is_none_or(|checksum| murmur2(&content(record)) == checksum)
+        self.content.is_none_or(|checksum| murmur2(&content(record)) == checksum)
             && self.record.is_none_or(|checksum| record_checksum(record) == checksum)
             && self.written_by.is_none_or(|latest| record.timestamp <= latest)
     }
@@ -48,7 +43,7 @@ impl Fingerprint {
     /// Returns whether two letters are known to be about different records.
     pub fn contradicts(&self, other: &Self) -> bool {
         let differ = |own: Option<u32>, others: Option<u32>| own.zip(others).is_some_and(|(own, others)| own != others);
-        differ(self.value, other.value) || differ(self.content, other.content) || differ(self.record, other.record)
+        differ(self.content, other.content) || differ(self.record, other.record)
     }
 }
 

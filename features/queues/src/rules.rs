@@ -28,9 +28,6 @@ pub struct Rules {
     pub is_paused: bool,
     /// Whether the tombstones of erasures are jobs.
     pub delivers_erasures: bool,
-    /// Whether the gate `QUEUE_CONTROL` is open, so that entries may use the fields that came with it, such as a
-    /// record's caution.
-    pub has_queue_control: bool,
     /// Whether a partition of the queue is not led here. A worker may then have jobs that this dispatcher does not know.
     pub has_other_leaders: bool,
 }

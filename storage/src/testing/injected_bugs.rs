@@ -98,8 +98,6 @@ pub enum Bug {
     SendBackwards,
     /// Injected bug: sends consumers the internal control batches that occupy no offset, instead of filtering them out.
     GiveControlBatches,
-    /// Injected bug: creates logs whose control batches take no offset, although some brokers cannot read such logs.
-    CreateTooNewLogs,
     /// Injected bug: appends a transaction marker again when the coordinator retries it. The duplicate may end the
     /// producer's next transaction in the same epoch.
     RepeatMarkers,
@@ -510,7 +508,7 @@ impl Bug {
     ];
 
     /// The bugs that the simulator must find.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 44] = [
         Self::AckBeforeFlush,
         Self::VoteBeforeFlush,
         Self::ReleaseOutOfOrder,
@@ -553,7 +551,6 @@ impl Bug {
         Self::HideNewRecords,
         Self::SendBackwards,
         Self::GiveControlBatches,
-        Self::CreateTooNewLogs,
         Self::RepeatMarkers,
         Self::TakeLateBatches,
     ];

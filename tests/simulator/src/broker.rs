@@ -14,7 +14,6 @@ use crate::coordination::{
     ControllerUpkeep, FirstWriters, GroupsView, LocalReplica, LogMachine, METADATA, MetadataView, TransactionsView,
 };
 use flowstone_autopilot::PartitionReport;
-use flowstone_basics::levels::gates;
 use flowstone_basics::random::{Random, mix};
 use flowstone_coordination::partition_machine::MachineView;
 use flowstone_protocol::{BrokerId, ControlFormat, DirectoryId, Offset, ReplicaId, Term, TopicPartition};
@@ -230,10 +229,6 @@ impl SimBroker {
     pub(crate) fn start(&mut self, plan: &Plan, metadata: &Group) -> Result<(), String> {
         let index = self.index;
         let disk: Arc<dyn Disk> = self.disk.shared();
-        assert!(
-            gates::JOURNAL.is_open_at(self.next_release) || !disk.exists(Path::new(JOURNAL_DIR)).unwrap_or(false),
-            "a broker of an older release is given a journal that it cannot read"
-        );
         let data_dir = DataDir::open_or_create(disk, Path::new(DATA_DIR), self.directory_id(), 1)
             .map_err(|error| error.to_string())?;
         let data_dir = Arc::new(data_dir);
@@ -500,7 +495,8 @@ impl Running {
             }
             (Kind::Metadata, Some(view)) => (LogMachine::metadata_again(view), View::None),
             (Kind::Metadata, None) => {
-                let (machine, view) = LogMachine::metadata(self.release, plan.undelete_window());
+                let (machine, view) =
+                    LogMachine::metadata(self.release, plan.undelete_window(), plan.control_format(self.release));
                 self.view = Some(view);
                 (machine, View::None)
             }
@@ -511,10 +507,6 @@ impl Running {
         let is_internal = matches!(kind, Kind::Transactions | Kind::Groups);
         let has_control_offsets = is_internal || plan.queue.as_ref().is_some_and(|queue| queue.has_control_offsets);
         let control_format = if has_control_offsets { ControlFormat::WithOffset } else { control_format };
-        assert!(
-            control_format == ControlFormat::WithOffset || gates::CONTROL_WITHOUT_OFFSET.is_open_at(self.release),
-            "a broker of an older release is given a log that it cannot read: {tp}"
-        );
         let Reconfigure { log, retention, flush, max_message_bytes } = settings(plan, tp, archive);
         let spec = ReplicaSpec {
             tp,

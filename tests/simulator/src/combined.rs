@@ -62,7 +62,6 @@ impl Plan {
             rules: flowstone_queues::Rules {
                 has_dead_letters: true,
                 drops_failed: false,
-                has_queue_control: true,
                 has_other_leaders: plan.groups > 1,
                 ..queue.rules
             },

@@ -101,7 +101,11 @@ impl LogMachine {
     /// Returns the state machine of the metadata partition, and a view of its committed state. `release` is the highest
     /// feature level that the broker supports. A cluster that this machine bootstraps keeps deleted topics for
     /// `undelete_window`.
-    pub(crate) fn metadata(release: u32, undelete_window: Duration) -> (Self, MetadataView) {
+    pub(crate) fn metadata(
+        release: u32,
+        undelete_window: Duration,
+        control_format: ControlFormat,
+    ) -> (Self, MetadataView) {
         let rules = MetadataRules {
             topics_max: 100,
             partitions_per_topic_max: 100,
@@ -111,7 +115,7 @@ impl LogMachine {
             broker_keys: Vec::new(),
             upgrade_wait: Default::default(),
             undelete_window,
-            control_format: ControlFormat::WithoutOffset,
+            control_format,
             topic_defaults: Default::default(),
         };
         let (machine, view) = PartitionMachine::metadata(MetadataTable::new(rules).supporting(release.cast_signed()));

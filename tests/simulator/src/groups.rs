@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::coordination::{METADATA, MetadataView, Partition, ReplicaPlace};
-use flowstone_basics::levels::gates;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_protocol::{DirectoryId, LeaderEpoch, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition};
@@ -397,9 +396,7 @@ impl World {
     /// Tells the invariants that the replicas of a partition have changed.
     fn reassigned(&mut self, group: usize) {
         let it = &self.groups[group];
-        if !gates::JOINT_CHANGES.is_open_at(self.feature_level) {
-            self.assigned(group, &Assigned::BeforeJointChanges);
-        } else if it.may_remove || it.leaving.is_empty() {
+        if it.may_remove || it.leaving.is_empty() {
             self.assigned(group, &Assigned::Target(Group::ids(&it.wanted)));
         }
     }
@@ -527,8 +524,7 @@ impl World {
         let (step, wanted, is_news) = if self.plan.assigns(tp) {
             let known = &running.metadata;
             let (wanted, leaving) = (Group::ids(&known.wanted), &Group::ids(&known.leaving));
-            let (may_remove, may_be_joint) = (known.may_remove, gates::JOINT_CHANGES.is_open_at(self.feature_level));
-            let step = Target { wanted: &wanted, leaving, may_remove, down: &[], may_be_joint }.next_step(status);
+            let step = Target { wanted: &wanted, leaving, may_remove: known.may_remove, down: &[] }.next_step(status);
             (step, wanted, known.version == self.groups[group].version)
         } else {
             let Some(view) = &running.view else { return };
@@ -587,12 +583,8 @@ impl World {
         self.note("plan", &[broker as u64, group as u64], || format!("broker {broker}, group {group}: {step:?}"));
     }
 
-    /// Checks that all brokers can read the joint change that the leader on `broker` proposes, and tells the invariants
-    /// which of the replicas `promoted` that broker knows to be down.
+    /// Tells the invariants which of the replicas `promoted` by a joint change the leader on `broker` knows to be down.
     fn on_joint_change(&mut self, broker: usize, tp: TopicPartition, promoted: &[ReplicaId]) {
-        if self.brokers.iter().any(|it| !gates::JOINT_CHANGES.is_open_at(it.release)) {
-            self.fail(&format!("{tp}: a broker of an older release gets a joint change, which it cannot read"));
-        }
         let Some(view) = self.brokers[broker].running.as_ref().and_then(|running| running.view.clone()) else { return };
         let places = view.partition(tp).map(|partition| partition.wanted).unwrap_or_default();
         let is_down = |place: &&ReplicaPlace| view.broker(place.broker).is_none_or(|broker| broker.fenced);

@@ -3,9 +3,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use flowstone_basics::levels::{NEWEST, OLDEST_SERVED};
 use flowstone_basics::random::Random;
 use flowstone_coordination::internal_topics::InternalTopic;
-use flowstone_protocol::{ClusterId, TopicId, TopicPartition};
+use flowstone_protocol::{ClusterId, ControlFormat, TopicId, TopicPartition};
 use flowstone_storage::RetentionConfig;
 
 use super::archive::ArchivePlan;
@@ -281,8 +282,8 @@ pub struct Plan {
     pub clocks_ahead: bool,
     /// Feature level with which the cluster begins.
     pub feature_level: u32,
-    /// Whether all brokers begin with a release that supports only an older feature level, and are upgraded one after the
-    /// other. Some topics are then created only after the upgrade.
+    /// Whether all brokers begin with the last release, and are upgraded one after the other.
+    /// Some topics are then created only after the upgrade.
     pub upgrades: bool,
     /// Number of transactional ids. Each id is used by two producers, which fence each other. If the number is 0, the
     /// cluster has no transaction coordinator.
@@ -358,7 +359,7 @@ impl Plan {
             keeps_for: None,
             rests: false,
             clocks_ahead: false,
-            feature_level: flowstone_basics::levels::NEWEST,
+            feature_level: NEWEST,
             upgrades: false,
             transactional_ids: 0,
             members: 0,
@@ -430,7 +431,6 @@ impl Plan {
             }
         }
         let upgrades = Random::for_purpose(seed, 6).one_in(2);
-        let older_level = 1 + Random::for_purpose(seed, 7).below(2) as u32;
         Self {
             seed,
             brokers,
@@ -455,27 +455,9 @@ impl Plan {
             keeps_for: random.one_in(6).then_some(Duration::from_secs(4)),
             rests: random.one_in(2),
             clocks_ahead: random.one_in(2),
-            feature_level: if random.one_in(4) || upgrades { older_level } else { flowstone_basics::levels::NEWEST },
+            feature_level: if random.one_in(4) || upgrades { OLDEST_SERVED } else { NEWEST },
             upgrades,
-            transactional_ids: 0,
-            members: 0,
-            keyed: false,
-            scripted: false,
-            producers_kept: Self::PRODUCERS_KEPT,
-            offsets_kept: Self::OFFSETS_KEPT,
-            archive: None,
-            mirror: None,
-            index: None,
-            autopilot: None,
-            queue: None,
-            erasures: None,
-            combined: None,
-            has_move: false,
-            undeletes: false,
-            mixed_groups: None,
-            slowness: None,
-            parcels: None,
-            prints: false,
+            ..Self::calm(seed)
         }
     }
 
@@ -583,6 +565,13 @@ impl Plan {
     /// Returns how long the compacted topic keeps a tombstone after the first compaction pass over it.
     pub(crate) fn tombstones_kept(&self) -> Duration {
         Duration::from_secs(if self.archive.is_some() { 1 } else { 4 })
+    }
+
+    /// Returns the format of the topics that a controller of this `release` creates. In half of the seeds, the topics
+    /// from before an upgrade stand for those of the first release, whose control batches take offsets.
+    pub(crate) fn control_format(&self, release: u32) -> ControlFormat {
+        let is_old = release < NEWEST && Random::for_purpose(self.seed, 7).below(2) == 0;
+        if is_old { ControlFormat::WithOffset } else { ControlFormat::WithoutOffset }
     }
 
     /// Returns whether the simulator creates the topic of this kind only after it has upgraded all brokers.

@@ -104,21 +104,22 @@ impl Plan {
         let (mut plan, mut random) = (Self::with_features(seed, false, false), Random::for_purpose(seed, 45));
         let is_calm = random.one_in(10);
         let may_lose_entries = !is_calm && plan.archive.is_none() && random.one_in(8);
+        let rules = Rules {
+            lock: Duration::from_millis([400, 700][random.index(2)]),
+            deliveries_max: if is_calm { 4 } else { random.within(1, 5) as u32 },
+            locks_max: [6, 100][random.index(2)],
+            backoff: Duration::from_millis([0, 0, 40][random.index(3)]),
+            is_ordered: random.one_in(2),
+            has_dead_letters: !random.one_in(3),
+            // A run ends when every job is finished.
+            drops_failed: true,
+            is_paused: false,
+            delivers_erasures: false,
+            has_other_leaders: false,
+        };
+        let may_transact = !random.one_in(8) && !is_calm && !may_lose_entries;
         let mut queue = QueuePlan {
-            rules: Rules {
-                lock: Duration::from_millis([400, 700][random.index(2)]),
-                deliveries_max: if is_calm { 4 } else { random.within(1, 5) as u32 },
-                locks_max: [6, 100][random.index(2)],
-                backoff: Duration::from_millis([0, 0, 40][random.index(3)]),
-                is_ordered: random.one_in(2),
-                has_dead_letters: !random.one_in(3),
-                // A run ends when every job is finished.
-                drops_failed: true,
-                is_paused: false,
-                delivers_erasures: false,
-                has_queue_control: !random.one_in(8),
-                has_other_leaders: random.one_in(4),
-            },
+            rules: Rules { has_other_leaders: random.one_in(4), ..rules },
             workers: 2 + random.index(2),
             kafka_permille: [0, 300, 700][random.index(3)],
             has_transactions: !may_lose_entries && random.one_in(2),
@@ -131,7 +132,7 @@ impl Plan {
             is_compacted: !may_lose_entries && plan.archive.is_none() && random.one_in(6),
             has_control_offsets: random.one_in(3),
         };
-        if queue.rules.has_queue_control && !is_calm && !may_lose_entries && random.one_in(3) {
+        if may_transact && random.one_in(3) {
             // After a seek, a job can be accepted although it has a dead letter. Sending that back repeats its output.
             (queue.accepts_in_transactions, queue.kafka_permille) = (true, 0);
             queue.has_seeks &= !queue.has_operator;

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use crate::coordination::{Answered, Command, EndTurn, Joining, METADATA, TransactionUpkeep};
 use bytes::Bytes;
-use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::commands::{DeletedCommand, MetadataCommand};
 use flowstone_coordination::metadata::owed_markers::OwedMarker;
 use flowstone_coordination::transactions::commands::{Added, AdditionKind};
@@ -190,7 +189,7 @@ impl World {
     /// Randomly chooses version 1 or 2 of the transaction protocol (KIP-890) for a newly initialized producer. Version
     /// 1 simulates a Kafka client.
     pub(crate) fn transaction_version(&mut self) -> TransactionVersion {
-        match gates::KAFKA_CLIENTS.is_open_at(self.feature_level) && self.random.one_in(2) {
+        match self.random.one_in(2) {
             true => TransactionVersion::V1,
             false => TransactionVersion::V2,
         }
@@ -198,9 +197,7 @@ impl World {
 
     /// Returns whether a producer's commit of the transaction with this epoch also begins the next one. Two in three do.
     pub(crate) fn begins_next(&self, epoch: ProducerEpoch, version: TransactionVersion) -> bool {
-        gates::COMMIT_BEGINS_NEXT.is_open_at(self.feature_level)
-            && version == TransactionVersion::V2
-            && epoch.get() % 3 != 2
+        version == TransactionVersion::V2 && epoch.get() % 3 != 2
     }
 
     /// Lets a producer's next transaction write to the partition `tp`, whose leader has appended the marker that begins it.

@@ -16,7 +16,6 @@ use flowstone_coordination::metadata::commands::{
 };
 use flowstone_coordination::metadata::skipped::skips_lost_offsets;
 use flowstone_coordination::metadata::table::Topic;
-use flowstone_protocol::lost::NOT_REMEMBERED;
 use flowstone_protocol::peer::{DiskProbe, ReplicaReport};
 use flowstone_protocol::{
     BrokerId, Error, ErrorCode, LeaderEpoch, Offset, RaftIndex, ReplicaId, Term, TopicPartition, pb,
@@ -60,9 +59,7 @@ impl Runs<calls::RecoverPartition> for Node {
             let has_saved_schemas = is_registry && self.table.with(|table| table.archive().id().is_some());
             if !request.only_wait {
                 response = recover(self, &topic, (tp, &entry), &request).await.map_err(in_partition)?;
-                if !topic.internal && !self.table.with(|table| table.remembers_losses()) {
-                    response.detail += &format!("; {NOT_REMEMBERED}");
-                } else if has_key_index(&topic.overrides) {
+                if has_key_index(&topic.overrides) {
                     response.detail += "; after a loss, missing keys count as absent only once you have run `flowstone \
                                         topic acknowledge-loss`";
                 }
@@ -98,7 +95,7 @@ async fn recover(
     let place = entry.places().find(|place| place.broker == from).copied();
     let starts_empty = request.from_broker_id == EMPTY_LOG;
     if starts_empty {
-        node.table.with(|table| check_may_be_emptied(table, tp))?;
+        check_may_be_emptied(tp)?;
     } else if place.is_none() && ![NO_SURVIVOR, BEST_SURVIVOR].contains(&request.from_broker_id) {
         return Err(not_a_replica(node, from, entry));
     }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::{LocalReplica, OpenPartition};
 use flowstone_coordination::config::queue::QueueSettings;
@@ -34,9 +33,9 @@ pub(super) struct Wanted {
 impl Assignment {
     /// Returns `None` if the metadata lacks the queue.
     pub(super) fn of(node: &Node, id: QueueId) -> Option<Self> {
-        let (queue, topics, level) = node.table.with(|table| {
+        let (queue, topics) = node.table.with(|table| {
             let queue = table.queue_table().with_id(id)?;
-            Some((Arc::clone(queue), queue.topics_in(table).cloned().collect::<Vec<_>>(), table.feature_level()))
+            Some((Arc::clone(queue), queue.topics_in(table).cloned().collect::<Vec<_>>()))
         })?;
         let mut partitions = BTreeMap::new();
         for topic in &topics {
@@ -51,7 +50,6 @@ impl Assignment {
             }
         }
         let rules = Rules {
-            has_queue_control: gates::QUEUE_CONTROL.is_open_at(level),
             has_other_leaders: partitions.len() < topics.iter().map(|topic| topic.partitions.len()).sum(),
             ..rules(&queue.settings)
         };
@@ -82,7 +80,6 @@ pub(super) fn rules(settings: &QueueSettings) -> Rules {
         drops_failed: settings.drops_failed,
         is_paused,
         delivers_erasures,
-        has_queue_control: false,
         has_other_leaders: true,
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::pb;
 
 use super::plan::{Change, CopyPlan};
@@ -13,8 +12,8 @@ use crate::access::rules::QUOTA_ENTITIES_MAX;
 /// The client id of every copier.
 const COPIER_ID: &str = "flowstone-mirror";
 
-pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::Quota], feature_level: i32) {
-    let (rules, mirror, wanted) = (plan.rules, plan.mirror, wanted(plan, source, feature_level));
+pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::Quota]) {
+    let (rules, mirror, wanted) = (plan.rules, plan.mirror, wanted(plan, source));
     let entities = rules.quotas.iter().map(|(entity, _)| entity);
     let governed = entities.filter(|entity| plan.governs(rules.copies.quotas.mirror(entity), copier_of(entity)));
     let removed = BTreeSet::from_iter(governed.filter(|entity| !wanted.contains_key(entity)));
@@ -38,20 +37,13 @@ pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::Quota], feature_lev
     }
 }
 
-fn wanted(plan: &mut CopyPlan<'_>, source: &[pb::Quota], feature_level: i32) -> BTreeMap<Entity, Limits> {
+fn wanted(plan: &mut CopyPlan<'_>, source: &[pb::Quota]) -> BTreeMap<Entity, Limits> {
     let mut wanted = BTreeMap::<Entity, Limits>::new();
     for pb::Quota { entity, key, value } in source {
         match (Entity::parse(entity), QuotaKey::parse(key), value) {
             (Ok(entity), ..) if plan.login.iter().any(|own| own == copier_of(&entity)) => {
                 plan.note("quotas not copied, since they would slow the copier", entity)
             }
-            (Ok(Entity::Client { .. }), ..) if !gates::CLIENT_QUOTAS.is_open_at(feature_level) => plan
-                .note("quotas of client ids not copied, since the destination needs feature level 5 for them", entity),
-            (Ok(entity), Ok(key), _) if key.limits_work() && !gates::WORK_QUOTAS.is_open_at(feature_level) => plan
-                .note(
-                    "quotas not copied, since the destination needs feature level 6 for their kind",
-                    format_args!("{} of {entity}", key.as_str()),
-                ),
             (Ok(entity), Ok(key), Some(1..)) if entity.can_have(key) => {
                 wanted.entry(entity).or_default().set(key, *value)
             }

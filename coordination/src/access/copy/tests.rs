@@ -2,8 +2,8 @@
 
 use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::MetadataRecord;
+use flowstone_protocol::pb;
 use flowstone_protocol::pb::AclOperation::{All, Create, Read, Write};
-use flowstone_protocol::{ErrorCode, pb};
 
 use super::CopyPlan;
 use super::plan::STEP_MAX;
@@ -197,17 +197,9 @@ fn no_step_allows_what_is_denied_before_and_after() {
 }
 
 #[test]
-fn quotas_on_work_are_set_and_copied_from_their_level_on() {
-    let level = flowstone_basics::levels::gates::WORK_QUOTAS.level().cast_signed();
+fn quotas_on_work_are_set_and_copied() {
     let source = [("User:a", "request_percentage", 2), ("ClientId:app", "controller_mutation_rate", 3)];
-    let mut cluster = Cluster::at_level(level - 1);
-    for (entity, key, value) in source {
-        assert_eq!(cluster.quotas(&[(entity, key, Some(value))]).unwrap_err().code, ErrorCode::Unsupported);
-        assert_eq!(cluster.quotas(&[(entity, key, None)]), Ok(0));
-    }
-    assert!(!copy(&mut cluster, quotas(&source)).notes.is_empty() && !cluster.rules().has_quotas());
-
-    let mut cluster = Cluster::at_level(level);
+    let mut cluster = Cluster::new();
     copy(&mut cluster, quotas(&source));
     cluster.quotas(&[("User:b", "controller_mutation_rate", Some(1))]).unwrap();
     assert_eq!(cluster.restored().access().quotas().len(), 3);
@@ -259,11 +251,9 @@ fn quotas_follow_except_own_ones_and_the_copiers() {
 }
 
 #[test]
-fn quotas_of_client_ids_follow_from_level_5_and_are_named_before() {
+fn quotas_of_client_ids_follow_their_source() {
     let source = ["ClientId:app", "ClientId:*@User:copier", "ClientId:app@User:copier"].map(|it| (it, "requests", 2));
-    let (mut old, mut new) = (Cluster::at_level(4), Cluster::at_level(5));
-    assert!(copy(&mut old, quotas(&source)).notes.concat().contains("level 5 for them: ClientId:app, "));
-    assert!(!old.rules().has_quotas());
+    let (old, mut new) = (Cluster::new(), Cluster::new());
     assert_named(&copy(&mut new, quotas(&source)).notes, &["ClientId:*@User:copier"]);
     assert_eq!(new.rules().copies().quotas_of("m"), ["ClientId:app", "ClientId:app@User:copier"]);
     assert_eq!(old.rules().missing_from(new.rules(), old.table.applied()).len(), 2, "a restore brings them back");
@@ -291,6 +281,5 @@ fn users_and_roles_that_are_not_copied_are_named() {
     assert_named(&answer.notes, &["password: User:plain", "User:CN=x,O=y"]);
 
     let request = pb::CopyAccessRequest { validate_only: true, ..request };
-    assert_eq!(check_access_copy(&Cluster::at_level(3).table, &request).unwrap_err().code, ErrorCode::Unsupported);
-    assert_eq!(check_access_copy(&Cluster::at_level(4).table, &request), Ok(()));
+    assert_eq!(check_access_copy(&cluster.table, &request), Ok(()));
 }

@@ -116,9 +116,7 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
     }
     let empty = records.len();
     for (tp, wanted) in commit.offsets {
-        let removes =
-            rules.negative == NegativeOffsets::Remove && commit.transaction.is_none() && wanted.offset.get() < 0;
-        let refused = check(&wanted, rules).filter(|_| !removes).or_else(|| match member {
+        let refused = check(&wanted, rules).or_else(|| match member {
             Some(_) if is_injected(Bug::TakeStaleCommits) => None,
             Some((group, member, epoch)) if !may_commit(group, member, epoch, tp) => Some(Error::new(
                 ErrorCode::NotAssigned,
@@ -133,13 +131,9 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
             }
             None => group.is_some_and(|group| group.offsets.contains_key(&tp)),
         };
-        let refused = refused.or_else(|| (!is_known && !removes && remaining == 0).then(|| too_many(table)));
+        let refused = refused.or_else(|| (!is_known && remaining == 0).then(|| too_many(table)));
         if let Some(error) = refused {
             errors.push((tp, error.with_partition(tp.partition)));
-            continue;
-        }
-        if removes {
-            records.extend(group.into_iter().flat_map(|group| removal(&commit.group, group, tp)));
             continue;
         }
         remaining -= usize::from(!is_known);

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{BackupBegan, BackupsAccepted, HoldForgotten, MetadataRecord};
 use flowstone_protocol::{ClusterId, Error, ErrorCode};
@@ -10,7 +9,6 @@ use flowstone_protocol::{ClusterId, Error, ErrorCode};
 use super::super::archive::{BackupId, HoldId, show_adoption, show_enabled};
 use super::super::losses::Losses;
 use super::super::table::MetadataTable;
-use super::super::upgrade::check_level;
 use super::{AlterClusterConfig, Decided, MetadataReply, being_restored, config};
 use crate::access::Authority;
 use crate::config::archive::ENABLE;
@@ -43,14 +41,12 @@ pub(super) fn decide(table: &MetadataTable, command: ArchiveCommand) -> Result<D
         ArchiveCommand::Enable { id, validate_only } => return enable(table, id, validate_only),
         ArchiveCommand::StartAfresh { id, validate_only } => {
             check_enabled(table)?;
-            check_level(table, gates::ARCHIVE_LOSSES, "starting an archive afresh")?;
             let losses = Losses { doubted_through: Some(state.last_backup()), ..Losses::clone(state.losses()) };
             let records = if validate_only { Vec::new() } else { vec![losses.show(), show_enabled(id)] };
             return Ok((records, MetadataReply::Done));
         }
         ArchiveCommand::SetLosses { old, new } => {
             check_enabled(table)?;
-            check_level(table, gates::ARCHIVE_LOSSES, "storing the archive's losses")?;
             if *state.losses() != old {
                 return Err(Error::new(ErrorCode::Overloaded, "the archive's losses have just changed; try again"));
             }
@@ -81,7 +77,6 @@ pub(super) fn decide(table: &MetadataTable, command: ArchiveCommand) -> Result<D
 }
 
 fn enable(table: &MetadataTable, id: u128, validate_only: bool) -> Result<Decided, Error> {
-    check_level(table, gates::ARCHIVE, "the archive")?;
     match table.archive().id() {
         Some(known) if known == id => return Ok((Vec::new(), MetadataReply::Done)),
         Some(_) => {
@@ -102,7 +97,6 @@ fn enable(table: &MetadataTable, id: u128, validate_only: bool) -> Result<Decide
 
 /// Returns this cluster's id, if it has enabled the archive.
 pub(super) fn check_enabled(table: &MetadataTable) -> Result<ClusterId, Error> {
-    check_level(table, gates::ARCHIVE, "the archive")?;
     table.cluster_id().filter(|_| table.archive().id().is_some()).ok_or_else(|| {
         Error::new(ErrorCode::InvalidConfig, "the archive is not enabled; run `flowstone archive enable` first")
     })

@@ -55,7 +55,7 @@ fn place(
              the others, or name other ones"
         ));
     }
-    Ok(PartitionEntry::new(Assignment { is_pinned: table.has_autopilot(), ..Assignment::new(places) }))
+    Ok(PartitionEntry::new(Assignment { is_pinned: true, ..Assignment::new(places) }))
 }
 
 #[cfg(test)]

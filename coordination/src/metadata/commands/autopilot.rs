@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Timestamp, TopicPartition};
 
 use super::super::autopilot::AutopilotState;
 use super::super::change::{Assignment, Mover, PartitionEntry, Rule};
 use super::super::records::show_reassigned;
 use super::super::table::{MetadataTable, Topic};
-use super::super::upgrade::level_refusal;
 use super::partitions::{cancel_move, find, move_to};
 use super::{Decided, MetadataReply, MovePartition, unknown_broker, unknown_partition, unknown_topic_id};
 use crate::config::autopilot::Mode;
@@ -17,7 +15,7 @@ use crate::config::autopilot::Mode;
 /// Longest maintenance. A dead broker's replicas are not replaced while it lasts.
 const MAINTENANCE_MAX: Duration = Duration::from_secs(30 * 86_400);
 
-/// A change that needs feature level 4. The reply is [`MetadataReply::Moves`] for `Move` and `Cancel`, and
+/// A change of the autopilot's state, or one of its moves. The reply is [`MetadataReply::Moves`] for `Move` and `Cancel`, and
 /// [`MetadataReply::Done`] for the others, which may be repeated.
 #[derive(Clone, Debug)]
 pub enum AutopilotCommand {
@@ -36,7 +34,6 @@ pub enum AutopilotCommand {
 }
 
 pub(super) fn decide(table: &MetadataTable, command: AutopilotCommand, now: Timestamp) -> Result<Decided, Error> {
-    check_level(table)?;
     let mut state = AutopilotState::clone(table.autopilot());
     match command {
         AutopilotCommand::Pause { is_paused } => state.is_paused = is_paused,
@@ -75,14 +72,6 @@ pub(super) fn decide(table: &MetadataTable, command: AutopilotCommand, now: Time
     }
     let record = (state != *table.autopilot()).then(|| state.show());
     Ok((Vec::from_iter(record), MetadataReply::Done))
-}
-
-fn check_level(table: &MetadataTable) -> Result<(), Error> {
-    if table.has_autopilot() {
-        return Ok(());
-    }
-    let text = level_refusal(table.feature_level(), gates::AUTOPILOT, "the autopilot, with its pins and maintenance,");
-    Err(Error::new(ErrorCode::Unsupported, text))
 }
 
 fn check_maintenance(table: &MetadataTable, broker: BrokerId, duration: Option<Duration>) -> Result<(), Error> {

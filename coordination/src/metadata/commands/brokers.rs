@@ -1,13 +1,12 @@
 //! Commands about brokers: registering, fencing, draining, replacing and decommissioning them.
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::ClusterFounded;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::{BrokerId, ClusterId, Error, ErrorCode, ErrorKind};
 
 use super::super::balance;
 use super::super::change::Assignment;
-use super::super::order::OrderKind;
+use super::super::order::{Order, OrderKind};
 use super::super::placement::{Placement, SeededRandom};
 use super::super::records::{
     show_broker, show_config, show_draining, show_fenced, show_place, show_reassigned, show_removed,
@@ -36,9 +35,7 @@ pub(super) fn found(
         cluster_id: cluster.to_bytes().to_vec().into(),
         feature_level,
         voters: voters.iter().map(show_place).collect(),
-        undelete_window_ms: gates::UNDELETE
-            .is_open_at(feature_level)
-            .then_some(table.rules().undelete_window.as_millis() as u64),
+        undelete_window_ms: Some(table.rules().undelete_window.as_millis() as u64),
     };
     let config = ClusterConfig::of_topics(&table.rules().topic_defaults);
     let records = std::iter::once(Kind::ClusterFounded(record)).chain(show_config(&config));
@@ -130,12 +127,7 @@ pub(super) fn register(table: &MetadataTable, registration: Registration) -> Res
         metadata_replica,
         incarnation,
         feature_level,
-        // Older brokers would drop the addresses from their checkpoints. The broker registers again at this level.
-        kafka_listeners: if !gates::KAFKA_CLIENTS.is_open_at(needed) {
-            Vec::new()
-        } else {
-            registration.kafka_listeners
-        },
+        kafka_listeners: registration.kafka_listeners,
         fenced: false,
         draining: known.is_some_and(|known| known.draining),
     };
@@ -149,8 +141,8 @@ pub(super) fn fence(table: &MetadataTable, broker: BrokerId, incarnation: u64, f
 }
 
 /// Returns the record that begins the drain of `broker`, which `user` has ordered.
-fn draining(table: &MetadataTable, broker: BrokerId, user: &str) -> Kind {
-    show_draining(broker, true, &table.order(OrderKind::Drain, user).map(|order| order.user).unwrap_or_default())
+fn draining(broker: BrokerId, user: &str) -> Kind {
+    show_draining(broker, true, &Order::new(OrderKind::Drain, user).user)
 }
 
 pub(super) fn undo_drain(table: &MetadataTable, broker: BrokerId, validate_only: bool) -> Result<Decided, Error> {
@@ -190,7 +182,7 @@ pub(super) fn drain(
             ),
         ));
     }
-    let records = if known.draining || validate_only { Vec::new() } else { vec![draining(table, broker, user)] };
+    let records = if known.draining || validate_only { Vec::new() } else { vec![draining(broker, user)] };
     let more = emptied.moves.len() > PARTITIONS_MAX;
     let moves = emptied.moves.into_iter().take(PARTITIONS_MAX).collect();
     Ok((records, MetadataReply::Moves { moves, more }))
@@ -271,7 +263,7 @@ pub(super) fn replace(
     let (mut placement, mut draws) = (Placement::of(table).knowing(table, usage), SeededRandom::from_seed(seed));
     let mut records = Vec::new();
     if !old_broker.draining {
-        records.push(draining(table, old, user));
+        records.push(draining(old, user));
     }
     let mut moves = Vec::new();
     let held = table.entries().filter_map(|(topic, tp, entry)| {
@@ -299,7 +291,7 @@ pub(super) fn replace(
             ));
         };
         let (fresh, registered) = fresh_place(table, tp, target, &mut draws);
-        let next = Assignment::replaced(entry, lost, fresh).ordered(entry, table.order(OrderKind::Replace, user));
+        let next = Assignment::replaced(entry, lost, fresh).ordered(entry, Some(Order::new(OrderKind::Replace, user)));
         moves.push(planned(topic, tp, entry, &next.replicas));
         records.extend(registered);
         records.push(show_reassigned(tp, &next));

@@ -3,7 +3,6 @@
 use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::ClusterConfigChanged;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
-use flowstone_protocol::partitioner::KEY_PARTITIONER;
 use flowstone_protocol::{Error, ErrorCode};
 
 use super::super::records::show_configs;
@@ -15,14 +14,10 @@ use super::replica_count::{default_replicas, fewest_replicas, replicas_under};
 use super::space_limits::check_inherited;
 use super::{AlterClusterConfig, Decided, MetadataReply};
 use crate::access;
-use crate::config::cluster::{
-    ClusterConfig, NAME, NUM_PARTITIONS, SECURITY_ACCESS, SIZES, TOPIC, canonical_value, check_key,
-};
-use crate::config::guards::{self, Guard};
-use crate::config::protection::{DELETE_TOPIC_ENABLE, PROTECTED};
-use crate::config::topic::{KEY_INDEX, TopicConfig, TopicOverrides, is_archived};
-use crate::config::{archive, autopilot, given, parcels, validation};
-use crate::limits::Limit;
+use crate::config::cluster::{ClusterConfig, NUM_PARTITIONS, SECURITY_ACCESS, TOPIC, canonical_value, check_key};
+use crate::config::queue::DROPS_FAILED;
+use crate::config::topic::{OVERDUE_BYTES, TopicConfig, TopicOverrides, is_archived};
+use crate::config::{given, guards};
 
 pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result<Decided, Error> {
     let before = table.config();
@@ -30,9 +25,8 @@ pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result
     let set = canonical(table, &alter.set, |key, value| canonical_value(key, value, broker_keys))?;
     let mut unset = given::unset_with_outdated(before.settings(), &set, &alter.unset);
     unset.extend(guards::replaced_defaults(before, set.keys().chain(&alter.unset)));
-    let after = ClusterConfig::new(changed(table, before.settings(), &set, &unset, |key| check_key(key, broker_keys))?);
+    let after = ClusterConfig::new(changed(before.settings(), &set, &unset, |key| check_key(key, broker_keys))?);
     if set.contains_key(SECURITY_ACCESS) || unset.iter().any(|key| key == SECURITY_ACCESS) {
-        access::check_level(table.feature_level(), "`security.access`")?;
         access::check_mode_change(table.access(), after.access_mode(), alter.authority)?;
     }
     check_sizes(table, &set, &after)?;
@@ -56,21 +50,13 @@ pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result
 /// Checks the settings in `set` that size new topics. A replication factor above the number of brokers is allowed,
 /// since the cluster may still be growing.
 fn check_sizes(table: &MetadataTable, set: &TopicOverrides, after: &ClusterConfig) -> Result<(), Error> {
-    let refuse = |text: String| Err(Error::new(ErrorCode::InvalidConfig, text));
-    if let Some(key) = SIZES.into_iter().find(|key| set.contains_key(*key))
-        && !given::is_stored(table.feature_level())
-    {
-        return refuse(format!(
-            "`{key}` can be set once all brokers run a release that supports feature level {}; see flowstone cluster info",
-            gates::SETTINGS_AS_GIVEN
-        ));
-    }
     let (partitions, max) = (after.partitions(), table.rules().partitions_per_topic_max);
     if set.contains_key(NUM_PARTITIONS) && partitions.unsigned_abs() > max {
-        return refuse(format!(
+        let text = format!(
             "{NUM_PARTITIONS} ({partitions}) is above the {max} partitions that a topic may have; lower it, or raise \
              limits.partitions_per_topic"
-        ));
+        );
+        return Err(Error::new(ErrorCode::InvalidConfig, text));
     }
     Ok(())
 }
@@ -118,7 +104,6 @@ pub(super) fn check_config(
     replicas: u32,
 ) -> Result<(), Error> {
     let config = TopicConfig::resolve(defaults, overrides)?;
-    config.check_level(table.feature_level())?;
     if config.is_archived && table.archive().id().is_none() {
         // The retention of such a topic is meant for the archive, and would fill the disks. Kafka has the same words.
         let text = "Tiered Storage functionality is disabled: `remote.storage.enable` needs an archive; run `flowstone \
@@ -148,31 +133,11 @@ pub(super) fn check_stays_archived(
 
 /// Refuses a setting while older brokers, which do not know it, may be in the cluster.
 fn check_key_level(table: &MetadataTable, key: &str) -> Result<(), Error> {
-    let is_of_topics = archive::OF_TOPICS.contains(&key.strip_prefix(TOPIC).unwrap_or(key));
-    let gate = match key {
-        KEY_INDEX => gates::KEY_INDEX,
-        NAME => gates::CLUSTER_NAME,
-        PROTECTED | DELETE_TOPIC_ENABLE => gates::PROTECTION,
-        crate::config::cluster::COPY_LIMIT => gates::COPY_LIMIT,
-        KEY_PARTITIONER => gates::KEY_PARTITIONER,
-        validation::FORMATS => gates::SCHEMA_OPTIONS,
-        _ if key == crate::config::undelete::WINDOW_KEY => gates::UNDELETE,
-        _ if key == parcels::REPLICATION || parcels::interval(key).is_some() => gates::PARCELS,
-        _ if Limit::set_by(key).is_some() => gates::SHARED_LIMITS,
-        _ if Guard::named(key.strip_prefix(TOPIC).unwrap_or(key)).is_some() => gates::GUARDS,
-        _ if validation::is_key(key) => gates::SCHEMAS,
-        _ if key.strip_prefix(TOPIC).unwrap_or(key) == crate::config::topic::OVERDUE_BYTES => gates::KEPT_WORK,
-        _ if key.ends_with(crate::config::queue::DROPS_FAILED) => gates::KEPT_WORK,
-        _ if crate::config::clock::is_key(key) => gates::CLOCKS,
-        _ if crate::config::queue_defaults::key_of(key).is_some() => gates::QUEUE_CONTROL,
-        _ if autopilot::Key::named(key).is_some() => gates::AUTOPILOT,
-        _ if is_of_topics || archive::Interval::named(key).is_some() => gates::ARCHIVE,
-        _ => return Ok(()),
-    };
-    if gate.is_open_at(table.feature_level()) {
+    let is_new = key.strip_prefix(TOPIC).unwrap_or(key) == OVERDUE_BYTES || key.ends_with(DROPS_FAILED);
+    if !is_new || gates::KEPT_WORK.is_open_at(table.feature_level()) {
         return Ok(());
     }
-    let text = level_refusal(table.feature_level(), gate, &format!("`{key}`"));
+    let text = level_refusal(table.feature_level(), gates::KEPT_WORK, &format!("`{key}`"));
     Err(Error::new(ErrorCode::InvalidConfig, text))
 }
 
@@ -187,9 +152,8 @@ pub(super) fn canonical(
     for (key, value) in asked {
         check_key_level(table, key)?;
         // An empty list is valid only as the value of a given text: Kafka has `cleanup.policy=` for "keep everything".
-        let is_empty_list =
-            || value.is_empty() && asked.iter().any(|(text, _)| is_given(table, text) && *text == given::key_of(key));
-        let value = if is_given(table, key) || is_empty_list() { value.clone() } else { canonical(key, value)? };
+        let is_empty_list = || value.is_empty() && asked.iter().any(|(text, _)| *text == given::key_of(key));
+        let value = if given::is_key(key) || is_empty_list() { value.clone() } else { canonical(key, value)? };
         if set.insert(key.clone(), value).is_some() {
             return Err(Error::new(ErrorCode::InvalidConfig, format!("config `{key}` is given twice; give it once")));
         }
@@ -200,7 +164,6 @@ pub(super) fn canonical(
 /// Returns a copy of `settings` with the entries of `set` added and the keys in `unset` removed. The closure
 /// `check_key` is called for each key to remove, and rejects unknown keys.
 pub(super) fn changed(
-    table: &MetadataTable,
     settings: &TopicOverrides,
     set: &TopicOverrides,
     unset: &[String],
@@ -208,7 +171,7 @@ pub(super) fn changed(
 ) -> Result<TopicOverrides, Error> {
     let mut changed = settings.clone();
     for key in unset {
-        if !is_given(table, key) {
+        if !given::is_key(key) {
             check_key(key)?;
         }
         if set.contains_key(key) {
@@ -219,9 +182,4 @@ pub(super) fn changed(
     }
     changed.extend(set.clone());
     Ok(changed)
-}
-
-/// Returns whether `key` is the key of a given text that the cluster may store.
-fn is_given(table: &MetadataTable, key: &str) -> bool {
-    given::is_key(key) && given::is_stored(table.feature_level())
 }

@@ -1,16 +1,13 @@
 //! Decides whether a mirror may copy users, ACLs and quotas: only from its own source, and only until its promotion.
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::{Error, ErrorCode, pb};
 
 use crate::metadata::mirror::Mirror;
 use crate::metadata::table::MetadataTable;
-use crate::metadata::upgrade::level_refusal;
 
 /// Checks that the cluster may carry out `request`.
 ///
 /// # Errors
-/// - `UNSUPPORTED` below the feature level that stores which mirror has copied something;
 /// - `UNKNOWN_TOPIC` if the mirror has no topic, unless the request only validates;
 /// - `NOT_A_MIRROR` after the mirror's promotion;
 /// - `INVALID_REQUEST` if the mirror has another source, or a verdict that its source has another history.
@@ -20,11 +17,11 @@ pub fn check_access_copy(table: &MetadataTable, request: &pb::CopyAccessRequest)
 
 /// As [`check_access_copy`]. `things` names what is copied.
 pub(super) fn check_copy(table: &MetadataTable, request: &pb::CopyAccessRequest, things: &str) -> Result<(), Error> {
-    let level = table.feature_level();
     let (topics, source) = (topics_of(table, &request.mirror), &request.source_cluster_id);
-    let (code, text) = if !gates::MIRROR_REPAIRS.is_open_at(level) {
-        (ErrorCode::Unsupported, level_refusal(level, gates::MIRROR_REPAIRS, "at the destination, that"))
-    } else if (topics.is_empty() || request.replaces_own) && request.validate_only && !request.mirror.is_empty() {
+    let (code, text) = if (topics.is_empty() || request.replaces_own)
+        && request.validate_only
+        && !request.mirror.is_empty()
+    {
         return Ok(());
     } else if topics.is_empty() {
         (ErrorCode::UnknownTopic, "the mirror has no topic yet".to_owned())
@@ -33,7 +30,7 @@ pub(super) fn check_copy(table: &MetadataTable, request: &pb::CopyAccessRequest,
     } else if !topics.iter().any(|topic| topic.end.is_none() && topic.source.cluster == *source) {
         (ErrorCode::InvalidRequest, "they were read from another cluster than the mirror's source".to_owned())
     } else if !request.validate_only && has_verdict(table, &request.mirror) {
-        // COMPAT(0.4.0): Its copier knows no verdict, and would go on copying.
+        // A copier may have read the lists before another one has stored the verdict.
         (ErrorCode::InvalidRequest, "the source has another history; see `flowstone mirror describe`".to_owned())
     } else {
         return Ok(());

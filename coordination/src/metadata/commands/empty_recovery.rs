@@ -1,6 +1,5 @@
 //! The command that lets a partition continue with an empty log, after it has lost all its replicas.
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::lost::{LossCause, LostRange};
 use flowstone_protocol::{Error, ErrorCode, Offset, ReplicaId, Timestamp, TopicPartition};
 
@@ -10,26 +9,25 @@ use super::super::empty_start::Emptied;
 use super::super::placement::SeededRandom;
 use super::super::records::show_recovered;
 use super::super::table::{METADATA_PARTITION, MetadataTable, Recovery};
-use super::super::upgrade::check_level;
 use super::partitions::{check_majority_lost, companions, first_voter};
 use super::{Decided, MetadataReply, RecoverEmpty, lost_ranges, unknown_partition, unknown_topic_id};
 
-/// Checks that the partition `tp` is of a kind that can start empty in this cluster.
+/// Checks that the partition `tp` is of a kind that can start empty.
 ///
 /// # Errors
-/// `INVALID_REQUEST` for the metadata; `UNSUPPORTED` if the feature level is too low.
-pub fn check_may_be_emptied(table: &MetadataTable, tp: TopicPartition) -> Result<(), Error> {
+/// `INVALID_REQUEST` for the metadata.
+pub fn check_may_be_emptied(tp: TopicPartition) -> Result<(), Error> {
     if tp == METADATA_PARTITION {
         let text = "the metadata cannot start empty, because all topics would be lost; every broker has a copy, so \
                     use `--from BROKER`, or restore a backup in a new cluster";
         return Err(Error::new(ErrorCode::InvalidRequest, text));
     }
-    check_level(table, gates::EMPTY_RECOVERY, "recovering a partition as an empty log")
+    Ok(())
 }
 
 pub(super) fn decide(table: &MetadataTable, command: RecoverEmpty, now: Timestamp) -> Result<Decided, Error> {
     let RecoverEmpty { tp, known, known_lost, seed, validate_only } = command;
-    check_may_be_emptied(table, tp)?;
+    check_may_be_emptied(tp)?;
     let topic = table.topic(tp.topic).ok_or_else(|| unknown_topic_id(tp.topic))?;
     let entry = topic.partition(tp.partition).ok_or_else(|| unknown_partition(topic, tp.partition.get()))?;
     check_majority_lost(table, topic, tp, entry, &known_lost)?;

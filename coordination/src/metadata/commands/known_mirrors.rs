@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::pb::{ErasureOrder, KnownMirror};
 use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicId};
@@ -10,12 +9,9 @@ use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicId};
 use super::super::known_mirrors::orders::HASH_BYTES;
 use super::super::known_mirrors::{KnownMirrors, show_changed, show_forgotten};
 use super::super::table::MetadataTable;
-use super::super::upgrade::check_level;
 
 /// Stores one report for each mirror topic. Skips those of a topic that has too many mirrors.
-pub(super) fn register(table: &MetadataTable, reports: Vec<KnownMirror>, now: Timestamp) -> Result<Vec<Kind>, Error> {
-    check_level(table, gates::ERASED_COPIES, "registering a mirror")?;
-
+pub(super) fn register(table: &MetadataTable, reports: Vec<KnownMirror>, now: Timestamp) -> Vec<Kind> {
     let mut by_mirror_topic = BTreeMap::new();
     for report in reports {
         by_mirror_topic.insert(report.mirror_topic_id.clone(), report);
@@ -40,17 +36,12 @@ pub(super) fn register(table: &MetadataTable, reports: Vec<KnownMirror>, now: Ti
         }
         records.push(show_changed(KnownMirror { reported_at_ms: now.get(), ..news }));
     }
-    Ok(records)
+    records
 }
 
 /// Returns the part of `report` that the cluster can store; `None` if it can store nothing about that topic.
 fn storable(table: &MetadataTable, topic: TopicId, mut report: KnownMirror) -> Option<KnownMirror> {
     report.source_cluster_id.clear();
-    if !table.has_erasure_orders() {
-        report.topic.clear();
-        report.has_parted = None;
-    }
-
     match table.topic(topic) {
         Some(living) => report.partitions.retain(|progress| living.partition(progress.partition.into()).is_some()),
         None if report.topic.is_empty() => return None,
@@ -69,14 +60,12 @@ fn is_replaced(old: &KnownMirror, new: &KnownMirror) -> bool {
 }
 
 pub(super) fn order(table: &MetadataTable, order: ErasureOrder, now: Timestamp) -> Result<Vec<Kind>, Error> {
-    check_level(table, gates::ERASURE_ORDERS, "ordering mirrors to erase")?;
     if order.hashes.is_empty() || !order.hashes.len().is_multiple_of(HASH_BYTES) {
         return Err(Error::new(ErrorCode::InvalidRequest, "an order to erase has no keys; send at least one"));
     }
     Ok(vec![table.known_mirrors().orders().place(order, now)])
 }
 
-pub(super) fn forget(table: &MetadataTable, mirrors: &[KnownMirror]) -> Result<Vec<Kind>, Error> {
-    check_level(table, gates::ERASED_COPIES, "forgetting a mirror")?;
-    Ok(mirrors.iter().map(show_forgotten).collect())
+pub(super) fn forget(mirrors: &[KnownMirror]) -> Vec<Kind> {
+    mirrors.iter().map(show_forgotten).collect()
 }

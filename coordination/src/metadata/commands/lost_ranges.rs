@@ -20,7 +20,7 @@ use super::{Decided, MetadataReply, unknown_partition};
 /// A change of lost ranges. Recoveries and restores store theirs with their own commands.
 #[derive(Clone, Debug)]
 pub enum LossCommand {
-    /// Adds ranges to a mirror's partition, before its log gets the holes. Does nothing below feature level 5.
+    /// Adds ranges to a mirror's partition, before its log gets the holes.
     Copied { tp: TopicPartition, ranges: Vec<LostRange> },
     /// Acknowledges the ranges of one partition, or of all. The reply is [`MetadataReply::Topic`], with the topic as it
     /// was before.
@@ -34,7 +34,6 @@ pub(super) fn decide(table: &MetadataTable, command: LossCommand) -> Result<Deci
             Ok((Vec::from_iter(record), MetadataReply::Done))
         }
         LossCommand::Acknowledge { topic, partition, validate_only } => {
-            check_loss_level(table)?;
             let topic = user_topic(table, &topic)?;
             if let Some(unknown) = partition.filter(|partition| topic.partition(*partition).is_none()) {
                 return Err(unknown_partition(topic, unknown.get()));
@@ -74,13 +73,13 @@ pub fn after_loss(known: LostRanges, new: &[LostRange], is_copied: bool) -> Lost
 }
 
 /// Returns the ranges that a restored topic stores. `lost` has those of each partition, in order.
-pub(super) fn restored(table: &MetadataTable, lost: Vec<LostRanges>) -> BTreeMap<PartitionId, LostRanges> {
-    let is_stored = table.remembers_losses() && !is_injected(Bug::RestoreForgetsLosses);
+pub(super) fn restored(lost: Vec<LostRanges>) -> BTreeMap<PartitionId, LostRanges> {
+    let is_stored = !is_injected(Bug::RestoreForgetsLosses);
     (0..).map(PartitionId::new).zip(lost).filter(|(_, lost)| is_stored && !lost.is_empty()).collect()
 }
 
-fn changed(table: &MetadataTable, topic: &Topic, partition: PartitionId, lost: &LostRanges) -> Option<Kind> {
-    (table.remembers_losses() && !topic.internal && topic.lost(partition) != *lost).then(|| {
+fn changed(_: &MetadataTable, topic: &Topic, partition: PartitionId, lost: &LostRanges) -> Option<Kind> {
+    (!topic.internal && topic.lost(partition) != *lost).then(|| {
         let (topic_id, lost) = (show_topic(topic.id), Some(show_lost((&partition, lost))));
         Kind::LostRangesChanged(LostRangesChanged { topic_id, lost })
     })

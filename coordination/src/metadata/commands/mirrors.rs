@@ -17,7 +17,6 @@ use super::super::mirror::{Mirror, MirrorProgress, MirrorSource};
 use super::super::records::{show_created, show_lost, show_topic};
 use super::super::skipped;
 use super::super::table::{MetadataTable, Topic};
-use super::super::upgrade::check_level;
 use super::super::usage::Usage;
 use super::known_mirrors::{forget, order, register};
 use super::schemas::is_promotion_a_loss;
@@ -71,7 +70,6 @@ pub(super) fn decide(
     command: MirrorCommand,
     now: Timestamp,
 ) -> Result<Decided, Error> {
-    check_mirror_level(table)?;
     let (records, validate_only) = match command {
         MirrorCommand::Create { topic, mirror, source, awaits_queues } => {
             return create(table, usage, topic, mirror, source, awaits_queues, now);
@@ -82,11 +80,11 @@ pub(super) fn decide(
         MirrorCommand::History { mirror, history } => (table.next_mirror_history(mirror, *history)?, false),
         MirrorCommand::Report(reports) => (report(table, reports), false),
         MirrorCommand::End { mirror, topics, validate_only } => (end(table, &mirror, topics, now)?, validate_only),
-        MirrorCommand::StoreEnds(ends) => (store_ends(table, &ends)?, false),
+        MirrorCommand::StoreEnds(ends) => (store_ends(table, &ends), false),
         MirrorCommand::Freeze { topics, undo, validate_only } => (freeze(table, topics, !undo, now)?, validate_only),
-        MirrorCommand::Register(reports) => (register(table, reports, now)?, false),
+        MirrorCommand::Register(reports) => (register(table, reports, now), false),
         MirrorCommand::Order(erasure) => (order(table, erasure, now)?, false),
-        MirrorCommand::Forget(mirrors) => (forget(table, &mirrors)?, false),
+        MirrorCommand::Forget(mirrors) => (forget(&mirrors), false),
     };
     Ok((if validate_only { Vec::new() } else { records }, MetadataReply::Done))
 }
@@ -158,16 +156,7 @@ fn create(
     }
     check_siblings(table, &name, &source).map_err(|error| error.with_topic(create.name.as_str()))?;
     let validate_only = create.validate_only;
-    let awaits_queues = awaits_queues && gates::QUEUE_CONTROL.is_open_at(table.feature_level());
-    let mirror = Mirror {
-        name,
-        source,
-        created_at: now,
-        end: None,
-        copied_ends: BTreeMap::new(),
-        progress: MirrorProgress::default(),
-        awaits_queues,
-    };
+    let mirror = Mirror { awaits_queues, ..Mirror::new(name, source, now) };
     // An election must not take an offset, since all offsets belong to the source.
     let control_format = ControlFormat::WithoutOffset;
     let topic = Topic { mirror: Some(Arc::new(mirror)), control_format, ..planned(table, usage, create, None)? };
@@ -182,7 +171,6 @@ fn reverse(
     source: MirrorSource,
     now: Timestamp,
 ) -> Result<Decided, Error> {
-    check_level(table, gates::MIRROR_REPAIRS, "making a mirror of a frozen topic")?;
     check_names(&name, &source)?;
     let topic = user_topic(table, &wanted.name)?;
     let why = match topic.live_mirror() {
@@ -197,15 +185,7 @@ fn reverse(
         None if !topic.is_frozen => "still takes records; run `flowstone topic freeze` for it first",
         None => {
             check_siblings(table, &name, &source)?;
-            let mirror = Mirror {
-                name,
-                source,
-                created_at: now,
-                end: None,
-                copied_ends: BTreeMap::new(),
-                progress: MirrorProgress::default(),
-                awaits_queues: false,
-            };
+            let mirror = Mirror::new(name, source, now);
             let (topic_id, writers_version) = (show_topic(topic.id), topic.next_writers_version(now));
             let record = Kind::MirrorBegan(MirrorBegan { topic_id, mirror: Some(mirror.show()), writers_version });
             let changed = Topic { mirror: Some(Arc::new(mirror)), ..Topic::clone(topic) };
@@ -292,10 +272,6 @@ fn report(table: &MetadataTable, reports: Vec<(TopicId, MirrorProgress)>) -> Vec
         let Some(topic) = table.topic(id) else { continue };
         let Some(mirror) = topic.live_mirror() else { continue };
         report.partitions.retain(|partition, _| topic.partition(*partition).is_some());
-        if !has_repairs_level(table) {
-            (report.synced_alone_at, report.passed_at) = (None, None);
-        }
-        report.omissions.take_if(|_| !gates::MIRROR_OMISSIONS.is_open_at(table.feature_level()));
         if !gates::SOURCE_NUMBERS.is_open_at(table.feature_level()) {
             (report.source_ends, report.imports_schemas) = (BTreeMap::new(), None);
         }
@@ -333,8 +309,7 @@ fn end(table: &MetadataTable, name: &str, topics: Vec<String>, now: Timestamp) -
     Ok(records)
 }
 
-fn store_ends(table: &MetadataTable, ends: &[PromotedEnd]) -> Result<Vec<Kind>, Error> {
-    check_level(table, gates::COPIED_ENDS, "storing the ends of a promoted topic")?;
+fn store_ends(table: &MetadataTable, ends: &[PromotedEnd]) -> Vec<Kind> {
     let mut by_topic = BTreeMap::<TopicId, Vec<CopiedEnd>>::new();
     let mut records = Vec::new();
     for end in ends {
@@ -351,7 +326,7 @@ fn store_ends(table: &MetadataTable, ends: &[PromotedEnd]) -> Result<Vec<Kind>, 
     }
     let record = |(id, ends)| Kind::CopiedEndsStored(CopiedEndsStored { topic_id: show_topic(id), ends });
     records.extend(by_topic.into_iter().map(record));
-    Ok(records)
+    records
 }
 
 /// Returns the offsets that a promoted partition has skipped. The operator has accepted their loss with the promotion.

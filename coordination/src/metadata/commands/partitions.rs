@@ -87,16 +87,14 @@ fn order_of(
 ) -> Option<Order> {
     let mut leaving = entry.replicas().iter().map(|place| place.broker).filter(|broker| !to.contains(broker));
     let drained = leaving.find(|broker| table.broker(*broker).is_some_and(|known| known.draining));
-    match (mover, by.kind, drained) {
-        (Mover::Autopilot(_), ..) => None,
-        (_, Some(kind), _) => table.order(kind, &by.user),
-        (Mover::Other, ..) if to.len() != entry.replicas().len() => table.order(OrderKind::ReplicationFactor, &by.user),
+    Some(match (mover, by.kind, drained) {
+        (Mover::Autopilot(_), ..) => return None,
+        (_, Some(kind), _) => Order::new(kind, &by.user),
+        (Mover::Other, ..) if to.len() != entry.replicas().len() => Order::new(OrderKind::ReplicationFactor, &by.user),
         // The controller begins the moves of a drain later, a few at a time.
-        (Mover::Other, _, Some(broker)) if by.user.is_empty() => {
-            table.order(OrderKind::Drain, table.drained_by(broker))
-        }
-        _ => table.order(OrderKind::Move, &by.user),
-    }
+        (Mover::Other, _, Some(broker)) if by.user.is_empty() => Order::new(OrderKind::Drain, table.drained_by(broker)),
+        _ => Order::new(OrderKind::Move, &by.user),
+    })
 }
 
 pub(super) fn move_for(
@@ -159,7 +157,6 @@ pub(super) fn move_for(
         }
     }
     let moves = vec![planned(topic, tp, entry, &places)];
-    let mover = if table.has_autopilot() { mover } else { Mover::Other };
     // A person who names the present brokers pins the partition there.
     if places != entry.replicas() || (mover == Mover::Person && !entry.is_pinned()) {
         let order = order_of(table, entry, &wanted.brokers, mover, by);
@@ -180,7 +177,7 @@ pub(super) fn cancel_for(table: &MetadataTable, name: &str, partition: i32, user
     let (topic, tp, entry) = find(table, name, partition)?;
     let why = match Assignment::cancelled(entry) {
         Ok(mut next) => {
-            next.order = table.order(OrderKind::Cancel, user).filter(|_| !next.leaving.is_empty());
+            next.order = (!next.leaving.is_empty()).then(|| Order::new(OrderKind::Cancel, user));
             let moves = vec![planned(topic, tp, entry, &next.replicas)];
             return Ok((vec![show_reassigned(tp, &next)], MetadataReply::Moves { moves, more: false }));
         }
@@ -221,7 +218,7 @@ pub(super) fn cancel_addition(
         return Err(in_partition(Error::new(ErrorCode::InvalidRequest, text)));
     };
     check_config(table, &table.inherited(topic), &topic.overrides, next.replicas.len() as u32).map_err(in_partition)?;
-    next.order = table.order(OrderKind::Cancel, user);
+    next.order = Some(Order::new(OrderKind::Cancel, user));
     let moves = vec![planned(topic, tp, entry, &next.replicas)];
     Ok((vec![show_reassigned(tp, &next)], MetadataReply::Moves { moves, more: false }))
 }
@@ -334,7 +331,7 @@ pub(super) fn replace(
         return Err(error.with_topic(topic.name.as_str()).with_partition(tp.partition));
     }
     let (fresh, mut records) = fresh_place(table, tp, broker, &mut draws);
-    let next = Assignment::replaced(entry, *lost, fresh).ordered(entry, table.order(OrderKind::LostReplica, ""));
+    let next = Assignment::replaced(entry, *lost, fresh).ordered(entry, Some(Order::new(OrderKind::LostReplica, "")));
     records.push(show_reassigned(tp, &next));
     Ok((records, MetadataReply::Done))
 }

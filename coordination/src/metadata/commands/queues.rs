@@ -19,7 +19,7 @@ use super::super::queues::{Queue, QueueTable};
 use super::super::table::MetadataTable;
 use super::super::upgrade::check_level;
 use super::space_limits::check_queue;
-use crate::config::queue::{CONTROL_KEYS, DROPS_FAILED, OF_SUBSCRIPTION, QueueConfigs};
+use crate::config::queue::{DROPS_FAILED, OF_SUBSCRIPTION, QueueConfigs};
 use crate::coordinator::PIECE_BYTES;
 
 /// Checks that all brokers know queues.
@@ -42,7 +42,6 @@ pub fn unknown_queue(name: &str) -> Error {
 /// # Errors
 /// Why the controller would refuse the request. It must be neither a deletion nor a purge.
 pub fn planned_queue(table: &MetadataTable, request: &QueueRequest, now: Timestamp) -> Result<Queue, Error> {
-    check_queue_level(table)?;
     check_key_levels(table, &request.set)?;
     let (name, id) = (request.name.as_str(), QueueId(request.id));
     let existing = table.queue(name).map(|queue| &**queue);
@@ -97,7 +96,6 @@ pub fn planned_queue(table: &MetadataTable, request: &QueueRequest, now: Timesta
 }
 
 pub(super) fn decide(table: &MetadataTable, request: &QueueRequest, now: Timestamp) -> Result<Vec<Kind>, Error> {
-    check_queue_level(table)?;
     let name = request.name.as_str();
     let before = table.queue(name).map(|queue| &**queue);
     if request.action() == QueueAction::HoldForTable {
@@ -138,7 +136,6 @@ pub(super) fn restore(table: &MetadataTable, old: &QueueTable) -> Result<Vec<Kin
     let presets = old.presets().filter(|(name, _)| own.configs(name).is_none());
     let (mut records, mut bytes) = (Vec::new(), 0);
     for record in queues.chain(presets.map(|(name, configs)| QueueTable::show_preset(name, configs))) {
-        check_level(table, gates::QUEUES, "restoring a backup with queues")?;
         check_key_levels(table, &record.configs)?;
         bytes += record.encoded_len();
         if bytes > PIECE_BYTES && !records.is_empty() {
@@ -171,10 +168,7 @@ fn check_key_levels(table: &MetadataTable, configs: &[ConfigValue]) -> Result<()
     if configs.iter().any(|config| config.key == DROPS_FAILED) {
         check_level(table, gates::KEPT_WORK, &format!("the queue config `{DROPS_FAILED}`"))?;
     }
-    let newer = configs.iter().find(|config| CONTROL_KEYS.contains(&config.key.as_str()));
-    newer.map_or(Ok(()), |config| {
-        check_level(table, gates::QUEUE_CONTROL, &format!("the queue config `{}`", config.key))
-    })
+    Ok(())
 }
 
 /// Refuses a change that another one has overtaken, so that nobody's permission for a held topic was checked:

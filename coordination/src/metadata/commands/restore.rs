@@ -154,12 +154,12 @@ pub(super) fn decide(
             let reply = if records.is_empty() { MetadataReply::Done } else { MetadataReply::More };
             Ok((records, reply))
         }
-        RestoreCommand::Lineage(changes) if is_restoring => done(table.restored_lineage(&changes)),
+        RestoreCommand::Lineage(changes) if is_restoring => done(MetadataTable::restored_lineage(&changes)),
         RestoreCommand::End { access } if is_restoring => {
             let stricter = (access > table.config().access_mode())
                 .then(|| changed(&BTreeMap::from([(SECURITY_ACCESS.to_owned(), access.to_string())]), Vec::new()));
             let loss = schemas::restore_ended(table);
-            done(stricter.into_iter().chain(loss).chain([Kind::RestoreEnded(RestoreEnded {})]).collect())
+            done(stricter.into_iter().chain([loss, Kind::RestoreEnded(RestoreEnded {})]).collect())
         }
         RestoreCommand::End { .. } => done(Vec::new()),
         _ => Err(Error::new(ErrorCode::InvalidRequest, "the restore of the cluster has ended; nothing is left to do")),
@@ -240,7 +240,7 @@ fn create(table: &MetadataTable, usage: &Usage, restore: RestoreTopic, now: Time
     (topic.is_frozen, topic.writers_version) = (is_frozen, version);
     if let Some(mirror) = &mut mirror {
         let backup_ends = topic.origins.first().map_or(&[][..], |origin| origin.ends.as_slice());
-        restore_copied_ends(table, mirror, backup_ends, promotes);
+        restore_copied_ends(mirror, backup_ends, promotes);
     }
     if let Some(mirror) = mirror.as_mut().filter(|mirror| promotes && mirror.end.is_none()) {
         // Under another name it is another topic, in which nobody has a position.
@@ -249,18 +249,14 @@ fn create(table: &MetadataTable, usage: &Usage, restore: RestoreTopic, now: Time
         topic.writers_version = topic.next_writers_version(now);
     }
     topic.mirror = mirror.map(Arc::new);
-    topic.lost = lost_ranges::restored(table, lost);
+    topic.lost = lost_ranges::restored(lost);
     let mut records = Vec::from_iter(hold.map(|hold| held(table, hold)).transpose()?);
     records.push(show_created(&topic));
     Ok((records, MetadataReply::Topic(Arc::new(topic))))
 }
 
 /// A restored mirror topic has its source's records only as far as the backup has them.
-fn restore_copied_ends(table: &MetadataTable, mirror: &mut Mirror, backup_ends: &[Offset], promotes: bool) {
-    if !table.stores_copied_ends() {
-        mirror.copied_ends.clear();
-        return;
-    }
+fn restore_copied_ends(mirror: &mut Mirror, backup_ends: &[Offset], promotes: bool) {
     for (number, &backup_end) in (0..).zip(backup_ends) {
         let partition = PartitionId::new(number);
         if promotes && mirror.end.is_none() {

@@ -2,17 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::TopicDeleted;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
-use flowstone_protocol::{Error, ErrorCode, TopicId, pb};
+use flowstone_protocol::{Error, ErrorCode, TopicId};
 
 use super::super::records::{show_schema_losses, show_topic};
 use super::super::table::MetadataTable;
-use super::super::upgrade::check_level;
 use super::super::usage::Usage;
 use super::{being_restored, topics};
-use crate::access::AccessCommand;
 use crate::internal_topics::InternalTopic;
 
 /// Prepares the registry of a cluster that is being restored.
@@ -37,10 +34,9 @@ pub enum RestoredRegistry {
 /// Checks that the cluster can serve the schema registry.
 ///
 /// # Errors
-/// `UNSUPPORTED` if the feature level is too low, or if a user's topic has the name of the registry's;
+/// `UNSUPPORTED` if a user's topic has the name of the registry's;
 /// `LEADER_NOT_READY` while the cluster is being restored.
 pub fn check_registry(table: &MetadataTable) -> Result<(), Error> {
-    check_level(table, gates::SCHEMAS, "the schema registry")?;
     if table.archive().is_restoring() {
         return Err(being_restored());
     }
@@ -75,22 +71,9 @@ pub fn check_gives_ids(table: &MetadataTable) -> Result<(), Error> {
     Err(Error::new(ErrorCode::SchemaChangeRefused, text))
 }
 
-/// Refuses new ACLs on subjects while a broker may be unable to read them.
-pub(super) fn check_acls(table: &MetadataTable, command: &AccessCommand) -> Result<(), Error> {
-    match command {
-        AccessCommand::Acls(request)
-            if request.add.iter().any(|it| it.resource_type() == pb::ResourceType::Subject) =>
-        {
-            check_level(table, gates::SCHEMAS, "an ACL on a subject")
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Returns no records if the step is done already.
 pub(super) fn restore(table: &MetadataTable, usage: &Usage, restore: RestoreSchemas) -> Result<Vec<Kind>, Error> {
     let RestoreSchemas { losses, registry } = restore;
-    check_level(table, gates::SCHEMAS, "restoring the schema registry")?;
     let mut records = Vec::from_iter((losses > table.schema_losses()).then(|| show_schema_losses(losses)));
     let own = table.internal_topic(InternalTopic::Schemas).map(|topic| topic.id);
     if registry == RestoredRegistry::Kept || own.map(RestoredRegistry::Replaced) == Some(registry) {
@@ -104,8 +87,8 @@ pub(super) fn restore(table: &MetadataTable, usage: &Usage, restore: RestoreSche
 }
 
 /// Returns the record that counts the end of a restore as a loss.
-pub(super) fn restore_ended(table: &MetadataTable) -> Option<Kind> {
-    table.allows_schemas().then(|| show_schema_losses(table.schema_losses() + 1))
+pub(super) fn restore_ended(table: &MetadataTable) -> Kind {
+    show_schema_losses(table.schema_losses() + 1)
 }
 
 /// Returns whether the promotion of `count` topics of the mirror `name` counts as a loss: copied records may name
@@ -114,5 +97,5 @@ pub(super) fn restore_ended(table: &MetadataTable) -> Option<Kind> {
 pub(super) fn is_promotion_a_loss(table: &MetadataTable, name: &str, count: usize) -> bool {
     let own = || table.topics().filter_map(|topic| topic.mirror.as_deref()).filter(|mirror| mirror.name == name);
     let live = own().filter(|mirror| mirror.end.is_none()).count();
-    table.allows_schemas() && (live == count || live == own().count())
+    live == count || live == own().count()
 }

@@ -38,7 +38,6 @@ pub enum SpaceCommand {
 /// # Errors
 /// Why the controller would refuse the command.
 pub fn created_space(table: &MetadataTable, wanted: &pb::Space) -> Result<Space, Error> {
-    check_level(table, gates::SPACES, "a space")?;
     let space = Space::from_pb(wanted)?;
     if table.spaces().named(&space.name).is_some() {
         let text = format!("space `{}` exists already; choose another name, or alter it", space.name);
@@ -261,7 +260,7 @@ pub(super) fn disown(table: &MetadataTable, users: &BTreeSet<&str>) -> Vec<Kind>
 /// Returns what [`SpaceCommand::Copy`] would do.
 ///
 /// # Errors
-/// As [`check_access_copy`](super::check_access_copy), and `UNSUPPORTED` for a space below its feature level.
+/// As [`check_access_copy`](super::check_access_copy), and `UNSUPPORTED` for several prefixes below their feature level.
 pub fn copied_spaces(table: &MetadataTable, request: &pb::CopySpacesRequest) -> Result<CopyPlan, Error> {
     let as_of_access = pb::CopyAccessRequest {
         mirror: request.mirror.clone(),
@@ -272,9 +271,6 @@ pub fn copied_spaces(table: &MetadataTable, request: &pb::CopySpacesRequest) -> 
         ..pb::CopyAccessRequest::default()
     };
     check_copy(table, &as_of_access, "spaces")?;
-    if !request.spaces.is_empty() {
-        check_level(table, gates::SPACES, "at the destination, a space")?;
-    }
     if request.spaces.iter().any(|space| !space.more_prefixes.is_empty()) {
         check_level(table, gates::OWNERS, "at the destination, a space with several prefixes")?;
     }
@@ -311,7 +307,6 @@ pub(super) fn decide(table: &MetadataTable, command: SpaceCommand) -> Result<Vec
 pub(super) fn restore(table: &MetadataTable, old: &Spaces) -> Result<Vec<Kind>, Error> {
     let (mut spaces, mut records) = (Spaces::clone(table.spaces()), Vec::new());
     for space in old.all() {
-        check_level(table, gates::SPACES, "restoring a backup with spaces")?;
         if !space.more_prefixes.is_empty() {
             check_level(table, gates::OWNERS, "restoring a space with several prefixes")?;
         }

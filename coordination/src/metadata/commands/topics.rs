@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{PartitionAssignment, PartitionsAdded, TopicConfigChanged, TopicDeleted};
 use flowstone_protocol::{BrokerId, ControlFormat, Error, ErrorCode, TopicId, TopicName};
-use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::super::change::{Assignment, PartitionEntry};
 use super::super::placement::{Placement, SeededRandom};
@@ -22,7 +20,6 @@ use super::space_limits::check_topic;
 use super::{
     AddPartitions, AlterTopic, CreateTopic, Decided, MetadataReply, internal_topic, unknown_topic, unknown_topic_id,
 };
-use crate::access;
 use crate::config::given;
 use crate::config::topic::{TopicOverrides, canonical_value, has_key_index, has_local_limit, known_key};
 use crate::internal_topics::{AUDIT_TOPIC, InternalTopic, USAGE_TOPIC, audit_overrides, usage_overrides};
@@ -52,7 +49,6 @@ pub(super) fn planned(
     assigned: Option<&[Vec<BrokerId>]>,
 ) -> Result<Topic, Error> {
     let name = check_new_name(table, &create.name)?;
-    let level = table.feature_level().unsigned_abs();
     if table.topic_or_deleted(create.topic_id).is_some() {
         return Err(Error::new(
             ErrorCode::InvalidRequest,
@@ -61,7 +57,6 @@ pub(super) fn planned(
         .with_topic(name.as_str()));
     }
     let in_topic = |error: Error| error.with_topic(name.as_str());
-    let rules = table.rules();
     let partitions = if create.partitions == 0 { table.config().partitions() } else { create.partitions };
     let partitions = check_partitions(table, partitions, 0).map_err(in_topic)?;
     let replicas = check_replicas(table, usage, create.replication_factor).map_err(in_topic)?;
@@ -78,28 +73,10 @@ pub(super) fn planned(
         None => (0..partitions).map(|_| place(&mut placement, replicas, &mut draws)).collect(),
     };
     Ok(Topic {
-        id: create.topic_id,
-        name: name.as_str().to_owned(),
-        replication_factor: replicas,
-        internal: false,
-        partitions: partitions.into_iter().collect(),
-        changed_at: table.applied(),
         had_local_limit: has_local_limit(table.config().topic_defaults(), &overrides),
-        was_rearranged: false,
-        origins: Arc::default(),
-        former_names: Arc::default(),
-        returns: 0,
-        absence: None,
-        mirror: None,
-        is_frozen: false,
-        writers_version: 0,
-        lost: Default::default(),
         overrides,
-        control_format: if !gates::CONTROL_WITHOUT_OFFSET.is_open_at(level) && !is_injected(Bug::CreateTooNewLogs) {
-            ControlFormat::WithOffset
-        } else {
-            rules.control_format
-        },
+        control_format: table.rules().control_format,
+        ..Topic::new(create.topic_id, name.as_str(), partitions.into_iter().collect(), table.applied())
     })
 }
 
@@ -107,12 +84,8 @@ pub(super) fn planned(
 pub(super) fn check_new_name(table: &MetadataTable, name: &str) -> Result<TopicName, Error> {
     let name = TopicName::new(name)
         .map_err(|error| Error::new(ErrorCode::InvalidTopicName, error.to_string()).with_topic(name))?;
-    let level = table.feature_level().unsigned_abs();
     if table.access().is_internal_topic(name.as_str()) {
         return Err(internal_topic(name.as_str()));
-    }
-    if name.as_str().starts_with("__") && !gates::UNDERSCORE_NAMES.is_open_at(level) {
-        return Err(underscore_name(name.as_str()));
     }
     if table.topic_named(name.as_str()).is_some() {
         return Err(Error::new(
@@ -172,7 +145,6 @@ pub(super) fn ensure_audit(
     topic_id: TopicId,
     seed: u64,
 ) -> Result<Decided, Error> {
-    access::check_level(table.feature_level(), "the topic `__audit`")?;
     if let Some(existing) = table.topic_named(AUDIT_TOPIC) {
         return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing))));
     }
@@ -188,7 +160,6 @@ pub(super) fn ensure_usage(
     topic_id: TopicId,
     seed: u64,
 ) -> Result<Decided, Error> {
-    crate::metadata::upgrade::check_level(table, gates::USAGE_HISTORY, "the topic `__usage`")?;
     match table.topic_named(USAGE_TOPIC) {
         Some(existing) if existing.internal => Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing)))),
         Some(_) => {
@@ -224,38 +195,10 @@ fn create_internal(
     let replicas = check_replicas(table, usage, automatic_replicas(table).max(1).cast_signed())
         .map_err(|error| error.with_topic(name))?;
     let (mut placement, mut draws) = (Placement::of_new(table).knowing(table, usage), SeededRandom::from_seed(seed));
-    let topic = Topic {
-        id: topic_id,
-        name: name.to_owned(),
-        replication_factor: replicas,
-        internal: true,
-        partitions: (0..partitions).map(|_| place(&mut placement, replicas, &mut draws)).collect(),
-        changed_at: table.applied(),
-        overrides,
-        control_format,
-        had_local_limit: false,
-        was_rearranged: false,
-        origins: Arc::default(),
-        former_names: Arc::default(),
-        returns: 0,
-        absence: None,
-        mirror: None,
-        is_frozen: false,
-        writers_version: 0,
-        lost: Default::default(),
-    };
+    let partitions = (0..partitions).map(|_| place(&mut placement, replicas, &mut draws)).collect();
+    let topic =
+        Topic { internal: true, overrides, control_format, ..Topic::new(topic_id, name, partitions, table.applied()) };
     Ok((vec![show_created(&topic)], MetadataReply::Topic(Arc::new(topic))))
-}
-
-/// Returns the error that refuses a topic name beginning with `__`. Such names are refused as long as any broker runs a
-/// release that would mistake the topic for an internal one.
-fn underscore_name(name: &str) -> Error {
-    let message = format!(
-        "`{name}`: names that begin with `__` can be used once all brokers run a release that supports feature level \
-         {}; see flowstone cluster describe",
-        gates::UNDERSCORE_NAMES
-    );
-    Error::new(ErrorCode::InternalTopic, message).with_topic(name)
 }
 
 /// Changes a topic. `mirror` is the name that a copier has given, and empty for other callers.
@@ -267,8 +210,7 @@ pub(super) fn alter(table: &MetadataTable, usage: &Usage, alter: AlterTopic, mir
 
     let set = canonical(table, &alter.set, canonical_value).map_err(in_topic)?;
     let unset = given::unset_with_outdated(&topic.overrides, &set, &alter.unset);
-    altered.overrides =
-        changed(table, &topic.overrides, &set, &unset, |key| known_key(key).map(|_| ())).map_err(in_topic)?;
+    altered.overrides = changed(&topic.overrides, &set, &unset, |key| known_key(key).map(|_| ())).map_err(in_topic)?;
     if altered.overrides != topic.overrides {
         check_stays_archived(topic, &table.inherited(topic), &altered.overrides)?;
         check_config(table, &table.inherited(topic), &altered.overrides, fewest_replicas(topic)).map_err(in_topic)?;

@@ -68,9 +68,8 @@ impl Queue {
             // A generation is at least the time at which the queue got the topic.
             Some(self.was_reversed_with(topic) || self.topics[&topic.name].generation.0.cast_signed() < began.get())
         };
-        let takes_over = gates::QUEUE_PROGRESS.is_open_at(table.feature_level());
         let is_former = self.topics_in(table).filter_map(was_read_before).min().unwrap_or(self.topics.is_empty());
-        self.mirror.as_deref() == Some(mirror) || (takes_over && is_former)
+        self.mirror.as_deref() == Some(mirror) || is_former
     }
 
     /// Returns the mirror whose copier may delete the queue. All topics of the queue belong to that mirror, and the

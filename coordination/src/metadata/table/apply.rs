@@ -13,8 +13,8 @@ use flowstone_protocol::internal::{
     PartitionRecovered, TopicCreated,
 };
 use flowstone_protocol::{
-    BrokerId, ClusterId, ControlFormat, DirectoryId, Error, LeaderEpoch, Offset, PartitionId, ReplicaId, Timestamp,
-    TopicId, TopicName, TopicPartition,
+    BrokerId, ClusterId, DirectoryId, Error, LeaderEpoch, Offset, PartitionId, ReplicaId, Timestamp, TopicId,
+    TopicName, TopicPartition,
 };
 
 use super::super::archive::Origin;
@@ -24,14 +24,18 @@ use super::super::chunked::Chunked;
 use super::super::mirror::{Mirror, MirrorEnd, MirrorProgress, MirrorSource};
 use super::super::records::{self, contradiction, malformed};
 use super::{
-    BootstrapEntry, BrokerEntry, BrokerLoad, KafkaListener, METADATA_PARTITION, METADATA_TOPIC, METADATA_TOPIC_ID,
-    MetadataTable, RECOVERIES_MAX, Recovery, Topic,
+    BootstrapEntry, BrokerEntry, BrokerLoad, KafkaListener, LEVEL_OF_AUTOPILOT, METADATA_PARTITION, METADATA_TOPIC,
+    METADATA_TOPIC_ID, MetadataTable, RECOVERIES_MAX, Recovery, Topic,
 };
 use crate::config::cluster::ClusterConfig;
-use crate::config::topic::{TopicOverrides, has_key_index, has_local_limit, key_partitioner};
+use crate::config::topic::{has_key_index, has_local_limit, key_partitioner};
 use crate::internal_topics::InternalTopic;
 use crate::metadata::absence::Absence;
 use crate::spaces::Space;
+
+/// The first feature level with the schema registry. A recovery of the metadata below it has lost no schemas.
+// STORED(0.2.0): Its recoveries of the metadata did not count as losses of schemas.
+const LEVEL_OF_SCHEMAS: i32 = 4;
 
 impl MetadataTable {
     fn found(&mut self, record: &ClusterFounded, at: Offset) -> Result<(), Error> {
@@ -42,26 +46,8 @@ impl MetadataTable {
         let voters =
             record.voters.iter().map(|place| self.parse_place(place, at)).collect::<Result<Vec<_>, Error>>()?;
         self.check_level(record.feature_level)?;
-        self.insert(Topic {
-            id: METADATA_TOPIC_ID,
-            name: METADATA_TOPIC.to_owned(),
-            replication_factor: voters.len() as u32,
-            internal: true,
-            overrides: TopicOverrides::new(),
-            control_format: ControlFormat::WithOffset,
-            partitions: [PartitionEntry::new(Assignment::new(voters.clone()))].into_iter().collect(),
-            changed_at: at,
-            had_local_limit: false,
-            was_rearranged: false,
-            origins: Arc::default(),
-            former_names: Arc::default(),
-            returns: 0,
-            absence: None,
-            mirror: None,
-            is_frozen: false,
-            writers_version: 0,
-            lost: Default::default(),
-        });
+        let partitions = [PartitionEntry::new(Assignment::new(voters.clone()))].into_iter().collect();
+        self.insert(Topic { internal: true, ..Topic::new(METADATA_TOPIC_ID, METADATA_TOPIC, partitions, at) });
         let undelete_window = record.undelete_window_ms.map(Duration::from_millis);
         self.bootstrap_record =
             Some(BootstrapEntry { cluster, feature_level: record.feature_level, voters, undelete_window });
@@ -330,7 +316,7 @@ impl MetadataTable {
         }
         // The recovered metadata may lack the registry's topic, or name replicas that it has left since.
         let is_registry = self.internal_topic(InternalTopic::Schemas).is_some_and(|topic| topic.id == tp.topic);
-        if is_registry || (tp == METADATA_PARTITION && self.allows_schemas()) {
+        if is_registry || (tp == METADATA_PARTITION && self.feature_level() >= LEVEL_OF_SCHEMAS) {
             self.schema_losses += 1;
         }
         self.remember(recovery);
@@ -405,7 +391,7 @@ impl MetadataTable {
             }
             Kind::FeatureLevelRaised(record) => {
                 self.check_level(record.feature_level)?;
-                let had_autopilot = self.has_autopilot();
+                let had_autopilot = self.feature_level() >= LEVEL_OF_AUTOPILOT;
                 let bootstrap_record = self
                     .bootstrap_record
                     .as_mut()
@@ -414,7 +400,7 @@ impl MetadataTable {
                 if let Some(window) = record.undelete_window_ms {
                     bootstrap_record.undelete_window = Some(Duration::from_millis(window));
                 }
-                if self.has_autopilot() && !had_autopilot {
+                if record.feature_level >= LEVEL_OF_AUTOPILOT && !had_autopilot {
                     Arc::make_mut(&mut self.autopilot).is_upgraded = true;
                 }
                 Ok(())

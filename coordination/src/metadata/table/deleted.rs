@@ -193,7 +193,6 @@ impl MetadataTable {
 
     /// Returns how long a topic or queue that is deleted now can come back.
     pub fn undelete_window(&self) -> Duration {
-        let window = self.config().undelete_window().or_else(|| self.default_undelete_window());
-        window.filter(|_| self.allows_undelete()).unwrap_or_default()
+        self.config().undelete_window().or_else(|| self.default_undelete_window()).unwrap_or_default()
     }
 }

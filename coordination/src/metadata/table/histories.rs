@@ -9,9 +9,13 @@ use flowstone_protocol::pb::MirrorHistory;
 use flowstone_protocol::{Error, ErrorCode, Offset, TopicId};
 
 use super::super::lineage::{Chain, Lineage};
-use super::super::upgrade::check_level;
 use super::MetadataTable;
 use crate::internal_topics::InternalTopic;
+
+/// The first feature level whose records belong to the lineage. Brokers compute the same lineage only if all of them
+/// leave the earlier records out, whichever checkpoint they begin with.
+// STORED(0.4.0): Its checkpoints have no lineage.
+const LEVEL_OF_LINEAGE: i32 = 6;
 
 impl MetadataTable {
     /// Returns whether the cluster's feature level lets it store its lineage, and the histories of its mirrors.
@@ -19,7 +23,7 @@ impl MetadataTable {
         gates::LINEAGE.is_open_at(self.feature_level())
     }
 
-    /// Returns the cluster's lineage. It is empty unless the cluster [`Self::stores_histories`].
+    /// Returns the cluster's lineage.
     pub fn lineage(&self) -> &Lineage {
         &self.lineage
     }
@@ -31,7 +35,6 @@ impl MetadataTable {
 
     /// Returns the record that replaces a mirror's history, if `history` has the next revision.
     pub(crate) fn next_mirror_history(&self, mirror: String, history: MirrorHistory) -> Result<Vec<Kind>, Error> {
-        check_level(self, gates::LINEAGE, "storing a mirror's history")?;
         let stored = self.mirror_history(&mirror);
         if stored == Some(&history) {
             return Ok(Vec::new());
@@ -46,9 +49,8 @@ impl MetadataTable {
     }
 
     /// Returns the record with which a restored cluster continues the `changes` of its backup.
-    pub(crate) fn restored_lineage(&self, changes: &Chain) -> Vec<Kind> {
-        let record = Kind::LineageRestored(LineageRestored { changes: changes.to_stored() });
-        Vec::from_iter(self.stores_histories().then_some(record))
+    pub(crate) fn restored_lineage(changes: &Chain) -> Vec<Kind> {
+        vec![Kind::LineageRestored(LineageRestored { changes: changes.to_stored() })]
     }
 
     pub(super) fn change_mirror_history(&mut self, record: MirrorHistoryChanged) {
@@ -61,7 +63,7 @@ impl MetadataTable {
 
     /// Adds a record that is about to be applied to the lineage, if it belongs there.
     pub(super) fn extend_lineage(&mut self, record: &Kind, at: Offset) {
-        if !self.stores_histories() {
+        if self.feature_level() < LEVEL_OF_LINEAGE {
             return;
         }
         match record {

@@ -35,11 +35,9 @@ pub(super) fn key_of(entry: &SchemaEntry) -> Option<schema_key::Key> {
     SchemaKey::decode(entry.key.clone()).ok()?.key
 }
 
-/// Returns the command that prepares the registry of the cluster `table`; `None` if neither it nor the backup can have
-/// a registry.
-pub(super) fn command(table: &MetadataTable, loaded: &Loaded, hold: HoldId, losses: u64) -> Option<RestoreCommand> {
-    (table.allows_schemas() || loaded.schemas.is_some())
-        .then(|| RestoreCommand::Schemas(RestoreSchemas { losses, registry: registry(loaded, hold) }))
+/// Returns the command that prepares the registry of the cluster.
+pub(super) fn command(loaded: &Loaded, hold: HoldId, losses: u64) -> RestoreCommand {
+    RestoreCommand::Schemas(RestoreSchemas { losses, registry: registry(loaded, hold) })
 }
 
 fn registry(loaded: &Loaded, hold: HoldId) -> RestoredRegistry {
@@ -146,9 +144,8 @@ impl Restorer {
         let table = self.controller.table();
         let entries = schema_entries(loaded.schemas.clone().unwrap_or_default())?;
         let known = loaded.table.schema_losses().max(skipped(&entries));
-        let losses = if table.allows_schemas() { self.losses_since(&table, hold, known).await? } else { 0 };
-        let Some(command) = command(&table, loaded, hold, losses) else { return Ok(()) };
-        self.submit(command).await?;
+        let losses = self.losses_since(&table, hold, known).await?;
+        self.submit(command(loaded, hold, losses)).await?;
         let requests = requests(entries);
         for (done, request) in requests.iter().enumerate() {
             self.report("restoring schemas", done, requests.len());

@@ -85,14 +85,13 @@ fn end_of_a_pause_is_followed_by_a_plan_before_the_next_report() {
 #[test]
 fn only_the_mode_on_acts_and_only_off_gives_no_advice() {
     let pause = |is_paused| MetadataCommand::Autopilot(AutopilotCommand::Pause { is_paused });
-    let mut world = World::at_level(&[""; 4], 3);
+    let mut world = World::of(4);
+    world.set("autopilot.mode", "advise");
     world.kill(3);
     let seen = |world: &mut World| {
         let actions = world.pass(16).len();
         (world.status().settings.mode, actions, world.status().advice.len())
     };
-    assert_eq!(seen(&mut world), (Mode::Advise, 0, 1));
-    world.run(MetadataCommand::RaiseFeatureLevel);
     assert_eq!(seen(&mut world), (Mode::Advise, 0, 1));
     world.set("autopilot.mode", "off");
     assert_eq!(seen(&mut world), (Mode::Off, 0, 0));

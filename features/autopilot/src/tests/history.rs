@@ -6,8 +6,8 @@ use flowstone_protocol::{Error, ErrorCode, Timestamp};
 use super::world::{GIB, World};
 use crate::{ObstacleKind, Outcome};
 
-fn with_dead_broker(level: i32) -> World {
-    let mut world = World::at_level(&[""; 4], level);
+fn with_dead_broker() -> World {
+    let mut world = World::of(4);
     world.create_on("t", &[&[1, 2, 3]], 20 * GIB, 0);
     world.copy_rate = GIB;
     world.kill(3);
@@ -20,7 +20,7 @@ fn outcomes(world: &World) -> Vec<Outcome> {
 
 #[test]
 fn new_controller_has_the_history_and_sees_its_moves_end() {
-    let mut world = with_dead_broker(5);
+    let mut world = with_dead_broker();
     world.pass(17);
     let before = world.status();
     world.new_controller();
@@ -31,12 +31,10 @@ fn new_controller_has_the_history_and_sees_its_moves_end() {
 }
 
 #[test]
-fn actions_of_level_4_and_refused_ones_are_stored_at_level_5() {
-    let mut world = with_dead_broker(4);
+fn refused_action_is_stored_once() {
+    let mut world = with_dead_broker();
     let action = world.pass(17).into_iter().find(|action| action.topic == "t").expect("healed");
     assert!(world.autopilot.take_unstored().is_none());
-    world.run(MetadataCommand::RaiseFeatureLevel);
-    assert_eq!(world.plan_minute(), []);
     let refusal = Error::new(ErrorCode::InvalidRequest, "outdated");
     world.autopilot.done(action, Err(&refusal), world.now, Timestamp::new(1));
     let command = world.autopilot.take_unstored().expect("due");
@@ -48,7 +46,7 @@ fn actions_of_level_4_and_refused_ones_are_stored_at_level_5() {
 
 #[test]
 fn autopilot_that_does_not_act_announces_no_healing() {
-    let mut world = with_dead_broker(5);
+    let mut world = with_dead_broker();
     world.pass(3);
     world.assert_obstacle(ObstacleKind::Waiting, "go to other brokers");
     let said = |world: &World| Vec::from_iter(world.status().obstacles.into_iter().map(|it| it.text));

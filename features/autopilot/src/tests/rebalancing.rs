@@ -12,7 +12,7 @@ fn spread(counts: impl Iterator<Item = usize> + Clone) -> usize {
 
 #[test]
 fn new_brokers_are_filled_a_few_moves_at_a_time() {
-    let mut world = World::at_level(&[""; 3], 1);
+    let mut world = World::of(3);
     world.create("a", 40, 3, 0, 0);
     world.create("b", 7, 1, 0, 0);
     world.add(4);

@@ -65,12 +65,8 @@ impl World {
         Self::of_racks(&vec![""; brokers])
     }
 
-    pub(crate) fn of_racks(racks: &[&str]) -> Self {
-        Self::at_level(racks, FEATURE_LEVEL)
-    }
-
     /// Returns a cluster with brokers 1 and up. The first three vote on the metadata.
-    pub(crate) fn at_level(racks: &[&str], feature_level: i32) -> Self {
+    pub(crate) fn of_racks(racks: &[&str]) -> Self {
         let rules = MetadataRules {
             topics_max: usize::MAX,
             partitions_per_topic_max: 10_000,
@@ -103,7 +99,11 @@ impl World {
             directory: DirectoryId::new(id.into()),
             replica: ReplicaId::new(id),
         });
-        world.run(MetadataCommand::Found { cluster: ClusterId::new(9), voters: voters.collect(), feature_level });
+        world.run(MetadataCommand::Found {
+            cluster: ClusterId::new(9),
+            voters: voters.collect(),
+            feature_level: FEATURE_LEVEL,
+        });
         for (id, rack) in (1..).zip(racks) {
             world.start(id, rack, "1");
         }

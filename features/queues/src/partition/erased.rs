@@ -74,8 +74,8 @@ impl Partition {
         true
     }
 
-    /// Returns whether a record is the tombstone of an erasure. Those from below feature level 5 have no mark.
-    // COMPAT(0.3.0): It wrote tombstones without a mark.
+    /// Returns whether a record is the tombstone of an erasure.
+    // STORED(0.3.0): It wrote tombstones without a mark.
     pub(super) fn is_erasure(&self, place: &Place) -> bool {
         let offset = place.entry().offset;
         match place.entry().value {

@@ -49,17 +49,11 @@ impl Partition {
                 "too many changes of jobs wait for their records; try again",
             ));
         }
-        match handling.action {
-            Action::DeadLetter(_) if !rules.has_dead_letters => {
-                let text = "the queue has no dead-letter topic; give it one, or drop the job";
-                Err(Error::new(ErrorCode::InvalidRequest, text))
-            }
-            Action::SendBack if !rules.has_queue_control => {
-                let text = "sending dead letters back needs feature level 5; finish the cluster's upgrade";
-                Err(Error::new(ErrorCode::Unsupported, text))
-            }
-            _ => Ok(()),
+        if matches!(handling.action, Action::DeadLetter(_)) && !rules.has_dead_letters {
+            let text = "the queue has no dead-letter topic; give it one, or drop the job";
+            return Err(Error::new(ErrorCode::InvalidRequest, text));
         }
+        Ok(())
     }
 
     /// Decides all targets whose records are at hand, and asks for the others.

@@ -229,7 +229,7 @@ impl Partition {
     /// Opens the unread offsets of an archive that does not answer, so that the records on the disk can be delivered.
     /// Returns false if they are too many. An ordered queue must wait, because it does not know their keys.
     fn pass_archive(&mut self, context: &mut Context<'_>) -> bool {
-        if !self.blocks.is_front_stuck(self.next) || context.rules.is_ordered || !context.rules.has_queue_control {
+        if !self.blocks.is_front_stuck(self.next) || context.rules.is_ordered {
             return false;
         }
         let offsets = self.next.get()..self.blocks.local_start.get();

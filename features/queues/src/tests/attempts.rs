@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use flowstone_deliveries::Caution;
-
 use super::locks::three;
 use super::rig::*;
 use crate::*;
@@ -31,7 +29,6 @@ fn run_with_bad_job(
         rig.run();
         rig.pass(LOCK);
         rig.fail_over(true);
-        assert!(rules.has_queue_control || rig.stored(0).open.values().all(|it| it.caution == Caution::None));
     }
     let dead: Vec<_> = rig.letters.iter().map(|(_, it)| (it.offset.get(), it.deliveries)).collect();
     assert_eq!(
@@ -56,7 +53,6 @@ fn only_the_bad_job_is_given_up_however_its_workers_end() {
             let rules = Rules { deliveries_max, ..RULES };
             assert_eq!(run_with_bad_job(rules, ending.clone()), (crashes.to_vec(), rounds));
             run_with_bad_job(Rules { has_other_leaders: true, ..rules }, ending.clone());
-            run_with_bad_job(Rules { has_queue_control: false, ..rules }, ending.clone());
         }
     }
 }
@@ -69,9 +65,7 @@ fn interrupted_jobs_with_one_attempt_become_dead_letters() {
         |rig| rig.dispatcher.leave(WorkerId(1), Departure::Closed, rig.now),
         |rig| rig.fail_over(true),
     ];
-    for rules in
-        [RULES, ORDERED, Rules { has_other_leaders: true, ..RULES }, Rules { has_queue_control: false, ..RULES }]
-    {
+    for rules in [RULES, ORDERED, Rules { has_other_leaders: true, ..RULES }] {
         for kind in [WorkerKind::Stream, WorkerKind::Kafka] {
             for (number, end) in endings.iter().enumerate() {
                 let mut rig = Rig::new(Rules { deliveries_max: 1, ..rules }, 1);

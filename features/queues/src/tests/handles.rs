@@ -1,7 +1,6 @@
 //! Pausing, changes of single jobs, and dead letters that are sent back.
 
-use flowstone_protocol::murmur2::murmur2;
-use flowstone_protocol::{Error, ErrorCode, Offset};
+use flowstone_protocol::{Error, ErrorCode, Offset, Record};
 
 use super::locks::three;
 use super::rig::*;
@@ -106,25 +105,22 @@ fn job_that_is_sent_back_waits_for_the_running_one_of_its_key_and_then_comes_fir
 
 #[test]
 fn letter_that_cannot_be_sent_back_is_refused_with_the_reason() {
-    type Row = (fn(&mut Rig), &'static [u8], Result<Verdict, ErrorCode>);
-    let rows: [Row; 6] = [
-        (|_| {}, b"0", Ok(Verdict::Done(None))),
-        (|_| {}, b"other", Ok(Verdict::Differs)),
-        (|rig| rig.logs[0].batches.clear(), b"0", Ok(Verdict::Gone)),
-        (|rig| rig.dispatcher.trimmed(rig.slot(), Offset::new(1), Offset::new(1), rig.now), b"0", Ok(Verdict::Gone)),
-        (|rig| rig.reads_fail = true, b"0", Ok(Verdict::Unreadable(Error::new(ErrorCode::CorruptLog, "damaged")))),
-        (
-            |rig| rig.dispatcher.set_rules(Rules { has_queue_control: false, ..RULES }),
-            b"0",
-            Err(ErrorCode::Unsupported),
-        ),
+    type Row = (fn(&mut Rig), &'static [u8], Verdict);
+    let rows: [Row; 5] = [
+        (|_| {}, b"0", Verdict::Done(None)),
+        (|_| {}, b"other", Verdict::Differs),
+        (|rig| rig.logs[0].batches.clear(), b"0", Verdict::Gone),
+        (|rig| rig.dispatcher.trimmed(rig.slot(), Offset::new(1), Offset::new(1), rig.now), b"0", Verdict::Gone),
+        (|rig| rig.reads_fail = true, b"0", Verdict::Unreadable(Error::new(ErrorCode::CorruptLog, "damaged"))),
     ];
     for (change, value, verdict) in rows {
         let mut rig = with_letter(RULES);
         change(&mut rig);
-        let fingerprint = Some(Fingerprint { value: Some(murmur2(value)), ..Fingerprint::default() });
+        let (key, value) = (Some("a".into()), Some(value.into()));
+        let letter = Record { offset: Offset::ZERO, timestamp: rig.now.wall, key, value, headers: Default::default() };
+        let fingerprint = Some(Fingerprint::of_letter(&letter, None));
         let request = rig.request(Action::SendBack, Target { fingerprint, ..target(0) }, false);
         rig.pass(LOCK);
-        assert_eq!(rig.verdicts[&request], verdict.map(|it| vec![it]));
+        assert_eq!(rig.verdicts[&request], Ok(vec![verdict]));
     }
 }

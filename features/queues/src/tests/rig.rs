@@ -30,7 +30,6 @@ pub(super) const RULES: Rules = Rules {
     drops_failed: false,
     is_paused: false,
     delivers_erasures: false,
-    has_queue_control: true,
     has_other_leaders: false,
 };
 pub(super) const ORDERED: Rules = Rules { is_ordered: true, ..RULES };

@@ -146,7 +146,6 @@ fn every_record_ends_in_its_order_whatever_workers_and_leaders_do() {
             locks_max: random.one_of(&[3, 2000]),
             backoff: Duration::from_secs(random.below(2)),
             is_ordered: random.one_in(2),
-            has_queue_control: !random.one_in(4),
             has_other_leaders: random.one_in(2),
             ..RULES
         };

@@ -117,8 +117,11 @@ fn record_that_must_come_alone_is_not_starved_by_a_backlog() {
 
 #[test]
 fn long_job_holds_up_records_that_must_come_alone_for_ten_seconds() {
-    let mut rig = three(Rules { deliveries_max: 2, has_queue_control: false, ..RULES });
-    rig.ask(1, 2);
+    let mut rig = three(Rules { deliveries_max: 2, ..RULES });
+    for worker in [2, 3] {
+        rig.join(worker, WorkerKind::Stream);
+        rig.ask(worker, 1);
+    }
     rig.pass(LOCK - SECOND);
     rig.ask(1, 1);
     rig.pass(SECOND);

@@ -11,7 +11,6 @@ use flowstone_archive::names;
 use flowstone_checker::TransactionWrites;
 use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, TopicPartition, pb};
-use flowstone_replication::TrimTo;
 
 use super::archiver::Services;
 use super::contents::Records;
@@ -19,7 +18,6 @@ use super::judge::Restored;
 use super::needed::at_once;
 use super::operator::cluster_settings;
 use super::store::Files;
-use crate::broker::process::reply_to;
 use crate::clients::members::GROUP;
 use crate::groups::Kind;
 use crate::time::moment_of_wall;
@@ -49,7 +47,6 @@ impl World {
     pub(crate) fn finish_archive(&mut self) -> Option<()> {
         self.operations.clear();
         self.turns.fill(None);
-        self.trim_again();
         self.back_up()?;
         let transactions = self.history.transaction_writes();
         self.judge_backups(&transactions);
@@ -130,24 +127,6 @@ impl World {
             new.on_controller("sweep", async |it| it.backups.sweep().await)?;
         }
         new.delete_everything(&[old, new.plan.cluster()], None)
-    }
-
-    /// Logs each log start once more. A log that was trimmed at feature level 1 is not archived until an operator has
-    /// done that.
-    fn trim_again(&mut self) {
-        if !self.plan.upgrades {
-            return;
-        }
-        // All brokers must have learned of the new level first.
-        self.run_until(self.now + STEP_MAX, Self::is_enabled);
-        self.run_for(Duration::from_secs(1));
-        for group in 0..self.plan.record_groups() {
-            let tp = self.groups[group].tp;
-            self.on_leader(group, "trim", async move |it| {
-                let handle = it.process.handle(tp)?;
-                reply_to(|reply| handle.trim(TrimTo::Offset(handle.status().log_start), reply)).await
-            });
-        }
     }
 
     /// Takes backups until one is complete.

@@ -13,7 +13,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_archive::backup::{self, Cluster, verify_backup};
 use flowstone_archive::names;
-use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::archive::BackupId;
 use flowstone_coordination::metadata::losses::Losses;
 use flowstone_protocol::{Error, Offset};
@@ -121,11 +120,10 @@ impl World {
         let (controller, cluster, loss) = (self.leader_of(self.metadata())?, self.plan.cluster(), loss.clone());
         Some(self.begin_on(controller, async move |it| {
             let process = &*it.process;
-            let is_stored = process.table().with(|it| gates::ARCHIVE_LOSSES.is_open_at(it.feature_level()));
             let known = Losses::default();
             let (verified, damaged) = verify_backup(process, process, (cluster, None), (true, &known), &|_| {}).await?;
             it.backups.check(damaged).await?;
-            if is_stored && verified.faults.iter().any(|fault| fault.object == loss.key) {
+            if verified.faults.iter().any(|fault| fault.object == loss.key) {
                 process.tell(move |world| {
                     for after in [Duration::ZERO, world.random.millis(500, 3_000)] {
                         let loss = loss.clone();

@@ -45,7 +45,7 @@ impl World {
         self.archive.table = Some(table);
     }
 
-    pub(super) fn is_enabled(&self) -> bool {
+    fn is_enabled(&self) -> bool {
         self.archive.table.as_ref().is_some_and(|table| table.archive().id().is_some())
     }
 

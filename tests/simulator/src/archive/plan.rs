@@ -5,6 +5,7 @@ use std::time::Duration;
 use flowstone_archive::UploadSettings;
 use flowstone_archive::backup::Timing;
 use flowstone_archive::cache::CacheSettings;
+use flowstone_basics::levels::{NEWEST, OLDEST_SERVED};
 use flowstone_basics::random::{Random, mix};
 use flowstone_coordination::config::archive::{LOCAL_BYTES, LOCAL_MS};
 
@@ -159,7 +160,7 @@ impl Plan {
     pub fn archived(seed: u64) -> Self {
         let (mut plan, mut random) = (Self::plain(seed), Random::for_purpose(seed, 22));
         plan.upgrades = random.one_in(6);
-        plan.feature_level = if plan.upgrades { 1 } else { flowstone_basics::levels::NEWEST };
+        plan.feature_level = if plan.upgrades { OLDEST_SERVED } else { NEWEST };
         // Most runs test one kind of data, so that they are short.
         (plan.groups, plan.plain_groups) = (1, 0);
         if random.one_in(3) {

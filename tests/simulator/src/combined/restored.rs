@@ -34,7 +34,6 @@ const RULES: Rules = Rules {
     drops_failed: false,
     is_paused: false,
     delivers_erasures: false,
-    has_queue_control: true,
     has_other_leaders: false,
 };
 

@@ -42,8 +42,6 @@ pub(crate) enum Assigned {
     Voters(Vec<ReplicaId>),
     /// These become its voters, and that cannot be cancelled.
     Target(Vec<ReplicaId>),
-    /// Its replicas change in a cluster that has no joint changes yet.
-    BeforeJointChanges,
 }
 
 /// A replica and its current status, as passed to the invariant checks.

@@ -10,8 +10,7 @@ use super::{Assigned, Held, Invariant, Sight};
 
 #[derive(Debug, Default)]
 struct Promise {
-    /// The voters when the partition was last at rest, and each target since then that cannot be cancelled. Empty if
-    /// nothing is promised, because a move began below the feature level of joint changes.
+    /// The voters when the partition was last at rest, and each target since then that cannot be cancelled.
     sets: Vec<Vec<ReplicaId>>,
     /// The newest leader's term, and its members when they were last checked.
     seen: (Term, Membership),
@@ -33,7 +32,6 @@ impl Invariant for MoveKeepsMajority {
             Assigned::Voters(voters) => *sets = vec![voters.clone()],
             Assigned::Target(target) if !sets.is_empty() && !sets.contains(target) => sets.push(target.clone()),
             Assigned::Target(_) => {}
-            Assigned::BeforeJointChanges => sets.clear(),
         }
     }
 

@@ -60,7 +60,9 @@ impl Replay {
 
 fn machine_of(tp: TopicPartition) -> LogMachine {
     match Kind::of(tp.topic) {
-        Kind::Metadata => LogMachine::metadata(flowstone_basics::levels::NEWEST, Default::default()).0,
+        Kind::Metadata => {
+            LogMachine::metadata(flowstone_basics::levels::NEWEST, Default::default(), Default::default()).0
+        }
         Kind::Transactions => LogMachine::transactions().0,
         Kind::Groups => LogMachine::groups(Plan::OFFSETS_KEPT).0,
         _ => LogMachine::records(),

@@ -14,7 +14,7 @@ use crate::{archive, journal_model, known_seeds, panics};
 /// One row per injected bug: the bug, a substring of the error that the bug must cause, and the maximum number of seeds
 /// to try. Each maximum is about ten times the number of seeds that it currently takes to find the bug. The margin is
 /// needed because any change to the simulator changes which seed finds a bug. See `tests/simulator/README.md`.
-const FOUND_WITHIN: [(Bug, &str, u64); 45] = [
+const FOUND_WITHIN: [(Bug, &str, u64); 44] = [
     (Bug::CutWithoutMark, "", 8_000),
     (Bug::AckBeforeFlush, "committed on a quorum", 20),
     (Bug::VoteBeforeFlush, "", 800),
@@ -57,7 +57,6 @@ const FOUND_WITHIN: [(Bug, &str, u64); 45] = [
     (Bug::ObeyZombies, "zombie accepted", 300),
     (Bug::TearTransactions, "torn transaction", 150),
     (Bug::GiveControlBatches, "takes no offset", 50),
-    (Bug::CreateTooNewLogs, "cannot read", 50),
     (Bug::RepeatMarkers, "", 250),
     (Bug::TakeLateBatches, "", 1_700),
 ];
@@ -106,7 +105,7 @@ const OF_ARCHIVE: [(&[Bug], &str, Search); 26] = [
 fn plan(bug: Bug, seed: u64) -> Plan {
     let mut plan = Plan::plain(seed);
     let at_any_reader = [Bug::AckNextOffset, Bug::SkipBatches, Bug::ReadTwice, Bug::CutValues, Bug::SwapValues];
-    let at_any_client = [Bug::HideNewRecords, Bug::SendBackwards, Bug::GiveControlBatches, Bug::CreateTooNewLogs];
+    let at_any_client = [Bug::HideNewRecords, Bug::SendBackwards, Bug::GiveControlBatches];
     if bug >= Bug::ServeUnstable && !at_any_reader.contains(&bug) && !at_any_client.contains(&bug) {
         plan.coordinate();
     }

@@ -27,7 +27,7 @@ fn every_broken_rule_of_moves_is_found() {
     let _recording = panics::record();
     for bug in Bug::OF_MOVES {
         let what = match bug {
-            Bug::ChangeVotersSingly | Bug::SwapBeforeMayRemove => "a move keeps its majority",
+            Bug::SwapBeforeMayRemove => "a move keeps its majority",
             Bug::SwapWithoutProbe => "no writes without",
             _ => "",
         };

@@ -58,7 +58,7 @@ mod injected_bugs {
     ];
 
     fn transact(plan: &mut QueuePlan) {
-        (plan.accepts_in_transactions, plan.rules.has_queue_control, plan.has_operator) = (true, true, false);
+        (plan.accepts_in_transactions, plan.has_operator) = (true, false);
     }
 
     #[test]

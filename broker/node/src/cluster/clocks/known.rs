@@ -62,7 +62,7 @@ impl KnownClocks {
         let now_ms = Some(wall.get());
         match standing {
             Standing::SteadySince(since) => ClockReport { now_ms, steady_since_ms: since.get(), is_doubted: false },
-            Standing::Doubted | Standing::Unknown => ClockReport { now_ms, steady_since_ms: 0, is_doubted: true },
+            Standing::Doubted => ClockReport { now_ms, steady_since_ms: 0, is_doubted: true },
         }
     }
 

@@ -37,7 +37,7 @@ fn compared(comparison: &Comparison, broker: BrokerId) -> Option<pb::HealthNote>
         if others.len() == 1 { "" } else { "s" },
         others.join(", ")
     );
-    if comparison.moves_leaders {
+    if comparison.has_majority {
         what.push_str(", so it gives up its leaderships");
     }
     what.push_str(match is_ignored {

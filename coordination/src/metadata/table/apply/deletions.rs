@@ -16,6 +16,9 @@ use crate::metadata::records::{contradiction, malformed, parse_topic};
 
 /// Maximum number of former names that a topic remembers.
 const FORMER_NAMES_MAX: usize = 16;
+/// The first feature level at which the mirrors of a topic stay known when it is gone.
+// STORED(0.4.0): Its deletion of a topic also forgot the topic's mirrors.
+const LEVEL_OF_OUTLIVING_MIRRORS: i32 = 6;
 
 impl MetadataTable {
     /// Deletes a topic for good.
@@ -119,7 +122,7 @@ impl MetadataTable {
 
     /// Removes what is stored about a topic outside its own entry. Its mirrors still have its records, and stay known.
     fn forget_topic(&mut self, topic: &Topic) {
-        if self.has_erasure_orders() {
+        if self.feature_level() >= LEVEL_OF_OUTLIVING_MIRRORS {
             Arc::make_mut(&mut self.known_mirrors).outlive_topic(topic.id, &topic.name);
         } else {
             Arc::make_mut(&mut self.known_mirrors).forget_topic(topic.id);
