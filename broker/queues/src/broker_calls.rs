@@ -172,9 +172,7 @@ pub(crate) struct DeadJob {
     /// The letter's offset in the dead-letter topic.
     #[prost(int64, tag = "3")]
     pub(crate) letter: i64,
-    /// This field and the following ones are those of [`Fingerprint`].
-    #[prost(fixed32, optional, tag = "2")]
-    value: Option<u32>,
+    /// This field and the following ones are those of [`Fingerprint`]. Tag 2 is taken: release 0.5.0 still sends it.
     #[prost(fixed32, optional, tag = "4")]
     content: Option<u32>,
     #[prost(fixed32, optional, tag = "5")]
@@ -185,13 +183,13 @@ pub(crate) struct DeadJob {
 
 impl DeadJob {
     pub(crate) fn new(offset: i64, letter: i64, fingerprint: Fingerprint) -> Self {
-        let Fingerprint { value, content, record, written_by } = fingerprint;
-        Self { offset, letter, value, content, record, written_by_ms: written_by.map(Timestamp::get) }
+        let Fingerprint { content, record, written_by } = fingerprint;
+        Self { offset, letter, content, record, written_by_ms: written_by.map(Timestamp::get) }
     }
 
     pub(crate) fn fingerprint(&self) -> Fingerprint {
         let written_by = self.written_by_ms.map(Timestamp::new);
-        Fingerprint { value: self.value, content: self.content, record: self.record, written_by }
+        Fingerprint { content: self.content, record: self.record, written_by }
     }
 }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use flowstone_protocol::{BatchHeader, Compression, RecordBatchBuilder};
 use flowstone_replication::Acks;
 
+use crate::World;
 use crate::broker::outbox::Answer;
-use crate::clients::Request;
-use crate::world::World;
+use crate::messages::Request;
 
 impl World {
     /// Writes a record of 1 KiB to a partition, with a timestamp that is `age` old. All other producers stop, because

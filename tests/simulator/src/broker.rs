@@ -1,6 +1,7 @@
 //! A simulated broker. It runs the real broker's shards (the event loops that drive replicas) on a simulated disk.
 
 pub(crate) mod host;
+pub(crate) mod local;
 pub(crate) mod outbox;
 pub(crate) mod process;
 mod workers;
@@ -10,12 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::coordination::{
-    ControllerUpkeep, FirstWriters, GroupsView, LocalReplica, LogMachine, METADATA, MetadataView, TransactionsView,
-};
+use crate::coordination::{ControllerUpkeep, FirstWriters, LocalReplica, LogMachine, METADATA, MetadataView};
 use flowstone_autopilot::PartitionReport;
 use flowstone_basics::random::{Random, mix};
-use flowstone_coordination::partition_machine::MachineView;
 use flowstone_protocol::{BrokerId, ControlFormat, DirectoryId, Offset, ReplicaId, Term, TopicPartition};
 use flowstone_replication::{Doubt, Reconfigure, ShardsConfig, Start};
 use flowstone_replication::{FlushMode, JobKind, LogConfig, ManualShards, ReplicaHandle, ReplicaSpec};
@@ -27,18 +25,20 @@ use flowstone_storage::{
 };
 
 use self::host::Hosting;
+use self::local::{Local, View};
 use self::outbox::{Out, Outbox, SimTransport};
 use self::workers::SimWorkers;
-use super::archive::Archiver;
-use super::autopilot::Pilot;
 use super::group_coordinators::Grouping;
-use super::groups::{Group, Kind, ReplicaLocation};
 use super::invariants::Seen;
 use super::machine::{Ears, Listener, SimMachine};
 use super::plan::Plan;
 use super::time::LocalClock;
 use super::transactions::Transacting;
 use super::wrong_clocks::state::Comparing;
+use crate::archive::archiver::Archiver;
+use crate::autopilot::pilot::Pilot;
+use crate::groups::group::{Group, ReplicaLocation};
+use crate::names::{Kind, broker_id};
 
 /// Path of the data directory on the simulated disk.
 pub(crate) const DATA_DIR: &str = "/data";
@@ -47,16 +47,6 @@ const JOURNAL_DIR: &str = "/data/journal";
 const ANCHORS_DIR: &str = "/anchors";
 /// Free disk space below which a broker considers its disk full.
 pub(crate) const HEADROOM_BYTES: u64 = 32 << 10;
-
-/// Converts a 0-based index in the simulator's list of brokers to a broker id, which starts at 1.
-pub(crate) fn broker_id(index: usize) -> BrokerId {
-    BrokerId::new(index as i32 + 1)
-}
-
-/// Converts a broker id, which starts at 1, to a 0-based index in the simulator's list of brokers.
-pub(crate) fn broker_index(id: BrokerId) -> usize {
-    (id.get() - 1) as usize
-}
 
 /// A simulated broker with its disk and its clock. Its process may or may not be running.
 pub(crate) struct SimBroker {
@@ -142,34 +132,6 @@ pub(crate) struct Running {
     /// The tasks of mirrors and key indexes. `None` in a run without them, and until the broker has a view.
     pub(crate) host: Option<Hosting>,
     pub(crate) is_stopping: bool,
-}
-
-/// A replica on this broker that is open or being opened.
-#[derive(Debug, Clone)]
-pub(crate) struct Local {
-    pub(crate) replica: ReplicaId,
-    pub(crate) handle: Option<ReplicaHandle<SimMachine>>,
-    pub(crate) is_closing: bool,
-    pub(crate) view: View,
-    archive: Option<ArchiveConfig>,
-}
-
-/// Read access to a replica's committed state, if the replica belongs to a transaction or group coordinator.
-#[derive(Debug, Clone)]
-pub(crate) enum View {
-    None,
-    Transactions(TransactionsView),
-    Groups(GroupsView),
-}
-
-impl View {
-    pub(crate) fn of_machine(&self) -> MachineView {
-        match self {
-            Self::None => MachineView::Records(Default::default()),
-            Self::Transactions(view) => MachineView::Transactions(view.0.clone()),
-            Self::Groups(view) => MachineView::Groups(view.0.clone()),
-        }
-    }
 }
 
 impl SimBroker {

@@ -13,7 +13,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_checker::payload::Run;
 use flowstone_checker::{Asked, Isolation, LogId, Mark, Observed, ReaderId, SenderId, SenderKind, ValueId, View};
-use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::record::records;
 use flowstone_protocol::{
@@ -28,12 +27,12 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 use self::keyed::{KeyedReader, KeyedWriter};
 use self::members::Member;
 use self::transactors::{Aborted, Transactor};
-use super::broker::broker_id;
-use super::groups::Kind;
 use super::network::Node;
-use super::transactions::Ask;
-use super::world::{Event, World};
+use crate::World;
 use crate::broker::outbox::{Answer, Out};
+use crate::messages::Request;
+use crate::names::{Kind, broker_id};
+use crate::world::queue::Event;
 
 /// Time for which a client waits for an answer.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(2_500);
@@ -47,30 +46,6 @@ const BATCHES_MAX: usize = 5;
 const AHEAD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Maximum number of records in one batch.
 const RECORDS_MAX: u64 = 3;
-
-/// A client's request to a broker.
-#[derive(Debug, Clone)]
-pub(crate) enum Request {
-    Produce {
-        batch: Bytes,
-        header: BatchHeader,
-        acks: Acks,
-    },
-    Read(ReadRequest),
-    LogStart,
-    HighWatermark,
-    Trim(Offset),
-    /// Writes a batch as part of the open transaction of the transactional id `id`.
-    Transact {
-        group: usize,
-        id: String,
-        version: TransactionVersion,
-        batch: Bytes,
-        header: BatchHeader,
-    },
-    /// A request to a coordinator of transactions or consumer groups.
-    Ask(Ask),
-}
 
 /// A client's request that was not answered yet.
 #[derive(Debug)]

@@ -23,16 +23,17 @@ use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_protocol::internal::{QueueAction, QueueRequest, QueueTopic};
 
 use self::plan::{CombinedPlan, Focus};
-use crate::archive::ArchivePlan;
+use crate::World;
+use crate::archive::plan::ArchivePlan;
 use crate::broker::host::Host;
 use crate::clients::callers::To;
 use crate::coordination::{Command, METADATA};
-use crate::groups::Kind;
-use crate::index::IndexPlan;
-use crate::mirror::MirrorPlan;
+use crate::index::plan::IndexPlan;
+use crate::mirror::plan::MirrorPlan;
+use crate::names::Kind;
 use crate::plan::{Fault, Plan};
-use crate::queues::{QUEUE, QueuePlan};
-use crate::world::World;
+use crate::queues::QUEUE;
+use crate::queues::plan::QueuePlan;
 
 impl Plan {
     /// Derives random settings from a seed, for a short run with all features.

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use flowstone_basics::random::Random;
 
+use crate::World;
 use crate::broker::HEADROOM_BYTES;
 use crate::plan::{Fault, Plan};
 use crate::slowness::plan::{CommonFault, FLUSH_MILLIS_MAX, ROUND_TRIP_MILLIS_MAX};
-use crate::world::World;
 
 impl Plan {
     /// Adds the faults of all brokers to a third of the seeds.

@@ -4,38 +4,23 @@ use std::time::Duration;
 
 use crate::coordination::{Command, ControllerUpkeep, METADATA, MetadataView, ReplicaPlace};
 use flowstone_coordination::metadata::commands::{DeletedCommand, MetadataCommand};
-use flowstone_protocol::{BrokerId, DirectoryId, LeaderEpoch, ReplicaId, TopicPartition};
+use flowstone_protocol::{BrokerId, ReplicaId};
 use flowstone_replication::{Health, Role};
 
-use super::broker::broker_id;
-use super::groups::{Kind, ReplicaLocation};
 use super::machine::Listener;
 use super::network::Node;
 use super::undeletion::OTHER_NAME;
-use super::world::{Event, World};
+use crate::World;
 use crate::broker::outbox::Out;
+use crate::groups::group::ReplicaLocation;
+use crate::messages::{Call, LostReplica};
+use crate::names::{Kind, broker_id};
+use crate::world::queue::Event;
 
 /// Time without a heartbeat after which the controller fences a broker.
 const SESSION_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Time for which an operator waits before recovering a partition that has lost its majority.
 const OPERATOR_WAITS: Duration = Duration::from_secs(8);
-
-/// A request from a broker or an operator to the controller. The caller repeats the request until its effect appears in
-/// the cluster metadata.
-#[derive(Debug, Clone)]
-pub(crate) enum Call {
-    Register { broker: usize, directory: DirectoryId, incarnation: u64, release: u32 },
-    Leads { broker: usize, tp: TopicPartition, replica: ReplicaId, epoch: LeaderEpoch },
-    Progress { tp: TopicPartition, wanted: Vec<ReplicaId>, removed: Vec<ReplicaId> },
-    CreateTopic { kind: Kind, partitions: i32 },
-    Move { group: usize, brokers: Vec<usize> },
-    CancelMove { group: usize },
-    Recover { tp: TopicPartition, survivor: ReplicaId },
-    Command(MetadataCommand),
-}
-
-/// A replica that has lost data, as reported to the controller in a broker's heartbeat.
-pub(crate) type LostReplica = (TopicPartition, ReplicaId, Health);
 
 impl World {
     /// Returns the time at which a message arrives at broker `to` if it is sent now. Returns `None` if the network

@@ -16,7 +16,7 @@ use flowstone_storage::data_dir::SET_ASIDE_NAME;
 use flowstone_storage::segment_name::SegmentName;
 use flowstone_storage::{DECOMPRESSED_BYTES_MAX, Settled};
 
-use crate::world::World;
+use crate::World;
 
 /// Time for which the check waits, again and again, for a repair or for a replica that is behind.
 const PAUSE: Duration = Duration::from_secs(3);

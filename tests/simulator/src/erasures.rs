@@ -16,9 +16,9 @@ use std::time::Duration;
 use flowstone_basics::random::Random;
 
 use self::plan::ErasurePlan;
-use crate::archive::ArchivePlan;
+use crate::World;
+use crate::archive::plan::ArchivePlan;
 use crate::plan::{Fault, Plan};
-use crate::world::World;
 
 /// Time in which all erasures must be done once the faults have ended.
 const DONE_WITHIN: Duration = Duration::from_secs(60);

@@ -7,23 +7,15 @@ use flowstone_protocol::{Offset, ReplicaId, Term, TopicPartition};
 use flowstone_replication::{GroupMessage, PeerBody, Role};
 use flowstone_storage::sim_disk::{Crash, Operation};
 
-use super::broker::{HEADROOM_BYTES, broker_id};
+use super::broker::HEADROOM_BYTES;
 use super::clients::Client;
-use super::controller::Call;
 use super::machine::Listener;
 use super::network::Node;
 use super::plan::Fault;
-use super::world::{Event, World};
-
-/// A scheduled action that ends an injected fault.
-#[derive(Debug)]
-pub(crate) enum Undo {
-    Mend { cuts: Vec<(Node, Node)> },
-    DiskSpace { broker: usize, life: u64 },
-    FastDisk { broker: usize },
-    NoPlannedCrash { broker: usize, life: u64 },
-    NoStrikes,
-}
+use crate::World;
+use crate::messages::Call;
+use crate::names::broker_id;
+use crate::world::queue::{Event, Undo};
 
 /// Maximum time between a log flush and the moment when the replica has saved its new flushed index to disk.
 pub(crate) const FLUSHED_IS_NOTED_WITHIN: Duration = Duration::from_secs(15);

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use flowstone_basics::random::Random;
 
-use crate::archive::ArchivePlan;
-use crate::index::IndexPlan;
-use crate::mirror::MirrorPlan;
+use crate::World;
+use crate::archive::plan::ArchivePlan;
+use crate::index::plan::IndexPlan;
+use crate::mirror::plan::MirrorPlan;
 use crate::plan::{Fault, Plan};
-use crate::world::World;
 
 /// Time in which each step of the ending must succeed.
 const STEP_MAX: Duration = Duration::from_secs(30);

@@ -4,31 +4,20 @@
 use std::time::Duration;
 
 use crate::coordination::{Command, GroupUpkeep, GroupsView, Joining};
-use flowstone_coordination::transactions::state::TransactionVersion;
-use flowstone_protocol::{Error, Offset, ProducerEpoch, ProducerId, Term, TopicPartition, TransactionNumber};
+use flowstone_protocol::{Error, Offset, Term, TopicPartition, TransactionNumber};
 
-use super::broker::{View, broker_id};
-use super::groups::Kind;
-use super::transactions::{ADD_MAX, Ask, Errand, Purpose, nobody_there};
-use super::world::World;
+use super::transactions::{ADD_MAX, Purpose};
+use crate::World;
+use crate::broker::local::View;
 use crate::broker::outbox::{Answer, Commanded, Out};
 use crate::clients::members::GROUP;
+use crate::errors::nobody_there;
+use crate::messages::{Ask, Committing, Errand};
+use crate::names::{Kind, broker_id};
 
 /// State of a simulated broker as group coordinator: the term in which it became the coordinator, and the coordinator's
 /// in-memory state. `None` if the broker is not the coordinator.
 pub(crate) type Grouping = Option<(Term, GroupUpkeep)>;
-
-/// An offset commit that a client has sent to the coordinator of a consumer group.
-#[derive(Debug, Clone)]
-pub(crate) struct Committing {
-    pub(crate) group: String,
-    /// Id and epoch of the group member that commits the offset. `None` if the commit is for a group without members.
-    pub(crate) member: Option<(String, i32)>,
-    pub(crate) tp: TopicPartition,
-    pub(crate) offset: Offset,
-    /// Transaction that the commit belongs to. The offset takes effect only when this transaction commits.
-    pub(crate) transaction: Option<(String, (ProducerId, ProducerEpoch), TransactionVersion)>,
-}
 
 impl Committing {
     pub(crate) fn command(&self, number: Option<TransactionNumber>) -> Command {

@@ -2,224 +2,25 @@
 //! from its own copy of the cluster metadata. The simulator itself assigns the replicas of the metadata partition,
 //! except in runs with the autopilot.
 
-use std::sync::Arc;
+pub(crate) mod group;
+
 use std::time::Duration;
 
 use crate::coordination::{METADATA, MetadataView, Partition, ReplicaPlace};
-use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::commands::MetadataCommand;
-use flowstone_protocol::{DirectoryId, LeaderEpoch, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition};
+use flowstone_protocol::{LeaderEpoch, PartitionId, RaftIndex, ReplicaId, Term, TopicPartition};
 use flowstone_replication::membership_plan::{PlanStep, Target};
 use flowstone_replication::{GroupStatus, Health, MembershipChange, Role};
 
-use super::broker::{broker_id, broker_index};
-use super::controller::Call;
+use self::group::{Group, ReplicaLocation};
 use super::invariants::Assigned;
 use super::machine::Listener;
 use super::network::Node;
-use super::world::{Event, World};
+use crate::World;
 use crate::broker::outbox::Out;
-
-/// Kind of a topic in the simulated cluster. Each run has at most one topic of each kind.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// Topic with user records. Transactions may write to this topic.
-    Records,
-    /// User topic that transactions never write to.
-    Plain,
-    /// Compacted topic with user records.
-    Keyed,
-    /// Topic that a run with an archive creates late, and may delete at any time.
-    Temporary,
-    /// Topic that a run with an archive may restore from the backup of another one.
-    Copy,
-    /// Topic that stores the state of the transaction coordinator.
-    Transactions,
-    /// Topic that stores the state of the consumer group coordinator.
-    Groups,
-    /// Metadata of the cluster.
-    Metadata,
-    /// Topic with a key index.
-    Indexed,
-    /// Mirror of the topic [`Self::Records`].
-    Mirror,
-    /// Mirror of the topic [`Self::Indexed`]. It has an index too.
-    IndexedMirror,
-    /// Topic without clients, whose partitions give the autopilot something to move.
-    Idle,
-}
-
-/// Number that a restored cluster adds to the id of each topic.
-pub(crate) const RESTORED_IDS: u128 = 100;
-
-impl Kind {
-    const ALL: [Self; 11] = [
-        Self::Records,
-        Self::Plain,
-        Self::Keyed,
-        Self::Temporary,
-        Self::Copy,
-        Self::Transactions,
-        Self::Groups,
-        Self::Indexed,
-        Self::Mirror,
-        Self::IndexedMirror,
-        Self::Idle,
-    ];
-
-    /// Returns the name of the topic. Without an archive, the coordinators' topics have these ordinary names instead of
-    /// their reserved internal names, so that the simulated operator can move their partitions too.
-    pub(crate) fn topic(self) -> &'static str {
-        match self {
-            Self::Records => "simulated",
-            Self::Plain => "plain",
-            Self::Keyed => "keyed",
-            Self::Temporary => "temporary",
-            Self::Copy => "copy",
-            Self::Transactions => "transactions",
-            Self::Groups => "groups",
-            Self::Metadata => "metadata",
-            Self::Indexed => "indexed",
-            Self::Mirror => "mirror.simulated",
-            Self::IndexedMirror => "mirror.indexed",
-            Self::Idle => "idle",
-        }
-    }
-
-    pub(crate) fn topic_id(self) -> TopicId {
-        match self {
-            Self::Records => TopicId::new(7),
-            Self::Plain => TopicId::new(11),
-            Self::Keyed => TopicId::new(8),
-            Self::Temporary => TopicId::new(12),
-            Self::Copy => TopicId::new(13),
-            Self::Transactions => TopicId::new(9),
-            Self::Groups => TopicId::new(10),
-            Self::Metadata => METADATA.topic,
-            Self::Indexed => TopicId::new(14),
-            Self::Mirror => TopicId::new(15),
-            Self::IndexedMirror => TopicId::new(16),
-            Self::Idle => TopicId::new(17),
-        }
-    }
-
-    /// Returns the first partition of the topic.
-    pub(crate) fn first(self) -> TopicPartition {
-        self.partition(0)
-    }
-
-    pub(crate) fn partition(self, number: i32) -> TopicPartition {
-        TopicPartition::new(self.topic_id(), PartitionId::new(number))
-    }
-
-    /// Returns the kind of the topic with this id.
-    pub(crate) fn of(topic: TopicId) -> Self {
-        let id = TopicId::new(topic.get() % RESTORED_IDS);
-        Self::ALL.into_iter().find(|kind| kind.topic_id() == id).unwrap_or(Self::Metadata)
-    }
-
-    /// Returns the kind of the topic with this name.
-    pub(crate) fn named(name: &str) -> Self {
-        let has = |kind: &Self| kind.topic() == name || kind.internal().is_some_and(|topic| topic.name() == name);
-        Self::ALL.into_iter().find(has).unwrap_or_else(|| unreachable!("{name} is no topic here"))
-    }
-
-    /// Returns the internal topic that a real cluster has for this kind.
-    pub(crate) fn internal(self) -> Option<InternalTopic> {
-        match self {
-            Self::Transactions => Some(InternalTopic::Transactions),
-            Self::Groups => Some(InternalTopic::Groups),
-            _ => None,
-        }
-    }
-}
-
-/// Broker and data directory of a replica. `broker` is the broker's index.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ReplicaLocation {
-    pub(crate) broker: usize,
-    pub(crate) directory: DirectoryId,
-    pub(crate) replica: ReplicaId,
-}
-
-impl From<&ReplicaPlace> for ReplicaLocation {
-    fn from(place: &ReplicaPlace) -> Self {
-        Self { broker: broker_index(place.broker), directory: place.directory, replica: place.replica }
-    }
-}
-
-impl From<&ReplicaLocation> for ReplicaPlace {
-    fn from(place: &ReplicaLocation) -> Self {
-        Self { broker: broker_id(place.broker), directory: place.directory, replica: place.replica }
-    }
-}
-
-/// A partition and the replicas that it must have, according to the newest committed metadata.
-#[derive(Debug, Clone)]
-pub(crate) struct Group {
-    pub(crate) tp: TopicPartition,
-    /// Initial voters of the Raft group. Empty except for the metadata partition.
-    pub(crate) initial_voters: Arc<[ReplicaId]>,
-    pub(crate) wanted: Vec<ReplicaLocation>,
-    pub(crate) leaving: Vec<ReplicaLocation>,
-    /// Replicas that never vote. Only the metadata partition of a run with the autopilot has any.
-    pub(crate) observers: Vec<ReplicaLocation>,
-    pub(crate) may_remove: bool,
-    /// Set if the partition was force-recovered after losing its majority. Holds the id of the new replica, and the id
-    /// of the surviving replica whose log the new one took over.
-    pub(crate) recovered: Option<(ReplicaId, ReplicaId)>,
-    /// Number that increases with each change of the partition's replicas. 0 if the partition does not exist yet.
-    pub(crate) version: u64,
-    /// Upper bound on the partition's log start offset: the furthest that delete requests and retention could have
-    /// advanced it so far.
-    pub(crate) trimmed_to: i64,
-    /// Time at which an injected fault destroyed the data on a majority of the partition's replicas. An operator may
-    /// then have to recover the partition. `None` if no recovery is pending.
-    pub(crate) helpless_since: Option<Duration>,
-    /// Whether a forced recovery may have lost records.
-    pub(crate) was_recovered: bool,
-    /// Whether the run does not depend on the partition's creation.
-    is_optional: bool,
-}
-
-impl Group {
-    fn is_deleted(&self) -> bool {
-        self.version > 0 && self.wanted.is_empty()
-    }
-
-    /// Returns whether the partition does not exist, and need not.
-    pub(crate) fn is_absent(&self) -> bool {
-        self.is_deleted() || (self.is_optional && self.version == 0)
-    }
-
-    pub(crate) fn places(&self) -> impl Iterator<Item = &ReplicaLocation> {
-        self.wanted.iter().chain(&self.leaving).chain(&self.observers)
-    }
-
-    pub(crate) fn ids(places: &[ReplicaLocation]) -> Vec<ReplicaId> {
-        places.iter().map(|place| place.replica).collect()
-    }
-
-    /// Replaces the lost replica `old` by the new replica `new` on the same broker.
-    fn replace(&mut self, old: ReplicaId, new: ReplicaLocation) {
-        if let Some(place) = self.wanted.iter_mut().find(|place| place.replica == old) {
-            let gone = std::mem::replace(place, new);
-            self.leaving.push(gone);
-            self.may_remove = true;
-            self.version += 1;
-        }
-    }
-
-    fn is(&self, partition: &Partition) -> bool {
-        let same = |places: &[ReplicaLocation], wanted: &[ReplicaPlace]| {
-            places.iter().copied().eq(wanted.iter().map(ReplicaLocation::from))
-        };
-        same(&self.wanted, &partition.wanted)
-            && same(&self.leaving, &partition.leaving)
-            && self.may_remove == partition.may_remove
-            && self.recovered == partition.recovered
-    }
-}
+use crate::messages::Call;
+use crate::names::{Kind, broker_id};
+use crate::world::queue::Event;
 
 /// Maximum delay after a metadata change until a broker opens and closes replicas to match the new metadata.
 const HEARD_WITHIN: Duration = Duration::from_millis(800);

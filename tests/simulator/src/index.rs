@@ -2,6 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `plan` | the settings of a run |
 //! | `indexes` | starts and stops a broker's indexes, connects them to their peers, and causes their faults |
 //! | `batches` | builds the topic's batches, and remembers their records |
 //! | `clients` | readers and conditional writers |
@@ -10,8 +11,9 @@
 
 mod batches;
 mod clients;
-mod indexes;
+pub(crate) mod indexes;
 mod judge;
+pub(crate) mod plan;
 mod producers;
 
 use std::time::Duration;
@@ -20,42 +22,8 @@ use flowstone_basics::random::Random;
 use flowstone_keys::Settings;
 
 pub(crate) use self::batches::{KeyLog, written};
-pub(crate) use self::indexes::Indexes;
+use self::plan::{Cleanup, IndexPlan};
 use crate::broker::HEADROOM_BYTES;
-
-/// Settings of a run's indexed topic.
-#[derive(Debug, Clone)]
-pub struct IndexPlan {
-    /// How the topic loses old records.
-    pub cleanup: Cleanup,
-    /// Whether the topic gets transactions.
-    pub has_transactions: bool,
-    /// Sizes and times of each index. They are small, so that a short run writes and merges many runs.
-    pub settings: Settings,
-    /// Memory of a broker's tables.
-    pub memory_bytes: usize,
-    /// Share of an index's reads of the log, in thousandths, that are late.
-    pub slow_reads_permille: u64,
-    /// Time from which brokers have indexes.
-    pub begins_at: Duration,
-}
-
-/// How the indexed topic loses old records.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cleanup {
-    /// It keeps them.
-    None,
-    /// By retention and trims.
-    Delete {
-        /// The retention time.
-        after: Duration,
-    },
-    /// By compaction.
-    Compact {
-        /// Time for which a tombstone stays after the first pass over it.
-        tombstones_kept: Duration,
-    },
-}
 
 impl IndexPlan {
     pub(crate) fn drawn(random: &mut Random) -> Self {

@@ -3,8 +3,9 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `plan` | the settings of a run |
 //! | `copiers` | runs a [`Copier`](flowstone_mirror::Copier), and kills and pauses it |
-//! | `source`, `destination` | the answers to its requests, from real replicas and coordinators |
+//! | `source`, `destination`, `reports` | the answers to its requests, from real replicas and coordinators |
 //! | `operator` | freezing, promotion, clients that come too early, and a source that loses records |
 //! | `promises` | checks what a copier claims, at the moment of its request |
 //! | `judge`, `thinning` | compares each mirror with its source |
@@ -15,7 +16,9 @@ mod destination;
 mod ending;
 mod judge;
 mod operator;
+pub(crate) mod plan;
 mod promises;
+pub(crate) mod reports;
 mod source;
 mod thinning;
 
@@ -26,11 +29,11 @@ use flowstone_basics::random::Random;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{Offset, Timestamp, TopicId, TopicPartition};
 
-pub(crate) use self::destination::Reports;
+use self::plan::{MirrorPlan, Promotion};
 use self::thinning::Thinning;
+use crate::World;
 use crate::coordination::MetadataView;
-use crate::groups::Kind;
-use crate::world::World;
+use crate::names::Kind;
 
 const NAME: &str = "standby";
 const PREFIX: &str = "mirror.";
@@ -38,42 +41,6 @@ const PREFIX: &str = "mirror.";
 const COPIED_GROUP: &str = "mirror.group";
 /// The kinds of each source topic and of its mirror, sorted by the source's name.
 const PAIRS: [(Kind, Kind); 2] = [(Kind::Indexed, Kind::IndexedMirror), (Kind::Records, Kind::Mirror)];
-
-/// Settings of a run's mirrors.
-#[derive(Debug, Clone)]
-pub struct MirrorPlan {
-    /// Number of copiers that run at the same time.
-    pub copiers: usize,
-    /// How the mirrors end; `None` if they do not.
-    pub promotion: Option<Promotion>,
-    /// Time at which the operator first tries the promotion.
-    pub promotion_at: Duration,
-    /// Whether the group commits an offset of its own at the destination.
-    pub has_own_offset: bool,
-    /// Size of a fetch.
-    pub fetch_bytes: usize,
-    /// Size of an append.
-    pub append_bytes: usize,
-    /// Limit on the bytes that a copier fetches. A low one keeps the mirrors behind.
-    pub bytes_per_second: Option<u64>,
-    /// Whether a source that loses records returns as from a copy of its disk. Copiers then see only one epoch, and reach
-    /// the source again only after it has written on.
-    pub returns_from_copy: bool,
-}
-
-/// How an operator promotes the mirrors.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Promotion {
-    /// Without contacting the source.
-    Forced,
-    /// Once the mirrors have everything.
-    Planned {
-        /// Whether the source's clients are stopped first.
-        stops_clients: bool,
-        /// Whether the source's topics are frozen first.
-        freezes: bool,
-    },
-}
 
 impl MirrorPlan {
     pub(crate) fn drawn(random: &mut Random) -> Self {

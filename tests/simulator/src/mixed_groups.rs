@@ -14,9 +14,9 @@ use flowstone_basics::random::Random;
 use flowstone_protocol::TopicPartition;
 
 use self::members::Roster;
-use crate::groups::Kind;
+use crate::World;
+use crate::names::Kind;
 use crate::plan::{Claims, Fault, Plan};
-use crate::world::World;
 
 const GROUP: &str = "mixed";
 const PARTITIONS: u8 = 4;

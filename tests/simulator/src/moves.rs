@@ -6,10 +6,10 @@ use flowstone_basics::random::Random;
 use flowstone_protocol::Offset;
 use flowstone_storage::sim_disk::Crash;
 
-use crate::controller::Call;
+use crate::World;
+use crate::messages::Call;
 use crate::network::Node;
 use crate::plan::Plan;
-use crate::world::World;
 
 const BROKERS: usize = 6;
 /// Maximum number of brokers that fail: one zone of three. The others are a majority of the metadata's voters.

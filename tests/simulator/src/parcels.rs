@@ -24,9 +24,9 @@ use flowstone_parcels::{Answer, Status, Sweep};
 
 use self::plan::{ParcelPlan, SCARCE_MEMORY};
 use self::state::Carrier;
+use crate::World;
 use crate::network::Weather;
 use crate::plan::{Fault, Plan};
-use crate::world::World;
 
 /// Time in which each step of a run must succeed.
 const STEP_MAX: Duration = Duration::from_secs(60);

@@ -9,18 +9,18 @@ use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_protocol::{ClusterId, ControlFormat, TopicId, TopicPartition};
 use flowstone_storage::RetentionConfig;
 
-use super::archive::ArchivePlan;
-use super::autopilot::AutopilotPlan;
 use super::combined::plan::{CombinedPlan, Focus};
 use super::coordination::METADATA;
 use super::erasures::plan::ErasurePlan;
-use super::groups::{Kind, RESTORED_IDS};
-use super::index::{Cleanup, IndexPlan};
-use super::mirror::MirrorPlan;
 use super::network::Weather;
 use super::parcels::plan::ParcelPlan;
-use super::queues::QueuePlan;
 use super::slowness::plan::SlownessPlan;
+use crate::archive::plan::ArchivePlan;
+use crate::autopilot::plan::AutopilotPlan;
+use crate::index::plan::{Cleanup, IndexPlan};
+use crate::mirror::plan::MirrorPlan;
+use crate::names::{Kind, RESTORED_IDS};
+use crate::queues::plan::QueuePlan;
 
 /// Kinds of faults that the simulator can cause. `tests/faults.md` describes how the cluster must react to each of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,7 +2,8 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `server` | a broker's shell around the dispatcher |
+//! | `plan` | the settings of a run |
+//! | `server`, `inbox` | a broker's shell around the dispatcher, and its inputs |
 //! | `producers` | writes jobs, and seeks |
 //! | `workers` | works on jobs, and fails in every way |
 //! | `transacting`, `outputs` | accepts jobs inside transactions, and counts their outputs |
@@ -14,10 +15,12 @@
 //! The second topic takes the dead letters and the outputs.
 
 mod connections;
+pub(crate) mod inbox;
 mod judge;
 mod ledger;
 mod operator;
 mod outputs;
+pub(crate) mod plan;
 mod producers;
 mod server;
 mod transacting;
@@ -33,46 +36,17 @@ use flowstone_queues::{Generation, Rules, WorkerId};
 use self::connections::Connection;
 use self::judge::Judge;
 use self::ledger::Ledger;
-pub(crate) use self::ledger::{state_in, value_of};
+pub(crate) use self::ledger::{QUEUE, state_in, value_of};
 use self::outputs::Outputs;
-pub(crate) use self::server::{Inbox, QUEUE};
+use self::plan::QueuePlan;
 use self::workers::Worker;
+use crate::World;
 use crate::invariants::Held;
 use crate::network::Weather;
 use crate::plan::{Fault, Plan};
-use crate::world::World;
 
 /// Time in which the workers must finish all records once the faults have ended.
 const DRAINED_WITHIN: Duration = Duration::from_secs(60);
-
-/// Settings of a run's queue.
-#[derive(Debug, Clone)]
-pub struct QueuePlan {
-    /// The queue's own settings.
-    pub rules: Rules,
-    /// Number of workers for each partition.
-    pub workers: usize,
-    /// Share of the workers, in thousandths, that use Kafka's protocol.
-    pub kafka_permille: u64,
-    /// Whether the topic gets transactions.
-    pub has_transactions: bool,
-    /// Whether the workers accept inside transactions. None of them may then use Kafka's protocol.
-    pub accepts_in_transactions: bool,
-    /// Whether an operator pauses the queue, and changes single jobs.
-    pub has_operator: bool,
-    /// Whether an operator moves the queue to other offsets.
-    pub has_seeks: bool,
-    /// Whether the topic gets a record that crashes every worker.
-    pub has_poison: bool,
-    /// Whether that record is the only thing that goes wrong.
-    pub is_calm: bool,
-    /// Whether the topic may lose committed entries. Then the queue only promises to skip no record that is left.
-    pub may_lose_entries: bool,
-    /// Whether the topic is compacted.
-    pub is_compacted: bool,
-    /// Whether the topic's control batches take offsets.
-    pub has_control_offsets: bool,
-}
 
 /// All that a run knows about its queue, apart from the servers.
 #[derive(Default)]

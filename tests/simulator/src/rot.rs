@@ -6,7 +6,7 @@ use flowstone_protocol::{BatchHeader, Offset};
 use flowstone_storage::Log;
 use flowstone_storage::segment_name::SegmentName;
 
-use crate::world::World;
+use crate::World;
 
 impl World {
     /// Returns the active segments of a running broker that have committed and flushed batches, each with the size of

@@ -7,9 +7,10 @@ use std::time::Duration;
 use flowstone_replication::{PeerBody, Role};
 use flowstone_storage::sim_disk::Crash;
 
-use super::groups::ReplicaLocation;
 use super::network::Node;
-use super::world::{Event, World};
+use crate::World;
+use crate::groups::group::ReplicaLocation;
+use crate::world::queue::Event;
 
 /// Maximum simulated time that a scenario test waits for a condition.
 pub(super) const SOON: Duration = Duration::from_secs(30);

@@ -15,13 +15,12 @@ use flowstone_protocol::{
 };
 use flowstone_replication::{Acks, Reply};
 
-use super::clients::{Client, Request};
-use super::group_coordinators::Committing;
-use super::groups::Kind;
+use super::clients::Client;
 use super::scenario::SOON;
-use super::transactions::Ask;
-use super::world::World;
+use crate::World;
 use crate::broker::outbox::Answer;
+use crate::messages::{Ask, Committing, Request};
+use crate::names::Kind;
 
 /// Id and epoch of a transactional producer.
 pub type Owner = (ProducerId, ProducerEpoch);

@@ -10,9 +10,9 @@ use flowstone_protocol::{LeaderEpoch, Offset, Term};
 use flowstone_storage::sim_disk::Crash;
 
 use self::plan::{CommonFault, FLUSH_MILLIS_MAX, ROUND_TRIP_MILLIS_MAX, SlownessPlan, Victim};
-use crate::broker::broker_id;
+use crate::World;
+use crate::names::broker_id;
 use crate::plan::Plan;
-use crate::world::World;
 
 /// Time in which a slow cluster must have its leaders and take writes. A failover takes about five flushes, and each
 /// split vote adds as many.

@@ -10,9 +10,11 @@ use flowstone_basics::random::Random;
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{Disk, OpenMode, SimDisk};
 
-use crate::broker::{DATA_DIR, broker_id};
+use crate::World;
+use crate::broker::DATA_DIR;
+use crate::names::broker_id;
 use crate::plan::Plan;
-use crate::world::{Report, World};
+use crate::world::Report;
 
 /// Time within which two brokers elect leaders and commit records.
 const PROGRESS: Duration = Duration::from_secs(4);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::coordination::{Answered, Command, EndTurn, Joining, METADATA, TransactionUpkeep};
+use crate::coordination::{Answered, Command, EndTurn, METADATA, TransactionUpkeep};
 use bytes::Bytes;
 use flowstone_coordination::metadata::commands::{DeletedCommand, MetadataCommand};
 use flowstone_coordination::metadata::owed_markers::OwedMarker;
@@ -15,18 +15,19 @@ use flowstone_coordination::transactions::commands::{Added, AdditionKind};
 use flowstone_coordination::transactions::pause::Pause;
 use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::{
-    BatchHeader, Error, ErrorCode, Marker, ProducerEpoch, ProducerId, TopicId, TopicPartition, TransactionNumber,
+    BatchHeader, Error, ErrorCode, Marker, ProducerEpoch, ProducerId, TopicPartition, TransactionNumber,
 };
 use flowstone_replication::{Acks, Permit, Produce, Produced};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
-use super::broker::{View, broker_id};
-use super::clients::Request;
-use super::group_coordinators::Committing;
-use super::groups::Kind;
 use super::network::Node;
-use super::world::{Event, World};
+use crate::World;
+use crate::broker::local::View;
 use crate::broker::outbox::{Answer, Commanded, Out};
+use crate::errors::{may_pass, nobody_there};
+use crate::messages::{Ask, Committing, Errand, Request};
+use crate::names::{Kind, broker_id};
+use crate::world::queue::Event;
 
 /// Timeout of a call from one broker to another.
 const CALL_MAX: Duration = Duration::from_millis(1_500);
@@ -34,57 +35,6 @@ const CALL_MAX: Duration = Duration::from_millis(1_500);
 pub(crate) const ADD_MAX: Duration = Duration::from_secs(3);
 /// Time after which the coordinator aborts an open transaction.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_millis(2_500);
-
-/// A client's request to a coordinator of transactions or of consumer groups.
-#[derive(Debug, Clone)]
-pub(crate) enum Ask {
-    Init {
-        id: String,
-    },
-    End {
-        id: String,
-        owner: (ProducerId, ProducerEpoch),
-        commit: bool,
-        begins_next: bool,
-        version: TransactionVersion,
-    },
-    /// Request to add partitions and a consumer group to a transaction. Used only in transaction protocol version 1.
-    Add {
-        id: String,
-        owner: (ProducerId, ProducerEpoch),
-        tps: Vec<TopicPartition>,
-        group: Option<String>,
-    },
-    /// An operator's request to abort the open transaction of a transactional id.
-    Abort {
-        id: String,
-    },
-    /// Like `Init`, for a scenario that counts the ids. The network never repeats it.
-    InitOnce {
-        id: String,
-    },
-    /// An operator's request to free those of these transactional ids that have no unfinished transaction.
-    Release {
-        ids: Vec<Arc<str>>,
-    },
-    Join(Joining),
-    Report {
-        member: String,
-        epoch: i32,
-        owned: Vec<TopicPartition>,
-    },
-    Leave {
-        member: String,
-        keep_place: bool,
-    },
-    Commit(Committing),
-    /// Request to delete the expired offsets of consumer groups.
-    Expire,
-    /// Request for the committed offset of a consumer group.
-    Fetch {
-        tp: TopicPartition,
-    },
-}
 
 impl Ask {
     pub(crate) fn kind(&self) -> Kind {
@@ -109,24 +59,6 @@ impl Ask {
             Self::InitOnce { .. } | Self::Release { .. } => false,
         }
     }
-}
-
-/// An inter-broker call that is part of a transaction.
-#[derive(Debug, Clone)]
-pub(crate) enum Errand {
-    /// Adds the partition `tp` to the transaction of the transactional id `id`, or verifies that it was added.
-    Add {
-        id: String,
-        owner: (ProducerId, ProducerEpoch),
-        tp: TopicPartition,
-        group: Option<String>,
-        version: TransactionVersion,
-    },
-    /// Writes a transaction's commit or abort marker to the partition `tp`. With `begins_next`, the partition belongs
-    /// to the producer's next transaction too.
-    Mark { tp: TopicPartition, marker: Marker, begins_next: bool },
-    /// Lets the controller store the markers for partitions of a deleted topic.
-    Owe { topic: TopicId, markers: Vec<OwedMarker> },
 }
 
 /// What a broker does next when one of its transaction-related calls to another broker has succeeded.
@@ -166,23 +98,6 @@ impl Transacting {
     pub(crate) fn pause(&self) -> Arc<Pause> {
         self.upkeep.pause()
     }
-}
-
-/// Returns whether a request that failed with this error may succeed later or at another broker. That is the case for
-/// any retriable error, such as a lost leadership, for a failed or quarantined replica, and for a frozen topic.
-pub(crate) fn may_pass(error: &Error) -> bool {
-    error.is_retriable()
-        || matches!(error.code, ErrorCode::Quarantined | ErrorCode::StorageFailed | ErrorCode::TopicReadOnly)
-}
-
-/// Returns whether this error forces a producer that uses transaction protocol version 1 to request a new epoch.
-pub(crate) fn ends_epoch(error: &Error) -> bool {
-    use ErrorCode::{InvalidTransactionState, ProducerFenced, TransactionAborted, UnknownTransaction};
-    matches!(error.code, ProducerFenced | TransactionAborted | UnknownTransaction | InvalidTransactionState)
-}
-
-pub(crate) fn nobody_there() -> Error {
-    Error::new(ErrorCode::NotLeader, "nobody leads there; ask another one")
 }
 
 impl World {

@@ -9,8 +9,8 @@ use flowstone_protocol::{BatchHeader, ControlType, Offset, ProducerId, TopicPart
 use flowstone_storage::LogStart;
 use flowstone_storage::checkpoint::CREATION_INDEX;
 
-use crate::groups::Kind;
 use crate::machine::{CommittedBody, CommittedEntry};
+use crate::names::Kind;
 
 /// What a batch is to a `read_committed` reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

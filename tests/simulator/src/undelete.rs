@@ -12,13 +12,13 @@ use std::time::Duration;
 use flowstone_basics::random::Random;
 use flowstone_coordination::metadata::commands::{DeletedCommand, MetadataCommand};
 
-use crate::controller::Call;
+use crate::World;
 use crate::coordination::MetadataView;
-use crate::groups::Kind;
+use crate::messages::Call;
+use crate::names::Kind;
 use crate::network::Node;
 use crate::plan::{Fault, Plan};
 use crate::undeletion::OTHER_NAME;
-use crate::world::World;
 
 const FIRST_DELETION_AT: Duration = Duration::from_secs(3);
 

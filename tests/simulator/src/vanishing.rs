@@ -11,9 +11,9 @@ use flowstone_basics::random::Random;
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{Disk, HardStateFile};
 
-use crate::broker::broker_id;
+use crate::World;
+use crate::names::broker_id;
 use crate::plan::{Fault, Plan};
-use crate::world::World;
 
 /// Time after a deletion from which all acknowledged records must be in files that have names.
 const SAVED_WITHIN: Duration = Duration::from_secs(3);

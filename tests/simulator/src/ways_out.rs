@@ -10,16 +10,14 @@ use flowstone_coordination::metadata::emptied::Reached;
 use flowstone_protocol::Offset;
 use flowstone_storage::sim_disk::Crash;
 
-use crate::broker::View;
-use crate::clients::Request;
-use crate::controller::Call;
+use crate::World;
+use crate::broker::local::View;
 use crate::coordination::TransactionsView;
-use crate::groups::Kind;
 use crate::machine::Listener;
+use crate::messages::{Ask, Call, Request};
+use crate::names::Kind;
 use crate::network::Node;
 use crate::scenario::SOON;
-use crate::transactions::Ask;
-use crate::world::World;
 
 impl World {
     /// Destroys every replica of the first partition, and restarts their brokers.

@@ -2,8 +2,8 @@
 //! the seed.
 
 mod crashes;
-mod queue;
-mod transfers;
+pub(crate) mod queue;
+pub(crate) mod transfers;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,25 +11,23 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use flowstone_basics::random::{Random, mix};
-use flowstone_checker::{History, LogId};
-use flowstone_protocol::{ControlType, ErrorCode, Offset, RaftIndex, ReplicaId, Term, TopicPartition};
+use flowstone_checker::History;
+use flowstone_protocol::{ControlType, ErrorCode, Offset, RaftIndex, TopicPartition};
 use flowstone_replication::{GroupMessage, JobKind, Machine, PeerBody, Role};
 use flowstone_storage::LogStart;
 use flowstone_storage::sim_disk::Crash;
 
 use crate::coordination::{METADATA, MetadataView};
 
-use self::queue::Queue;
-use self::transfers::Asked;
-use super::archive::{Archive, Archiver};
+use self::queue::{Event, Queue};
+use super::archive::Archive;
 use super::autopilot::Piloting;
-use super::broker::{Running, SimBroker, broker_id, broker_index};
-use super::clients::{Client, Operation, Request};
+use super::broker::{Running, SimBroker};
+use super::clients::{Client, Operation};
 use super::combined::ledger::Effects;
 use super::counts::Counts;
 use super::erasures::ledger::ErasureLedger;
-use super::faults::{Behind, Strikes};
-use super::groups::{Group, Kind};
+use super::faults::Strikes;
 use super::index::KeyLog;
 use super::invariants::{self, Assigned, Cut, Glance, Invariant, Seen, Sight};
 use super::machine::{CommittedBody, CommittedEntry, Heard, Listener};
@@ -42,15 +40,17 @@ use super::time::{LocalClock, RATE_ONE};
 use super::trace::Trace;
 use super::transcript::Transcripts;
 use super::undeletion::Undeletion;
+use crate::World;
+use crate::archive::archiver::Archiver;
 use crate::broker::host::Hosting;
 use crate::broker::outbox::{Answer, Out};
 use crate::clients::callers::Callers;
 use crate::clients::keyed::KeyedLog;
 use crate::clients::members::Ownership;
 use crate::clients::transactors::Fences;
+use crate::groups::group::Group;
+use crate::names::{Kind, broker_id, broker_index};
 use crate::wrong_clocks::state::Ages;
-
-pub(crate) use self::queue::Event;
 
 /// Maximum time until the cluster must be healthy after all faults have ended.
 const WELL_WITHIN: Duration = Duration::from_secs(90);
@@ -69,77 +69,6 @@ pub struct Report {
     pub counts: Counts,
     /// Description of the guarantee that was violated. `None` if all guarantees held.
     pub broken: Option<String>,
-}
-
-/// The simulated cluster, with its clients and its faults.
-pub struct World {
-    pub(crate) plan: Plan,
-    pub(crate) now: Duration,
-    queue: Queue,
-    numbers: u64,
-    pub(crate) random: Random,
-    pub(crate) brokers: Vec<SimBroker>,
-    pub(crate) network: Network,
-    /// Duration of each flush while the disks of all brokers are slow.
-    pub(crate) throttled_flush: Option<Duration>,
-    pub(crate) groups: Vec<Group>,
-    /// Offset of the newest metadata record that is known to be committed.
-    pub(crate) table_at: Offset,
-    /// Number of registered brokers, according to the newest committed metadata.
-    pub(crate) registered: usize,
-    /// Feature level of the cluster, according to the newest committed metadata.
-    pub(crate) feature_level: u32,
-    /// Replicas that were created to recover a partition after the loss of its majority, and are not open yet. Each is
-    /// paired with the surviving replica whose log it takes over.
-    pub(crate) recovering: Vec<(Listener, ReplicaId)>,
-    pub(crate) clients: Vec<Client>,
-    /// Time of each client's next step. `None` if none is scheduled.
-    pub(crate) turns: Vec<Option<Duration>>,
-    pub(crate) operations: BTreeMap<u64, Operation>,
-    asked: BTreeMap<u64, Asked>,
-    pub(crate) held: Vec<Vec<Event>>,
-    pub(crate) history: History,
-    pub(crate) logs: Vec<LogId>,
-    invariants: Vec<(&'static str, Box<dyn Invariant>)>,
-    lives: u64,
-    elected: BTreeMap<(usize, u64), ReplicaId>,
-    last_index: BTreeMap<Listener, u64>,
-    /// Term and end offset of each committed entry, indexed first by partition and then by Raft index.
-    committed: Vec<Vec<Option<(Term, Offset)>>>,
-    /// For each partition, the committed batches that contain data records. Each map leads from a batch's first offset
-    /// to the offset after the batch's last record.
-    pub(crate) with_records: Vec<BTreeMap<Offset, Offset>>,
-    pub(crate) damaged: Vec<Listener>,
-    /// Whether a scenario has given a replica other records.
-    pub(crate) has_forged: bool,
-    /// Number of comparisons that have found a difference, in the processes that were counted.
-    pub(crate) differences_found: u64,
-    pub(crate) ages: Ages,
-    pub(crate) fences: Fences,
-    pub(crate) ownership: Ownership,
-    pub(crate) keyed: KeyedLog,
-    pub(crate) archive: Archive,
-    pub(crate) callers: Callers,
-    pub(crate) transcripts: Transcripts,
-    pub(crate) mirroring: Mirroring,
-    pub(crate) key_log: KeyLog,
-    pub(crate) piloting: Piloting,
-    pub(crate) queueing: Queueing,
-    pub(crate) erasure_ledger: ErasureLedger,
-    pub(crate) undeletion: Undeletion,
-    pub(crate) parcels: Parcels<Request>,
-    pub(crate) effects: Effects,
-    pub(crate) strikes: Strikes,
-    pub(crate) behind: Option<Behind>,
-    /// Raft appends and vote requests that a scenario test records to deliver again later, each with its sender and
-    /// receiver. `None` while recording is off.
-    pub(crate) copies: Option<Vec<(usize, usize, GroupMessage)>>,
-    pub(crate) settled_at: Vec<u64>,
-    pub(crate) is_healing: bool,
-    pub(crate) stops_sending: bool,
-    pub(crate) counts: Counts,
-    pub(crate) trace: Trace,
-    broken: Option<String>,
 }
 
 impl World {

@@ -10,11 +10,12 @@ use flowstone_coordination::clocks::{Clocks, Members, Report};
 use flowstone_protocol::{Offset, Timestamp};
 
 use self::state::{Comparing, WrongClocks};
-use crate::broker::{broker_id, broker_index};
+use crate::World;
+use crate::names::{broker_id, broker_index};
 use crate::network::Node;
 use crate::plan::{Fault, Plan};
 use crate::time::moment_of_wall;
-use crate::world::{Event, World};
+use crate::world::queue::Event;
 
 const DAY_MILLIS: i64 = 24 * 60 * 60 * 1_000;
 const KEPT_FOR: Duration = Duration::from_secs(4);

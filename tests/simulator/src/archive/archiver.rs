@@ -10,16 +10,17 @@ use flowstone_archive::env::timeout;
 use flowstone_archive::restore::{Cuts, Restorer};
 use flowstone_archive::{Env, Store, Uploads};
 use flowstone_coordination::metadata::wanted_replica::RestoredVoter;
-use flowstone_protocol::{Error, PartitionId, ReplicaId, TopicPartition};
+use flowstone_protocol::{PartitionId, ReplicaId, TopicPartition};
 use flowstone_replication::{ReadAnswer, Start};
 
 use super::losses::keep_local;
-use crate::broker::Local;
+use super::services::Services;
+use crate::World;
+use crate::broker::local::Local;
 use crate::broker::outbox::{Answer, Out};
 use crate::broker::process::Process;
-use crate::clients::{PATIENCE, READ_BYTES};
+use crate::clients::PATIENCE;
 use crate::tasks::Tasks;
-use crate::world::World;
 
 /// Interval at which the controller continues a restore.
 const UPKEEP_EVERY: Duration = Duration::from_millis(500);
@@ -30,16 +31,6 @@ pub(crate) struct Archiver {
     services: Services,
     /// The first states of restored replicas; `None` while the backup is being read.
     starts: BTreeMap<ReplicaId, Option<Start>>,
-}
-
-/// What the tasks of a broker share.
-#[derive(Clone)]
-pub(super) struct Services {
-    pub(super) process: Arc<Process>,
-    pub(super) backups: Arc<Backups>,
-    pub(super) restorer: Arc<Restorer>,
-    cache: Arc<Cache>,
-    cuts: Arc<Cuts>,
 }
 
 impl Archiver {
@@ -126,17 +117,6 @@ impl Archiver {
             });
         });
         None
-    }
-}
-
-impl Services {
-    /// Loads the records of a read below the local start through the broker's cache.
-    pub(super) async fn complete(&self, mut answer: ReadAnswer) -> Result<ReadAnswer, Error> {
-        let bytes_max = if self.process.random.lock().one_in(8) { 300 } else { READ_BYTES };
-        while let Some(loading) = self.cache.complete(&mut answer, bytes_max)? {
-            loading.await;
-        }
-        Ok(answer)
     }
 }
 

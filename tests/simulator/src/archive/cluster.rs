@@ -16,14 +16,13 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode, Term, TopicId, TopicPartiti
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
-use super::archiver::Services;
+use super::services::Services;
+use crate::World;
 use crate::broker::process::{Process, Waiting, reply_to};
-use crate::broker::{broker_id, broker_index};
 use crate::coordination::{Answer, Command, METADATA};
-use crate::groups::Kind;
+use crate::errors::nobody_there;
+use crate::names::{Kind, broker_id, broker_index};
 use crate::network::Node;
-use crate::transactions::nobody_there;
-use crate::world::World;
 
 /// Timeout of the call that brings a backup's offsets to a group coordinator.
 const CALL_MAX: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use flowstone_protocol::{BatchHeader, Error, ErrorCode, Offset, ProducerId, Topi
 use flowstone_replication::{Machine, ReadRequest};
 use flowstone_storage::Checkpoint;
 
-use super::archiver::Services;
+use super::services::Services;
 use super::store::Files;
 use crate::broker::process::reply_to;
 use crate::clients::READ_BYTES;

@@ -12,16 +12,17 @@ use flowstone_checker::TransactionWrites;
 use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, TopicPartition, pb};
 
-use super::archiver::Services;
 use super::contents::Records;
 use super::judge::Restored;
 use super::needed::at_once;
 use super::operator::cluster_settings;
+use super::services::Services;
 use super::store::Files;
+use crate::World;
 use crate::clients::members::GROUP;
-use crate::groups::Kind;
+use crate::names::Kind;
 use crate::time::moment_of_wall;
-use crate::world::{Event, World};
+use crate::world::queue::Event;
 
 /// Time in which each step of the ending must succeed.
 const STEP_MAX: Duration = Duration::from_secs(60);

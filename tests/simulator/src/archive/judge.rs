@@ -9,12 +9,12 @@ use flowstone_protocol::record::records;
 use flowstone_protocol::{Offset, Record, TopicPartition};
 
 use super::contents::Records;
+use crate::World;
 use crate::clients::keyed::parse_written;
 use crate::clients::members::GROUP;
-use crate::groups::Kind;
 use crate::invariants::Held;
+use crate::names::Kind;
 use crate::time::moment_of_wall;
-use crate::world::World;
 
 /// What a restore of a backup gives, by the partitions of the cluster that made the backup.
 #[derive(Debug, Default)]

@@ -18,11 +18,11 @@ use flowstone_coordination::metadata::losses::Losses;
 use flowstone_protocol::{Error, Offset};
 use flowstone_replication::Role;
 
-use super::archiver::Services;
 use super::needed::at_once;
 use super::scenario::Begun;
+use super::services::Services;
+use crate::World;
 use crate::invariants::Sight;
-use crate::world::World;
 
 /// Time in which a broker's shards take note of the losses that they are told.
 const TELLING: Duration = Duration::from_millis(1);

@@ -14,8 +14,8 @@ use flowstone_storage::Catalog;
 use futures::FutureExt;
 
 use super::Archive;
+use crate::World;
 use crate::invariants::Sight;
-use crate::world::World;
 
 #[derive(Default)]
 pub(super) struct Needed {

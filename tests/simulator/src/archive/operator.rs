@@ -14,13 +14,13 @@ use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{ClusterId, Error, LeaderEpoch, RaftIndex, ReplicaId, Term, TopicPartition, pb};
 use flowstone_replication::Health;
 
-use super::archiver::Services;
 use super::needed::keys_of;
 use super::plan::LOCAL_LIMITS;
+use super::services::Services;
+use crate::World;
 use crate::coordination::{Command, METADATA, MetadataView};
-use crate::groups::Kind;
+use crate::names::Kind;
 use crate::plan::Fault;
-use crate::world::World;
 
 pub(super) fn owned(settings: &[(&str, &str)]) -> Vec<(String, String)> {
     settings.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect()

@@ -5,12 +5,10 @@ use std::time::Duration;
 use flowstone_archive::UploadSettings;
 use flowstone_archive::backup::Timing;
 use flowstone_archive::cache::CacheSettings;
-use flowstone_basics::levels::{NEWEST, OLDEST_SERVED};
-use flowstone_basics::random::{Random, mix};
+use flowstone_basics::random::Random;
 use flowstone_coordination::config::archive::{LOCAL_BYTES, LOCAL_MS};
 
-use crate::groups::Kind;
-use crate::plan::{Fault, Plan};
+use crate::names::Kind;
 
 /// The settings of a topic that may limit its local records.
 pub(super) const LOCAL_LIMITS: [&[(&str, &str)]; 4] =
@@ -105,7 +103,7 @@ impl ArchivePlan {
         }
     }
 
-    fn drawn(random: &mut Random) -> Self {
+    pub(super) fn drawn(random: &mut Random) -> Self {
         let millis = Duration::from_millis;
         let pause = millis([200, 600][random.index(2)]);
         Self {
@@ -151,74 +149,6 @@ impl ArchivePlan {
             temporary_at: if random.one_in(2) { random.millis(0, 4_000) } else { Duration::MAX },
             copied: if random.one_in(2) { Kind::Records } else { Kind::Temporary },
             is_restored: false,
-        }
-    }
-}
-
-impl Plan {
-    /// Derives random settings from a seed, for a short run with an archive.
-    pub fn archived(seed: u64) -> Self {
-        let (mut plan, mut random) = (Self::plain(seed), Random::for_purpose(seed, 22));
-        plan.upgrades = random.one_in(6);
-        plan.feature_level = if plan.upgrades { OLDEST_SERVED } else { NEWEST };
-        // Most runs test one kind of data, so that they are short.
-        (plan.groups, plan.plain_groups) = (1, 0);
-        if random.one_in(3) {
-            plan.coordinate();
-            (plan.groups, plan.plain_groups, plan.relaxed) = (1 + random.index(2), 0, false);
-            (plan.transactional_ids, plan.members) = (1, plan.members.min(1));
-        }
-        plan.keyed = random.one_in(if plan.transactional_ids > 0 { 8 } else { 2 });
-        plan.brokers = [3, 3, 4][random.index(3)];
-        (plan.replicas, plan.producers, plan.readers) = (3, 1, 1);
-        plan.produce_gap = Duration::from_millis(if plan.keyed || plan.transactional_ids > 0 { 600 } else { 250 });
-        plan.faulty_for = Duration::from_secs(5 + random.below(4));
-        plan.fault_gap = Duration::from_millis([300, 700, 1_500][random.index(3)]);
-        plan.segment_bytes = [1 << 10, 2 << 10, 6 << 10][random.index(3)];
-        plan.keeps_for = plan.keeps_for.map(|_| Duration::from_secs(2));
-        // A replica that has forgotten aborts offloads later, which could hide a mistake about tombstones.
-        let has_aborts = !Random::for_purpose(seed, 24).one_in(3);
-        let has_retries = Random::for_purpose(seed, 26).one_in(2);
-        plan.archive = Some(ArchivePlan { has_aborts, has_retries, ..ArchivePlan::drawn(&mut random) });
-        // About half of the faults are those of the archive.
-        let more = plan.faults.len();
-        plan.faults.extend((0..more).map(|_| Fault::OF_ARCHIVE[random.index(Fault::OF_ARCHIVE.len())]));
-        plan.faults.retain(|fault| *fault != Fault::LoseObject);
-        if Random::for_purpose(seed, 25).one_in(3) {
-            // A forced recovery that can use no backup may continue with a catalog whose objects are swept.
-            plan.faults.retain(|fault| *fault != Fault::LoseMajority);
-            plan.faults.extend(std::iter::repeat_n(Fault::LoseObject, more));
-        }
-        plan
-    }
-
-    /// Returns the settings of the cluster, of another size, into which this run restores a backup.
-    pub(crate) fn of_restored(&self) -> Self {
-        let mut random = Random::for_purpose(self.seed, 23);
-        let brokers = [1, 2, 2, 7 - self.brokers.min(4)][random.index(4)];
-        let faults = [Fault::Kill, Fault::PowerOff, Fault::CrashSoon, Fault::CutLeader, Fault::StoreDown];
-        let archive = |plan: &ArchivePlan| ArchivePlan { is_restored: true, extra_sweeps_within: None, ..plan.clone() };
-        Self {
-            brokers,
-            groups: self.groups,
-            plain_groups: self.plain_groups,
-            transactional_ids: self.transactional_ids,
-            members: self.members,
-            keyed: self.keyed,
-            faults: if random.one_in(3) { faults.to_vec() } else { Vec::new() },
-            archive: self.archive.as_ref().map(archive),
-            prints: self.prints,
-            ..Self::calm(mix(self.seed) | 1 << 63)
-        }
-    }
-
-    /// Returns the settings with which the operator creates a topic.
-    pub(crate) fn topic_settings(&self, kind: Kind) -> &'static [(&'static str, &'static str)] {
-        let mut random = Random::for_purpose(self.seed, 30 + kind as u64);
-        if self.archive.as_ref().is_some_and(|plan| plan.has_local_limits) {
-            LOCAL_LIMITS[random.index(LOCAL_LIMITS.len())]
-        } else {
-            &[]
         }
     }
 }

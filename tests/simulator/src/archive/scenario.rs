@@ -7,10 +7,10 @@ use std::time::Duration;
 use flowstone_coordination::config::archive::LOCAL_BYTES;
 use flowstone_protocol::Error;
 
-use super::archiver::Services;
 use super::operator::{drill, owned};
-use crate::groups::Kind;
-use crate::world::World;
+use super::services::Services;
+use crate::World;
+use crate::names::Kind;
 
 type Act = Box<dyn FnOnce(&mut World)>;
 type Rule = Box<dyn FnMut(&str) -> bool>;

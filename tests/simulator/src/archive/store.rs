@@ -12,10 +12,10 @@ use flowstone_basics::random::Random;
 use futures::future;
 use parking_lot::Mutex;
 
-use crate::broker::broker_id;
+use crate::World;
 use crate::broker::process::{Process, Waiting};
+use crate::names::broker_id;
 use crate::plan::Plan;
-use crate::world::World;
 
 /// The files of a store. Clones share them. As a [`Store`], it answers at once, and only the checks read from it.
 #[derive(Clone, Debug, Default)]

@@ -5,10 +5,10 @@ use flowstone_protocol::{
 };
 use flowstone_replication::{Acks, Permit, Reply};
 
+use crate::World;
 use crate::broker::outbox::Out;
 use crate::clients::keyed::ABORTED_KEY;
-use crate::groups::Kind;
-use crate::world::World;
+use crate::names::Kind;
 
 /// Writes transactions to the compacted topic, one after another, and aborts each of them.
 #[derive(Debug, Default)]

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::plan::AutopilotPlan;
-use crate::broker::broker_id;
-use crate::groups::{DRIVE_EVERY, Group};
-use crate::world::World;
+use crate::World;
+use crate::groups::DRIVE_EVERY;
+use crate::groups::group::Group;
+use crate::names::broker_id;
 
 /// Time after the faults in which the cluster must come to rest.
 const AT_REST_WITHIN: Duration = Duration::from_secs(90);

@@ -9,9 +9,9 @@ use flowstone_coordination::metadata::table::{MetadataTable, ReplicaLocation};
 use flowstone_protocol::{BrokerId, TopicPartition};
 
 use super::state::{Disk, LOAD_UNIT, Machine, Piloting};
-use crate::broker::broker_index;
 use crate::coordination::METADATA;
 use crate::invariants::Held;
+use crate::names::broker_index;
 
 /// Error of [`Machine::fenced_for`], which grows in steps.
 const DEATH_SLACK: Duration = Duration::from_millis(500);

@@ -9,9 +9,9 @@ use flowstone_protocol::{ReplicaId, TopicPartition};
 use flowstone_replication::{GroupStatus, Role};
 
 use super::state::GIB;
+use crate::World;
 use crate::groups::DRIVE_EVERY;
 use crate::network::Node;
-use crate::world::World;
 
 /// Time after which a broker gives up a report. It is below [`DRIVE_EVERY`], so reports arrive in order.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(200);

@@ -9,12 +9,12 @@ use flowstone_coordination::metadata::commands::{AlterClusterConfig, AutopilotCo
 use flowstone_storage::sim_disk::Crash;
 
 use super::state::{LOAD_UNIT, WEIGHTS};
-use crate::broker::{broker_id, broker_index};
-use crate::controller::Call;
-use crate::groups::{DRIVE_EVERY, Kind};
+use crate::World;
+use crate::groups::DRIVE_EVERY;
+use crate::messages::Call;
+use crate::names::{Kind, broker_id, broker_index};
 use crate::network::Node;
 use crate::plan::Fault;
-use crate::world::World;
 
 /// Time between the restarts of two brokers in [`Fault::Roll`].
 const ROLL_GAP: Duration = Duration::from_millis(700);

@@ -10,11 +10,11 @@ use flowstone_protocol::{Error, Term};
 
 use super::judge::{Judge, Told};
 use super::state::Disk;
-use crate::broker::broker_id;
+use crate::World;
 use crate::broker::outbox::{Commanded, Out};
 use crate::coordination::{Command, METADATA, MetadataView};
 use crate::invariants::Held;
-use crate::world::World;
+use crate::names::broker_id;
 
 /// The autopilot of one controller in one term.
 pub(crate) struct Pilot {

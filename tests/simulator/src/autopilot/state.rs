@@ -7,8 +7,7 @@ use flowstone_basics::random::Random;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
 
-use crate::broker::broker_id;
-use crate::groups::Kind;
+use crate::names::{Kind, broker_id};
 use crate::plan::Plan;
 
 pub(super) const GIB: u64 = 1 << 30;

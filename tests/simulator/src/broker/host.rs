@@ -8,12 +8,12 @@ use flowstone_protocol::{Error, ErrorCode, TopicPartition};
 use flowstone_replication::{ReadAnswer, ReadRequest};
 use flowstone_storage::ReadError;
 
+use crate::World;
 use crate::broker::process::{Process, reply_to};
-use crate::index::Indexes;
-use crate::mirror::Reports;
-use crate::queues::Inbox;
+use crate::index::indexes::Indexes;
+use crate::mirror::reports::Reports;
+use crate::queues::inbox::Inbox;
 use crate::tasks::Tasks;
-use crate::world::World;
 
 /// What the tasks of a broker share.
 #[derive(Clone)]

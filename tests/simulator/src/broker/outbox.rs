@@ -10,8 +10,8 @@ use flowstone_replication::{
     GroupMessage, GroupStatus, PeerTransport, Produced, PullAnswer, PullRequest, ReadAnswer, ReplicaHandle, Reply,
 };
 
+use crate::World;
 use crate::machine::SimMachine;
-use crate::world::World;
 
 /// Result of a command that was submitted to a coordinator. The outer error means that the coordinator did not process
 /// the command. The inner result is the coordinator's answer.

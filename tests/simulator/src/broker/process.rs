@@ -14,15 +14,15 @@ use futures::channel::oneshot;
 use futures::future::{self, BoxFuture};
 use parking_lot::Mutex;
 
-use crate::broker::Local;
+use super::local::Local;
+use crate::World;
 use crate::broker::outbox::{Out, Outbox};
 use crate::broker::workers::SimWorkers;
 use crate::coordination::{Answer, Command, MetadataView};
+use crate::errors::nobody_there;
 use crate::machine::SimMachine;
 use crate::plan::Plan;
 use crate::time::LocalClock;
-use crate::transactions::nobody_there;
-use crate::world::World;
 
 /// One broker process, as its tasks see it. It is their [`Env`], their store and their cluster.
 pub(crate) struct Process {

@@ -12,11 +12,11 @@ use flowstone_protocol::{
 use flowstone_replication::{Acks, BatchKeys, Permit, Produce};
 
 use super::callers::{Caller, To};
+use crate::World;
 use crate::broker::host::Host;
 use crate::broker::process::reply_to;
-use crate::groups::Kind;
-use crate::transactions::nobody_there;
-use crate::world::World;
+use crate::errors::nobody_there;
+use crate::names::Kind;
 
 /// Writes one transaction with the batch that `build` makes, and acts as its coordinator. Returns whether it is
 /// committed.

@@ -11,11 +11,11 @@ use futures::channel::oneshot;
 use futures::future::{self, LocalBoxFuture};
 use parking_lot::Mutex;
 
+use crate::World;
 use crate::broker::host::Host;
+use crate::errors::nobody_there;
 use crate::network::Node;
 use crate::tasks::Tasks;
-use crate::transactions::nobody_there;
-use crate::world::World;
 
 /// Time for which a caller waits for an answer.
 const PATIENCE: Duration = Duration::from_millis(1_500);

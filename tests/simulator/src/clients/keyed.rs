@@ -13,11 +13,12 @@ use flowstone_protocol::{
 };
 use flowstone_replication::{Acks, ReadAnswer, ReadRequest};
 
+use crate::World;
 use crate::broker::outbox::Answer;
 use crate::clients::transactors::Aborted;
-use crate::clients::{Client, Operation, READ_BYTES, Request};
-use crate::groups::Kind;
-use crate::world::World;
+use crate::clients::{Client, Operation, READ_BYTES};
+use crate::messages::Request;
+use crate::names::Kind;
 
 /// The key that aborted transactions write. No other writer uses it.
 pub(crate) const ABORTED_KEY: u64 = 999_999;

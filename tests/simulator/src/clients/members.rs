@@ -15,12 +15,12 @@ use flowstone_protocol::{
 };
 use flowstone_replication::ReadRequest;
 
+use crate::World;
 use crate::broker::outbox::Answer;
-use crate::clients::{Client, Operation, READ_BYTES, Request};
-use crate::group_coordinators::Committing;
-use crate::groups::Kind;
-use crate::transactions::{Ask, ends_epoch, may_pass};
-use crate::world::World;
+use crate::clients::{Client, Operation, READ_BYTES};
+use crate::errors::{ends_epoch, may_pass};
+use crate::messages::{Ask, Committing, Request};
+use crate::names::Kind;
 
 /// Name of the consumer group that all simulated members join. No other group in the simulation has members.
 pub(crate) const GROUP: &str = "group";

@@ -15,11 +15,13 @@ use flowstone_protocol::{
 };
 use flowstone_replication::ReadAnswer;
 
+use crate::World;
 use crate::broker::outbox::Answer;
-use crate::clients::{Client, Operation, Request};
-use crate::groups::Kind;
-use crate::transactions::{Ask, ends_epoch, may_pass};
-use crate::world::{Event, World};
+use crate::clients::{Client, Operation};
+use crate::errors::{ends_epoch, may_pass};
+use crate::messages::{Ask, Request};
+use crate::names::Kind;
+use crate::world::queue::Event;
 
 /// Special value of the field `Operation::sequence`. It marks the operation as a request to the transaction
 /// coordinator. For a write, the field instead holds the write's index within its transaction.

@@ -4,11 +4,11 @@ use flowstone_archive::backup::Loaded;
 use flowstone_protocol::BatchHeader;
 
 use super::ledger::{CONSUMER, Written};
+use crate::World;
 use crate::archive::judge::Restored;
-use crate::groups::Kind;
 use crate::invariants::Held;
+use crate::names::Kind;
 use crate::queues::{state_in, value_of};
-use crate::world::World;
 
 impl World {
     /// Judges the queue and the consumer in a backup, whose records are `restored`.

@@ -10,12 +10,12 @@ use flowstone_protocol::lost::{LossCause, LostRange};
 use flowstone_protocol::{Error, ErrorCode, Offset, ReplicaId, TopicPartition};
 use futures::future::{self, BoxFuture};
 
+use crate::World;
 use crate::broker::host::Host;
 use crate::clients::callers::{Caller, To};
-use crate::groups::Kind;
 use crate::invariants::Held;
+use crate::names::Kind;
 use crate::transcript::{Committed, Fate};
-use crate::world::World;
 
 /// Only a forced recovery raises a term above this.
 const RECOVERED_TERMS: u64 = 1 << 19;

@@ -12,14 +12,15 @@ use flowstone_queues::{
     Dispatcher, Effect, Generation, Now, Outcome, Reach, Rules, Settlement, Start, WorkerId, WorkerKind,
 };
 
+use crate::World;
 use crate::broker::host::Host;
 use crate::clients::callers::To;
-use crate::groups::Kind;
-use crate::index::{IndexPlan, written};
+use crate::index::plan::IndexPlan;
+use crate::index::written;
 use crate::invariants::Held;
+use crate::names::Kind;
 use crate::plan::Plan;
 use crate::queues::{QUEUE, state_in};
-use crate::world::World;
 
 /// Longer than any job's delay.
 const DELAY_MAX: Duration = Duration::from_secs(2);

@@ -10,11 +10,11 @@ use flowstone_protocol::{BatchHeader, Compression, Offset, ProducerId, RecordBat
 
 use super::ledger::{CONSUMER, Written};
 use super::plan::Focus;
+use crate::World;
 use crate::broker::host::Host;
 use crate::clients::callers::{Caller, To};
 use crate::coordination::{Answered, Command};
-use crate::groups::Kind;
-use crate::world::World;
+use crate::names::Kind;
 
 /// Time after which the coordinator aborts a transaction whose writer has given up.
 pub(crate) const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(1);

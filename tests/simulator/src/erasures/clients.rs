@@ -10,13 +10,13 @@ use flowstone_storage::{ErasureChange, KeyHash, ReadBytes};
 
 use super::ledger::{ErasureLedger, Promise};
 use super::plan::ErasurePlan;
+use crate::World;
 use crate::broker::host::Host;
 use crate::broker::process::reply_to;
 use crate::clients::appending::transact;
 use crate::clients::callers::{Caller, To};
-use crate::groups::Kind;
-use crate::transactions::nobody_there;
-use crate::world::World;
+use crate::errors::nobody_there;
+use crate::names::Kind;
 
 const READ_BYTES: usize = 4 << 10;
 

@@ -11,8 +11,8 @@ use flowstone_storage::data_dir::SET_ASIDE_NAME;
 use flowstone_storage::{ArchivedObject, ReadBytes};
 
 use super::ledger::{NO_VALUE, Promise};
-use crate::groups::Kind;
-use crate::world::World;
+use crate::World;
+use crate::names::Kind;
 
 const KEYS: u64 = 24;
 /// A value is this and a unique number of four bytes, so that it can be found in any file.

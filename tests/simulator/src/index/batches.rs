@@ -6,10 +6,10 @@ use bytes::Bytes;
 use flowstone_keys::{APPEND_ID_HEADER, Version};
 use flowstone_protocol::{BatchHeader, Error, Offset, Record, RecordBatchBuilder, Timestamp};
 
+use crate::World;
 use crate::clients::keyed::parse_written;
-use crate::groups::Kind;
+use crate::names::Kind;
 use crate::transcript::{Committed, Fate};
-use crate::world::World;
 
 /// Number of keys for which all writers compete.
 pub(super) const BUSY_KEYS: u64 = 3;

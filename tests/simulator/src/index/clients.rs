@@ -9,12 +9,12 @@ use flowstone_replication::Permit;
 use futures::future::{BoxFuture, join_all};
 
 use super::batches::Conditional;
+use crate::World;
 use crate::broker::host::Host;
 use crate::broker::process::reply_to;
 use crate::clients::callers::{Caller, To};
-use crate::groups::Kind;
-use crate::transactions::may_pass;
-use crate::world::World;
+use crate::errors::may_pass;
+use crate::names::Kind;
 
 /// Number of clients that append on a condition.
 const WRITERS: usize = 3;

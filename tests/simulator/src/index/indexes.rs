@@ -18,15 +18,14 @@ use flowstone_storage::{Disk, Erasures};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use crate::World;
 use crate::broker::process::Process;
-use crate::broker::{broker_id, broker_index};
 use crate::counts::Counts;
-use crate::groups::Kind;
+use crate::errors::nobody_there;
 use crate::machine::SimMachine;
+use crate::names::{Kind, broker_id, broker_index};
 use crate::network::Node;
 use crate::plan::{Fault, Plan};
-use crate::transactions::nobody_there;
-use crate::world::World;
 
 /// Time after which a broker notices that a link has lost a call or its answer.
 const LINK_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,10 +4,10 @@ use flowstone_keys::{Newest, Page, PageRequest, Version};
 use flowstone_protocol::{ErrorCode, Offset};
 
 use super::batches::{Conditional, Stored, written};
-use crate::groups::Kind;
+use crate::World;
 use crate::invariants::Held;
+use crate::names::Kind;
 use crate::transcript::Transcript;
-use crate::world::World;
 
 impl World {
     fn indexed(&self) -> &Transcript {

@@ -5,13 +5,13 @@ use flowstone_protocol::{BatchHeader, Compression, Error, RecordBatchBuilder};
 use flowstone_replication::TrimTo;
 
 use super::clients::has_turn;
-use super::{Cleanup, IndexPlan};
+use super::plan::{Cleanup, IndexPlan};
+use crate::World;
 use crate::broker::host::Host;
 use crate::broker::process::reply_to;
 use crate::clients::appending::transact;
 use crate::clients::callers::To;
-use crate::groups::Kind;
-use crate::world::World;
+use crate::names::Kind;
 
 impl World {
     pub(super) fn start_key_producers(&mut self, plan: &IndexPlan) {

@@ -10,10 +10,10 @@ use flowstone_protocol::TopicPartition;
 use flowstone_replication::{Machine, Role};
 use flowstone_storage::checkpoint::CREATION_INDEX;
 
-use super::super::groups::Kind;
 use super::super::machine::{CommittedEntry, Heard, Listener};
 use super::super::plan::Plan;
 use super::{Cut, Held, Invariant, Sight};
+use crate::names::Kind;
 
 /// A reference state machine, and the log entries that it replays. Unlike the replicas' state machines, the reference
 /// never crashes, never runs on a leader, and is never restored from a checkpoint.

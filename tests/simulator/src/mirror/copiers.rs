@@ -11,8 +11,8 @@ use futures::stream::FuturesUnordered;
 use super::promises::Claimant;
 use super::source::Links;
 use super::{NAME, PAIRS, PREFIX, destination, source};
+use crate::World;
 use crate::clients::callers::Caller;
-use crate::world::World;
 
 const TICK_MS: u64 = 100;
 

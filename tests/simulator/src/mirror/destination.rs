@@ -1,8 +1,7 @@
 //! Answers the requests of copiers and operators to the destination. The real controller, coordinator and replicas
 //! decide them.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::cell::Cell;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,13 +26,9 @@ use crate::broker::host::Host;
 use crate::broker::process::reply_to;
 use crate::clients::callers::{Caller, To};
 use crate::coordination::{Command, METADATA};
-use crate::groups::Kind;
+use crate::names::Kind;
 
 const BATCH_BYTES_MAX: usize = 1 << 20;
-
-/// The latest reports that a controller has received. It stores few of them in the metadata.
-#[derive(Clone, Default)]
-pub(crate) struct Reports(Rc<RefCell<BTreeMap<TopicId, MirrorProgress>>>);
 
 pub(super) fn topic_id(bytes: &[u8]) -> TopicId {
     TopicId::from_slice(bytes).expect("a copier sends whole ids")

@@ -7,16 +7,17 @@ use flowstone_protocol::record::records;
 use flowstone_protocol::{Error, ErrorCode, Offset, Record, TopicPartition};
 use flowstone_replication::ReadRequest;
 
+use super::COPIED_GROUP;
 use super::operator::{OWN_OFFSET, promote, write};
-use super::{COPIED_GROUP, Promotion};
+use super::plan::Promotion;
+use crate::World;
 use crate::broker::host::Host;
 use crate::broker::process::reply_to;
 use crate::clients::callers::{Caller, To};
 use crate::clients::members::GROUP;
 use crate::clients::transactors::Aborted;
-use crate::groups::Kind;
 use crate::invariants::Held;
-use crate::world::World;
+use crate::names::Kind;
 
 /// What a `read_committed` reader gets from a partition.
 struct Contents {

@@ -7,12 +7,12 @@ use flowstone_replication::ReplicaStatus;
 
 use super::operator::is_of_client;
 use super::thinning::Thinning;
+use crate::World;
 use crate::counts::Counts;
-use crate::groups::Kind;
 use crate::index::written;
 use crate::invariants::Held;
+use crate::names::Kind;
 use crate::transcript::{Committed, Fate};
-use crate::world::World;
 
 /// Why a mirror may lack a batch of its source.
 #[derive(Clone, Copy)]

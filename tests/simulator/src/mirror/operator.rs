@@ -13,13 +13,14 @@ use flowstone_protocol::{
 };
 use flowstone_replication::{Acks, Permit};
 
-use super::{COPIED_GROUP, MirrorPlan, Promotion, copiers, destination};
+use super::plan::{MirrorPlan, Promotion};
+use super::{COPIED_GROUP, copiers, destination};
+use crate::World;
 use crate::broker::host::Host;
 use crate::broker::process::reply_to;
 use crate::clients::callers::{Caller, To};
 use crate::coordination::Command;
-use crate::groups::Kind;
-use crate::world::World;
+use crate::names::Kind;
 
 /// The offset that the group commits at the destination. No copier has it.
 pub(super) const OWN_OFFSET: Offset = Offset::new(1 << 40);

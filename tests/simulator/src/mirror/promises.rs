@@ -9,12 +9,12 @@ use flowstone_protocol::{Offset, Timestamp, TopicId, TopicPartition, pb};
 
 use super::COPIED_GROUP;
 use super::destination::topic_id;
+use crate::World;
 use crate::clients::members::GROUP;
-use crate::groups::Kind;
 use crate::invariants::Held;
+use crate::names::Kind;
 use crate::time::moment_of_wall;
 use crate::transcript::{Committed, Fate};
-use crate::world::World;
 
 /// The copier that makes a request.
 #[derive(Clone)]

@@ -18,13 +18,13 @@ use futures::future::{join_all, select_all};
 
 use super::PAIRS;
 use crate::broker::host::Host;
+use crate::broker::local::View;
 use crate::broker::process::reply_to;
-use crate::broker::{View, broker_id, broker_index};
 use crate::clients::callers::{Caller, To};
 use crate::clients::members::GROUP;
-use crate::groups::Kind;
+use crate::errors::nobody_there;
+use crate::names::{Kind, broker_id, broker_index};
 use crate::plan::Plan;
-use crate::transactions::nobody_there;
 
 const CLUSTER: &str = "source";
 

@@ -20,12 +20,12 @@ use flowstone_protocol::{Error, Term, TopicPartition};
 use futures::channel::oneshot;
 
 use super::{GROUP, TIMEOUT_MS, decode, encode};
-use crate::broker::View;
 use crate::broker::host::Host;
+use crate::broker::local::View;
 use crate::coordination::{Command, GroupsView, MemberView};
 use crate::counts::Counts;
-use crate::groups::Kind;
-use crate::transactions::nobody_there;
+use crate::errors::nobody_there;
+use crate::names::Kind;
 
 const RULES: ClassicRules = ClassicRules { initial_delay: Duration::ZERO, members_max: 1_000 };
 

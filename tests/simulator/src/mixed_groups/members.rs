@@ -13,11 +13,11 @@ use flowstone_protocol::{ErrorCode, Term, TopicPartition};
 
 use super::coordinator::{Coordinator, Coordinators};
 use super::{GROUP, PARTITIONS, TIMEOUT_MS, decode, encode};
+use crate::World;
 use crate::clients::callers::{Caller, To};
-use crate::groups::Kind;
+use crate::errors::nobody_there;
+use crate::names::Kind;
 use crate::plan::Claims;
-use crate::transactions::nobody_there;
-use crate::world::World;
 
 /// The instance id of each client. Two are static.
 const INSTANCES: [&str; 4] = ["static-0", "static-1", "", ""];

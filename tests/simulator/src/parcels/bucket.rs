@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_parcels::{ParcelId, Sweep, Unsealed};
 
-use crate::broker::broker_id;
-use crate::world::World;
+use crate::World;
+use crate::names::broker_id;
 
 /// Time between two listings. It is so short that a sweep also deletes parcels that are still needed.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(200);

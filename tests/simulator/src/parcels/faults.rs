@@ -5,10 +5,11 @@ use std::time::Duration;
 use flowstone_parcels::Loader;
 
 use super::state::CONNECTIONS;
+use crate::World;
 use crate::broker::outbox::Answer;
-use crate::groups::Kind;
+use crate::names::Kind;
 use crate::plan::Fault;
-use crate::world::{Event, World};
+use crate::world::queue::Event;
 
 impl World {
     pub(crate) fn inject_into_parcels(&mut self, fault: Fault, broker: usize) {

@@ -6,8 +6,9 @@ use flowstone_parcels::Reference;
 use flowstone_replication::{GroupMessage, PeerBody};
 use flowstone_storage::EntryBody;
 
-use crate::broker::broker_id;
-use crate::world::{Event, World};
+use crate::World;
+use crate::names::broker_id;
+use crate::world::queue::Event;
 
 /// An entry that travels as a reference.
 #[derive(Clone, Copy)]

@@ -6,9 +6,9 @@ use flowstone_parcels::{Answer, Load, Loading, ParcelId};
 use flowstone_protocol::BrokerId;
 
 use super::process::Process;
-use crate::broker::{broker_id, broker_index};
+use crate::World;
+use crate::names::{broker_id, broker_index};
 use crate::network::Node;
-use crate::world::World;
 
 /// A call that has no answer yet.
 #[derive(Clone, Copy)]

@@ -6,7 +6,8 @@ use flowstone_parcels::Effect;
 
 use super::plan::ParcelPlan;
 use super::state::Carrier;
-use crate::world::{Event, World};
+use crate::World;
+use crate::world::queue::Event;
 
 /// Shortest time of a timer, so that simulated time passes even if the sender is always due.
 const TIMER_MIN: Duration = Duration::from_micros(50);

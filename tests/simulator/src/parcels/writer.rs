@@ -8,9 +8,9 @@ use flowstone_protocol::Term;
 use flowstone_replication::Role;
 
 use super::state::{CONNECTIONS, Carrier, Offered, Write};
-use crate::broker::broker_id;
-use crate::clients::Request;
-use crate::world::World;
+use crate::World;
+use crate::messages::Request;
+use crate::names::broker_id;
 
 /// The fourth broker shares the rack of the first.
 const RACKS: [&str; 3] = ["a", "b", "c"];

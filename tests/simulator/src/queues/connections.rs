@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use flowstone_queues::{Departure, WorkerId, WorkerKind};
 
-use super::server::{Input, Request};
+use super::inbox::{Input, Request};
+use crate::World;
 use crate::network::Node;
-use crate::world::World;
 
 /// A connection that is not broken. Its id is that of its stream or session.
 pub(super) struct Connection {

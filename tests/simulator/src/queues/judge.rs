@@ -10,12 +10,12 @@ use flowstone_protocol::record::records;
 use flowstone_protocol::{Offset, TopicPartition};
 use flowstone_queues::{Action, Delivery, Departure, Generation, LockId, Outcome, Refusal, WorkerId, WorkerKind};
 
-use super::QueuePlan;
 use super::ledger::value_of;
+use super::plan::QueuePlan;
 use super::workers::Outcomes;
+use crate::World;
 use crate::invariants::Held;
 use crate::transcript::Fate;
-use crate::world::World;
 
 /// Where and when a delivery was decided.
 #[derive(Clone, Copy, Debug)]

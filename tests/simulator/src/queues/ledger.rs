@@ -9,17 +9,15 @@ use flowstone_coordination::partition_machine::{QueueCommand, QueueReply};
 use flowstone_deliveries::{DeliveryState, OpenRecord, Phase, QueueStates};
 use flowstone_protocol::control::{decode_marker, is_marker};
 use flowstone_protocol::{BatchHeader, ControlType, Marker, Offset, Record, Term, Timestamp, TopicPartition};
-use flowstone_queues::{Action, Counts, Generation, Outcome};
+use flowstone_queues::{Action, Counts, Generation, Outcome, QueueId};
 use flowstone_replication::Machine;
 
-use super::producers::POISON;
-use super::server::QUEUE;
+use crate::World;
 use crate::coordination::{Command, LogMachine};
-use crate::groups::Kind;
 use crate::invariants::Held;
 use crate::machine::{CommittedBody, CommittedEntry};
+use crate::names::Kind;
 use crate::transcript::Fate;
-use crate::world::World;
 
 /// A record of the queue's topic.
 #[derive(Clone, Copy, Debug)]
@@ -125,6 +123,11 @@ impl Ledger {
         self.finished.contains(&(generation, tp, offset))
     }
 }
+
+pub(crate) const QUEUE: QueueId = QueueId(77);
+
+/// Value of the record that crashes every worker, in a run that has one.
+pub(super) const POISON: u64 = 12;
 
 impl World {
     /// Returns the committed records at `offsets`, even if the log no longer has them.

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use flowstone_queues::{Action, Handling, Target};
 
+use super::inbox::Input;
 use super::producers::turn;
-use super::server::Input;
-use crate::world::World;
+use crate::World;
 
 impl World {
     pub(super) fn start_queue_operator(&mut self) {

@@ -5,16 +5,14 @@ use flowstone_protocol::{BatchHeader, Compression, Offset, RecordBatchBuilder};
 use flowstone_queues::DELIVER_AT_HEADER;
 
 use super::ledger::Job;
+use crate::World;
 use crate::clients::appending::transact;
 use crate::clients::callers::{Caller, To};
-use crate::groups::Kind;
+use crate::names::Kind;
 use crate::plan::Fault;
-use crate::world::World;
 
 /// Number of keys. They are few, so that records wait for others in an ordered queue.
 const KEYS: u64 = 6;
-/// Value of the record that crashes every worker, in a run that has one.
-pub(super) const POISON: u64 = 12;
 
 impl World {
     pub(super) fn start_job_producers(&mut self) {

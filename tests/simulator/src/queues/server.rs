@@ -9,8 +9,7 @@ use flowstone_coordination::partition_machine::{QueueCommand, QueueReply};
 use flowstone_deliveries::Loaded;
 use flowstone_protocol::{BatchHeader, Compression, Error, Offset, RecordBatchBuilder, Term, TopicPartition};
 use flowstone_queues::{
-    Block, Counts, Departure, Dispatcher, Effect, Fate, Generation, Handling, Letter, Now, Parsing, QueueId, Reach,
-    Rules, Settlement, Slot, Start, WorkerId, WorkerKind,
+    Block, Counts, Dispatcher, Effect, Fate, Generation, Letter, Now, Parsing, Reach, Rules, Slot, Start, WorkerId,
 };
 use flowstone_replication::ReadRequest;
 use futures::channel::mpsc;
@@ -18,39 +17,15 @@ use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
+use super::inbox::{Input, Request};
 use super::judge::Origin;
-use super::ledger::value_of;
+use super::ledger::{QUEUE, value_of};
+use crate::World;
 use crate::broker::host::Host;
 use crate::clients::callers::To;
 use crate::coordination::Command;
-use crate::groups::Kind;
-use crate::transactions::nobody_there;
-use crate::world::World;
-
-pub(crate) const QUEUE: QueueId = QueueId(77);
-
-/// The way to a broker's server.
-pub(crate) type Inbox = mpsc::UnboundedSender<Input>;
-
-/// What the world tells a server.
-pub(crate) enum Input {
-    /// Compare the partitions with their replicas.
-    Look,
-    /// The broker's metadata has a new start for each partition, and these rules.
-    Metadata(Vec<Start>, Rules),
-    Handle(TopicPartition, Handling),
-    Request(WorkerId, Request),
-}
-
-/// What a worker sends.
-#[derive(Debug)]
-pub(crate) enum Request {
-    Join { kind: WorkerKind, bytes_max: usize },
-    Credit(u32),
-    Revoke,
-    Settle { id: u64, tp: TopicPartition, settlements: Vec<Settlement>, credit: u32 },
-    Leave(Departure),
-}
+use crate::errors::nobody_there;
+use crate::names::Kind;
 
 /// What a server does when a call has ended.
 type Then = Box<dyn FnOnce(&mut Server)>;

@@ -9,15 +9,15 @@ use flowstone_queues::{Generation, Outcome, Transaction};
 
 use super::outputs::JobId;
 use super::workers::Outcomes;
+use crate::World;
 use crate::broker::host::Host;
 use crate::broker::process::reply_to;
 use crate::clients::callers::{Caller, To};
 use crate::combined::results::{TRANSACTION_TIMEOUT, ask_coordinator};
 use crate::coordination::{Answered, Command};
-use crate::groups::Kind;
 use crate::invariants::Held;
+use crate::names::Kind;
 use crate::transcript::Fate;
-use crate::world::World;
 
 impl World {
     /// Writes an output for the accepted jobs of `outcomes`, passes them to `settle` as accepts in that transaction, and

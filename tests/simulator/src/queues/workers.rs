@@ -6,9 +6,9 @@ use std::time::Duration;
 use flowstone_protocol::{Error, TopicPartition};
 use flowstone_queues::{Departure, Generation, Outcome, Refusal, Settlement, WorkerId, WorkerKind};
 
-use super::producers::POISON;
-use super::server::Request;
-use crate::world::World;
+use super::inbox::Request;
+use super::ledger::POISON;
+use crate::World;
 
 /// Time between two looks of a worker at its connection and at its unanswered settlements.
 const LOOK_EVERY: Duration = Duration::from_millis(100);

@@ -10,9 +10,10 @@ use flowstone_coordination::transactions::state::Decision;
 use flowstone_coordination::transactions::upkeep::{After, after, marker_of};
 use flowstone_protocol::{Error, ErrorCode, Marker, ProducerId, TopicPartition};
 
+use crate::World;
 use crate::coordination::Command;
-use crate::transactions::{Errand, Purpose};
-use crate::world::World;
+use crate::messages::Errand;
+use crate::transactions::Purpose;
 
 fn decision_of(marker: Marker) -> Decision {
     let Marker { producer_id: producer, producer_epoch: epoch, number, commit, .. } = marker;

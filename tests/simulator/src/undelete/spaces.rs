@@ -5,10 +5,10 @@ use flowstone_coordination::metadata::commands::{MetadataCommand, SpaceCommand};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::pb;
 
-use crate::controller::Call;
-use crate::groups::Kind;
+use crate::World;
+use crate::messages::Call;
+use crate::names::Kind;
 use crate::network::Node;
-use crate::world::World;
 
 const SPACE: &str = "team";
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use flowstone_storage::sim_disk::Crash;
 
-use super::World;
 use super::queue::Event;
-use crate::broker::broker_id;
+use crate::World;
 use crate::broker::outbox::Answer;
 use crate::machine::Listener;
+use crate::names::broker_id;
 use crate::network::Node;
 
 impl World {

@@ -8,12 +8,10 @@ use flowstone_coordination::transactions::commands::Added;
 use flowstone_protocol::{Error, ReplicaId};
 use flowstone_replication::{GroupMessage, PullAnswer, PullRequest};
 
-use super::World;
+use crate::World;
 use crate::broker::outbox::Answer;
-use crate::clients::Request;
-use crate::controller::{Call, LostReplica};
-use crate::faults::Undo;
-use crate::transactions::Errand;
+use crate::messages::{Call, Errand, LostReplica, Request};
+use crate::network::Node;
 
 /// An event in the simulation, which happens at its scheduled time.
 pub(crate) enum Event {
@@ -50,7 +48,7 @@ pub(crate) enum Event {
 /// Queue of scheduled events, ordered by time. The events themselves are stored outside the binary heap that orders
 /// them, which keeps reordering cheap.
 #[derive(Default)]
-pub(super) struct Queue {
+pub(crate) struct Queue {
     order: BinaryHeap<Reverse<(Duration, u64, usize)>>,
     events: Vec<Option<Event>>,
     free: Vec<usize>,
@@ -81,6 +79,16 @@ impl Queue {
         self.free.push(place);
         Some((at, self.events[place].take()?))
     }
+}
+
+/// A scheduled action that ends an injected fault.
+#[derive(Debug)]
+pub(crate) enum Undo {
+    Mend { cuts: Vec<(Node, Node)> },
+    DiskSpace { broker: usize, life: u64 },
+    FastDisk { broker: usize },
+    NoPlannedCrash { broker: usize, life: u64 },
+    NoStrikes,
 }
 
 impl World {

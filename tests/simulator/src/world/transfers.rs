@@ -5,17 +5,17 @@ use std::time::Duration;
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_replication::{PullAnswer, PullRequest, PullWhat, Reply};
 
-use super::World;
 use super::queue::Event;
-use crate::broker::broker_id;
+use crate::World;
 use crate::broker::outbox::Out;
+use crate::names::broker_id;
 use crate::network::Node;
 
 /// Timeout of a replica's request for a checkpoint or a log range from another replica.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A replica's pending request for a range of another replica's log.
-pub(super) struct Asked {
+pub(crate) struct Asked {
     pub(super) broker: usize,
     life: u64,
     reply: Reply<Result<PullAnswer, Error>>,
