@@ -203,9 +203,10 @@ async fn run(
 /// Waits until a mirror's new leader knows the ranges that its predecessor has stored. Its log may be ahead of its
 /// metadata. Other topics get their ranges before their replicas.
 async fn learn_losses(keys: &Keys, Indexed { partition, knows_losses_in, .. }: &Indexed) -> Result<(), Error> {
-    let is_copied = keys.node.table.with(|table| {
-        table.remembers_losses() && table.topic(partition.tp.topic).is_some_and(|topic| topic.live_mirror().is_some())
-    });
+    let is_copied = keys
+        .node
+        .table
+        .with(|table| table.topic(partition.tp.topic).is_some_and(|topic| topic.live_mirror().is_some()));
     let Some(status) = is_copied.then(|| partition.replica.status()) else { return Ok(()) };
     if status.role == Role::Leader && knows_losses_in.load(Ordering::Acquire) != status.term.get() {
         Box::pin(lost_ranges::catch_up(&keys.node)).await?;

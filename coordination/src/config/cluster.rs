@@ -39,7 +39,7 @@ pub const NUM_PARTITIONS: &str = "num.partitions";
 /// Config key for the number of replicas of a topic that is created without one.
 pub const REPLICATION_FACTOR: &str = "default.replication.factor";
 /// Config keys that size new topics.
-pub const SIZES: [&str; 2] = [REPLICATION_FACTOR, NUM_PARTITIONS];
+const SIZES: [&str; 2] = [REPLICATION_FACTOR, NUM_PARTITIONS];
 /// Prefix of the keys for topic defaults.
 pub const TOPIC: &str = "topic.";
 
@@ -150,7 +150,7 @@ impl ClusterConfig {
     }
 
     /// Returns all cluster settings, sorted by key. Each item holds the key, its effective value, and whether it is set
-    /// explicitly. The value of an unset `log.level` is empty. `security.access`, [`NAME`], [`SIZES`] and the defaults
+    /// explicitly. The value of an unset `log.level` is empty. `security.access`, [`NAME`], `SIZES` and the defaults
     /// of queues are listed only if they are set.
     pub fn entries(&self) -> impl Iterator<Item = (String, &str, bool)> {
         let is_optional = |key: &str| {

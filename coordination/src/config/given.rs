@@ -4,7 +4,6 @@
 //! `cleanup.policy = compact,delete`. Only the setting has an effect. A Kafka setting without effect has only the text.
 //! The broker that serves the client checks the text; the controller does not interpret it.
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::BrokerId;
 
 use super::topic::TopicOverrides;
@@ -24,11 +23,6 @@ pub fn of_broker(broker: BrokerId, setting: &str) -> String {
 /// Returns whether `key` is the key of a given text.
 pub fn is_key(key: &str) -> bool {
     key.ends_with(SUFFIX)
-}
-
-/// Returns whether a cluster at this feature level stores given texts.
-pub fn is_stored(level: i32) -> bool {
-    gates::SETTINGS_AS_GIVEN.is_open_at(level)
 }
 
 /// Returns the text that was given for `setting`, or else its canonical value.

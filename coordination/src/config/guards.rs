@@ -4,7 +4,6 @@
 //! but has no effect. Setting the value again stores the setting itself. The controller does that when the cluster
 //! reaches [`SAFE_DEFAULTS`](flowstone_basics::levels::gates::SAFE_DEFAULTS).
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::BrokerId;
 
 use super::cluster::{ClusterConfig, TOPIC};
@@ -70,11 +69,6 @@ impl Guard {
         let setting = broker.map_or_else(|| name.to_owned(), |id| given::of_broker(id, name));
         given::text(cluster.settings(), &setting)
     }
-}
-
-/// Returns whether guards can be set in a cluster at this feature level.
-pub fn are_kept(level: i32) -> bool {
-    gates::GUARDS.is_open_at(level)
 }
 
 /// Returns the guards that restrict a topic with these settings.

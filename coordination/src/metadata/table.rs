@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_deliveries::Generation;
 use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::pb::{KnownMirror, MirrorHistory};
@@ -444,19 +443,9 @@ impl MetadataTable {
         &self.autopilot
     }
 
-    /// Returns whether the feature level lets the autopilot act, and the cluster store pins and maintenance.
-    pub fn has_autopilot(&self) -> bool {
-        gates::AUTOPILOT.is_open_at(self.feature_level())
-    }
-
     /// Returns the autopilot's history.
     pub fn past_actions(&self) -> &PastActions {
         &self.past_actions
-    }
-
-    /// Returns whether the feature level lets the cluster store the autopilot's history.
-    pub fn stores_past_actions(&self) -> bool {
-        gates::AUTOPILOT_HISTORY.is_open_at(self.feature_level())
     }
 
     /// Returns the principal that has ordered the drain of `broker`; empty if it is unknown.
@@ -563,16 +552,6 @@ impl MetadataTable {
         self.topics.get(&tp.topic).map(|topic| topic.lost(tp.partition)).unwrap_or_default()
     }
 
-    /// Returns whether the feature level lets a promotion store where each partition's copied records end.
-    pub fn stores_copied_ends(&self) -> bool {
-        gates::COPIED_ENDS.is_open_at(self.feature_level())
-    }
-
-    /// Returns whether the feature level lets the cluster store lost ranges.
-    pub fn remembers_losses(&self) -> bool {
-        gates::LOST_RANGES.is_open_at(self.feature_level())
-    }
-
     /// Adds the ranges that mirror topics have in `later`. A backup takes its metadata before its cuts, and a copier may
     /// pass a hole in between.
     pub fn add_mirror_losses(&mut self, later: &Self) {
@@ -627,11 +606,6 @@ impl MetadataTable {
         self.recovery
     }
 
-    /// Returns whether the feature level allows the schema registry.
-    pub fn allows_schemas(&self) -> bool {
-        gates::SCHEMAS.is_open_at(self.feature_level())
-    }
-
     /// Returns the number of events after which records may name schema ids that `__schemas` lacks: forced recoveries
     /// of that topic or of the metadata, restores of the cluster, and promotions of mirrors. The registry skips ids for
     /// each. A forced recovery of the metadata may lose some of this count.
@@ -639,19 +613,9 @@ impl MetadataTable {
         self.schema_losses
     }
 
-    /// Returns whether the feature level allows queues.
-    pub fn allows_queues(&self) -> bool {
-        gates::QUEUES.is_open_at(self.feature_level())
-    }
-
     /// Returns the mirrors that other clusters have of this one's topics.
     pub fn known_mirrors(&self) -> &KnownMirrors {
         &self.known_mirrors
-    }
-
-    /// Returns whether the cluster orders erasures, and remembers the mirrors of deleted topics.
-    pub fn has_erasure_orders(&self) -> bool {
-        gates::ERASURE_ORDERS.is_open_at(self.feature_level())
     }
 
     /// Returns the mirrors of the topics that no longer live in this cluster, each with its topic's id.

@@ -71,9 +71,7 @@ pub(crate) async fn store_copied(
         let text = "`lost` has impossible offsets, too many ranges, or is not sorted; send the source's ranges";
         return Err(Error::new(ErrorCode::InvalidRequest, text));
     }
-    let Some(known) = node.table.with(|table| table.remembers_losses().then(|| table.lost(partition.tp))) else {
-        return Ok(());
-    };
+    let known = node.table.with(|table| table.lost(partition.tp));
     if known.news_in(request, partition.replica.status().high_watermark, crate::clock::now()).is_empty() {
         return Ok(());
     }

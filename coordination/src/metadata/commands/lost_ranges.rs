@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::LostRangesChanged;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::lost::{LossCause, LostRange, LostRanges};
@@ -12,7 +11,6 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::super::records::{show_lost, show_topic};
 use super::super::table::{MetadataTable, Topic};
-use super::super::upgrade::check_level;
 use super::mirrors::copy_target;
 use super::topics::user_topic;
 use super::{Decided, MetadataReply, unknown_partition};
@@ -45,12 +43,12 @@ pub(super) fn decide(table: &MetadataTable, command: LossCommand) -> Result<Deci
     }
 }
 
-/// Checks that the cluster can have losses to acknowledge.
-///
-/// # Errors
-/// `UNSUPPORTED` if its feature level is too low.
-pub fn check_loss_level(table: &MetadataTable) -> Result<(), Error> {
-    check_level(table, gates::LOST_RANGES, "remembering and acknowledging a loss")
+/// Returns the record that gives a partition the ranges `lost`; `None` if it has them, or its topic is internal.
+fn changed(_: &MetadataTable, topic: &Topic, partition: PartitionId, lost: &LostRanges) -> Option<Kind> {
+    (!topic.internal && topic.lost(partition) != *lost).then(|| {
+        let (topic_id, lost) = (show_topic(topic.id), Some(show_lost((&partition, lost))));
+        Kind::LostRangesChanged(LostRangesChanged { topic_id, lost })
+    })
 }
 
 /// Returns the record for a recovery that loses `new`. It must precede the record that lets the new replica open.
@@ -76,11 +74,4 @@ pub fn after_loss(known: LostRanges, new: &[LostRange], is_copied: bool) -> Lost
 pub(super) fn restored(lost: Vec<LostRanges>) -> BTreeMap<PartitionId, LostRanges> {
     let is_stored = !is_injected(Bug::RestoreForgetsLosses);
     (0..).map(PartitionId::new).zip(lost).filter(|(_, lost)| is_stored && !lost.is_empty()).collect()
-}
-
-fn changed(_: &MetadataTable, topic: &Topic, partition: PartitionId, lost: &LostRanges) -> Option<Kind> {
-    (!topic.internal && topic.lost(partition) != *lost).then(|| {
-        let (topic_id, lost) = (show_topic(topic.id), Some(show_lost((&partition, lost))));
-        Kind::LostRangesChanged(LostRangesChanged { topic_id, lost })
-    })
 }

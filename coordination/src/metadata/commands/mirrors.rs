@@ -89,22 +89,6 @@ pub(super) fn decide(
     Ok((if validate_only { Vec::new() } else { records }, MetadataReply::Done))
 }
 
-/// Checks that all brokers know mirror topics and frozen topics.
-///
-/// # Errors
-/// `UNSUPPORTED` if the cluster's feature level is too low.
-pub fn check_mirror_level(table: &MetadataTable) -> Result<(), Error> {
-    let level = table.feature_level();
-    if gates::MIRRORS.is_open_at(level) {
-        return Ok(());
-    }
-    let text = format!(
-        "mirrors and frozen topics need feature level {}, and the cluster has {level}; upgrade all brokers",
-        gates::MIRRORS
-    );
-    Err(Error::new(ErrorCode::Unsupported, text))
-}
-
 /// Returns the topic of `tp`, if a copier may store a group's offset of that partition.
 ///
 /// # Errors
@@ -196,11 +180,6 @@ fn reverse(
         }
     };
     Err(Error::new(ErrorCode::InvalidRequest, format!("topic `{}` {why}", topic.name)).with_topic(topic.name.as_str()))
-}
-
-/// Returns whether all brokers know passed topics, and topics that have become mirrors.
-pub fn has_repairs_level(table: &MetadataTable) -> bool {
-    gates::MIRROR_REPAIRS.is_open_at(table.feature_level())
 }
 
 fn check_names(mirror: &str, source: &MirrorSource) -> Result<(), Error> {

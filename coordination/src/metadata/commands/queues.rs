@@ -22,14 +22,6 @@ use super::space_limits::check_queue;
 use crate::config::queue::{DROPS_FAILED, OF_SUBSCRIPTION, QueueConfigs};
 use crate::coordinator::PIECE_BYTES;
 
-/// Checks that all brokers know queues.
-///
-/// # Errors
-/// `UNSUPPORTED` if the cluster's feature level is too low.
-pub fn check_queue_level(table: &MetadataTable) -> Result<(), Error> {
-    check_level(table, gates::QUEUES, "a queue")
-}
-
 /// Returns the error for a queue that does not exist.
 pub fn unknown_queue(name: &str) -> Error {
     let name: String = name.chars().take(255).flat_map(char::escape_debug).collect();

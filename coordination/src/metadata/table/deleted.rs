@@ -129,11 +129,6 @@ impl MetadataTable {
         &self.owed_markers
     }
 
-    /// Returns whether the feature level lets the cluster keep what is deleted.
-    pub fn allows_undelete(&self) -> bool {
-        gates::UNDELETE.is_open_at(self.feature_level())
-    }
-
     /// Returns whether the feature level lets the cluster store what [`gates::WHOLE_RETURNS`] names.
     pub fn allows_whole_returns(&self) -> bool {
         gates::WHOLE_RETURNS.is_open_at(self.feature_level())

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{DigestChain, LineageRestored, MetadataCheckpoint, MirrorHistoryChanged};
 use flowstone_protocol::pb::MirrorHistory;
@@ -18,11 +17,6 @@ use crate::internal_topics::InternalTopic;
 const LEVEL_OF_LINEAGE: i32 = 6;
 
 impl MetadataTable {
-    /// Returns whether the cluster's feature level lets it store its lineage, and the histories of its mirrors.
-    pub fn stores_histories(&self) -> bool {
-        gates::LINEAGE.is_open_at(self.feature_level())
-    }
-
     /// Returns the cluster's lineage.
     pub fn lineage(&self) -> &Lineage {
         &self.lineage

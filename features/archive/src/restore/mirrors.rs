@@ -26,7 +26,7 @@ impl Restorer {
 
 fn unknown_mirrors(table: &MetadataTable, old: &MetadataTable, only: Option<TopicId>) -> Vec<KnownMirror> {
     // A cluster has lost no mirror of its own backup, unless an operator has made it forget one.
-    if !table.has_erasure_orders() || table.cluster_id() == old.cluster_id() {
+    if table.cluster_id() == old.cluster_id() {
         return Vec::new();
     }
     let known: BTreeSet<(&str, &str)> = table.known_mirrors().all().map(|(_, mirror)| place_of(mirror)).collect();

@@ -19,7 +19,7 @@ use flowstone_coordination::metadata::commands::{
 };
 use flowstone_coordination::metadata::skipped::{continues_at, skips_lost_offsets};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
-use flowstone_protocol::lost::{LossCause, LostRange, LostRanges, NOT_REMEMBERED};
+use flowstone_protocol::lost::{LossCause, LostRange, LostRanges};
 use flowstone_protocol::{Error, LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition, pb};
 
 use crate::backup::hold::{Gone, Omissions};
@@ -41,7 +41,6 @@ pub(super) struct Plan<'a> {
     brokers: u32,
     /// Number of replicas below which a topic is less safe than the cluster could make it.
     replicas_possible: u32,
-    remembers_losses: bool,
     now: Timestamp,
     topics: Vec<pb::RestoredTopic>,
     /// The names of the topics that each warning applies to.
@@ -149,7 +148,6 @@ impl<'a> Plan<'a> {
             defaults,
             brokers,
             replicas_possible,
-            remembers_losses: table.remembers_losses(),
             now,
             topics: Vec::new(),
             warnings: BTreeMap::new(),
@@ -181,9 +179,8 @@ impl<'a> Plan<'a> {
         let warnings = [
             (!gone.is_empty(), "records are lost, so transactions may be torn"),
             (!gone.is_empty() && compacts, "keys may be missing or have older values, and deleted keys may be back"),
-            (!gone.is_empty() && !self.remembers_losses, NOT_REMEMBERED),
             (
-                has_open_loss && self.remembers_losses && has_key_index(&old.overrides),
+                has_open_loss && has_key_index(&old.overrides),
                 "because of lost records, missing keys may not count as absent until `flowstone topic acknowledge-loss`",
             ),
             (
