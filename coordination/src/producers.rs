@@ -206,6 +206,7 @@ impl Known {
 
     /// Stores the new log start offset from a control entry of the log. Does nothing unless the new offset is higher
     /// than the stored offset.
+    // STORED(0.1.0): Its entries lack `records_end`.
     fn record_log_start(&mut self, LogStart { offset: log_start, records_end }: LogStart) {
         if self.logged_start.is_none_or(|known| log_start > known.log_start) {
             self.logged_start = records_end.map(|records_end| LoggedStart { log_start, records_end });
@@ -630,7 +631,7 @@ impl Producers {
         (state.generation.0 >= hold.generation).then(|| state.lowest())
     }
 
-    /// Returns the log start that control entries or a restore have set. Entries of feature level 1 do not count.
+    /// Returns the log start that control entries or a restore have set. Entries without `records_end` do not count.
     pub fn logged_start(&self) -> Offset {
         self.committed.logged_start.map_or(Offset::ZERO, |logged_start| logged_start.log_start)
     }

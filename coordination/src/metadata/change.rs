@@ -343,7 +343,8 @@ impl PartitionEntry {
 
     /// Returns all voter sets of which the Raft group may need a majority, [`Self::voters`] first. There are several
     /// during a reassignment, because the controller does not know the leader's exact progress. Old and new replicas
-    /// form one set only if the reassignment began below feature level 5.
+    /// form one set only if the reassignment began without joint changes.
+    // STORED(0.3.0): Its moves added one voter at a time, and may still be under way.
     pub fn possible_voter_sets(&self) -> Vec<Vec<ReplicaLocation>> {
         let before = self.voters();
         let mut possible_voter_sets = vec![before.clone()];

@@ -22,7 +22,8 @@ pub struct Mirror {
     /// `None` until the topic is promoted.
     pub end: Option<MirrorEnd>,
     /// After the promotion: the offset below which each partition has the source's records. A partition is missing
-    /// until its leader has reported that, and for ever if a release up to 0.4.0 has promoted it.
+    /// until its leader has reported that.
+    // STORED(0.4.0): Its promotions stored no ends.
     pub copied_ends: BTreeMap<PartitionId, Offset>,
     pub progress: MirrorProgress,
     /// Whether retention waits for the first recovery point. The source's queues arrive only with it, and may hold

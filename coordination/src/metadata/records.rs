@@ -234,6 +234,7 @@ fn show_control_format(format: ControlFormat) -> i32 {
     }
 }
 
+// STORED(0.1.0): It left the field unset.
 pub(super) fn parse_control_format(shown: i32, at: Offset) -> Result<ControlFormat, Error> {
     if shown == 0 {
         return Ok(ControlFormat::WithOffset);

@@ -65,6 +65,7 @@ pub struct BootstrapEntry {
     pub feature_level: i32,
     pub voters: Vec<ReplicaLocation>,
     /// Default of the setting `undelete.window`; `None` if the cluster was formed by a release without it.
+    // STORED(0.4.0): It stored no window.
     pub undelete_window: Option<Duration>,
 }
 

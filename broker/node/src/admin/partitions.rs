@@ -325,7 +325,7 @@ pub async fn recover_partition(
         return node.control.run(node, caller, calls::RecoverPartition(request)).await;
     }
     if request.from_broker_id == EMPTY_LOG {
-        node.table.with(|table| check_may_be_emptied(table, METADATA_PARTITION))?;
+        check_may_be_emptied(METADATA_PARTITION)?;
     }
     // No controller can decide this, because the metadata log itself must be recovered. The surviving broker decides.
     recovery::handle_request(&node.control, caller, request).await

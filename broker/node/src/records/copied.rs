@@ -53,7 +53,7 @@ pub fn append_copied<'a>(
                     result.source_epoch = state.source_epoch.get();
                     result.skipped_offsets = state.skipped_offsets;
                     result.log_start = log_start;
-                    result.remembers_losses = node.table.with(|table| table.remembers_losses());
+                    result.remembers_losses = true;
                     (!is_appended && !only_asks).then(|| unexpected_offset(expected, end, state.source_epoch))
                 }
                 Err(error) => Some(error),

@@ -74,11 +74,11 @@ impl Restorer {
         let Steps { settings, topics, .. } = self.steps(&table, &salvage);
         let enable = ArchiveCommand::Enable { id: table.archive().id().unwrap_or(0), validate_only: false };
         let early = if is_injected(Bug::TopicsBeforeRestoreBegan) { topics.clone() } else { Vec::new() };
-        let registry = schemas::command(&table, &salvage.loaded, id, 0);
+        let registry = schemas::command(&salvage.loaded, id, 0);
         let queues = RestoreCommand::Queues(Arc::clone(salvage.loaded.table.queue_table()));
         let spaces = RestoreCommand::Spaces(Arc::clone(salvage.loaded.table.spaces()));
         let commands =
-            [RestoreCommand::Begin { hold: id }, settings, spaces, queues].into_iter().chain(registry).chain(topics);
+            [RestoreCommand::Begin { hold: id }, settings, spaces, queues, registry].into_iter().chain(topics);
         let commands = [MetadataCommand::Archive(enable)].into_iter().chain(commands.map(MetadataCommand::Restore));
         let commands = commands.collect();
         let copy = table.clone();

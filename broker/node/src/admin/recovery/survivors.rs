@@ -130,7 +130,7 @@ pub(super) async fn chosen<'a>(
                 found.damaged.extend((!is_open(row) && is_damaged(&survey)).then_some(place.replica));
                 match has_no_files(&survey) {
                     true if row.role == "pulling" => {}
-                    true => found.unusable.push(without_records(node, tp, broker)),
+                    true => found.unusable.push(without_records(tp, broker)),
                     false => usable.push((place, row, survey)),
                 }
             }
@@ -156,8 +156,8 @@ pub(super) async fn chosen<'a>(
 }
 
 /// Describes a replica that has no files.
-fn without_records(node: &Node, tp: TopicPartition, broker: BrokerId) -> String {
-    let better = match node.table.with(|table| check_may_be_emptied(table, tp)) {
+fn without_records(tp: TopicPartition, broker: BrokerId) -> String {
+    let better = match check_may_be_emptied(tp) {
         Ok(()) => "use `--empty`, which keeps offsets from going back; ",
         Err(_) => "",
     };
