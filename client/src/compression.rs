@@ -3,8 +3,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-use flowstone_protocol::compression::CompressionError;
-
 /// A compression codec of record batches, as in Kafka. No codecs will be added, so a `match` needs no wildcard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Compression {
@@ -41,42 +39,6 @@ impl Compression {
     }
 }
 
-/// Deprecated functions, kept for compatibility with earlier releases.
-// COMPAT(0.1.0): Its public API had these functions.
-#[doc(hidden)]
-impl Compression {
-    #[deprecated(note = "the number in a record batch is not part of this crate's interface any more; use `as_str`")]
-    pub const fn id(self) -> u8 {
-        self.to_protocol().id()
-    }
-
-    #[deprecated(note = "the number in a record batch is not part of this crate's interface any more; parse its name")]
-    pub const fn from_id(id: u8) -> Option<Self> {
-        match id {
-            0 => Some(Self::None),
-            1 => Some(Self::Gzip),
-            2 => Some(Self::Snappy),
-            3 => Some(Self::Lz4),
-            4 => Some(Self::Zstd),
-            _ => None,
-        }
-    }
-
-    #[deprecated(
-        note = "producers compress and consumers decompress by themselves; for other data use a crate of the codec"
-    )]
-    pub fn compress(self, level: Option<i32>, input: &[u8], out: &mut Vec<u8>) -> Result<(), CompressionError> {
-        self.to_protocol().compress(level, input, out)
-    }
-
-    #[deprecated(
-        note = "producers compress and consumers decompress by themselves; for other data use a crate of the codec"
-    )]
-    pub fn decompress(self, input: &[u8], bytes_max: usize) -> Result<Vec<u8>, CompressionError> {
-        self.to_protocol().decompress(input, bytes_max)
-    }
-}
-
 impl fmt::Display for Compression {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.as_str())
@@ -108,10 +70,9 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(deprecated, reason = "what programs still call")]
-    fn codecs_have_the_protocols_numbers_and_names() {
+    fn codecs_have_the_protocols_names() {
         for codec in Compression::ALL {
-            assert_eq!((Compression::from_id(codec.id()), codec.to_string().parse()), (Some(codec), Ok(codec)));
+            assert_eq!(codec.to_string().parse(), Ok(codec));
             assert_eq!(codec.to_protocol().as_str(), codec.as_str());
         }
         assert!("best".parse::<Compression>().unwrap_err().to_string().contains("zstd"));

@@ -297,9 +297,7 @@ fn innermost<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::
     reason
 }
 
-/// Converts the protocol crate's error type. Kept for compatibility with earlier releases, whose public API contained
-/// that type.
-// COMPAT(0.1.0): Its public API had this conversion.
+/// For the crates of Flowstone that build on this one. It is no part of this crate's interface.
 #[doc(hidden)]
 impl From<flowstone_protocol::Error> for Error {
     fn from(detail: flowstone_protocol::Error) -> Self {

@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use flowstone_protocol::pb;
-
 /// What a caller may do about an error. No kinds will be added, so a `match` needs no wildcard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ErrorKind {
@@ -20,13 +18,6 @@ impl ErrorKind {
     /// Returns the kind's name in lower case, such as `retriable`.
     pub const fn as_str(self) -> &'static str {
         self.to_protocol().as_str()
-    }
-
-    /// Converts the kind into the generated gRPC type.
-    #[doc(hidden)]
-    #[deprecated(note = "gRPC's types are not part of this crate's interface any more; use `as_str`")]
-    pub const fn to_pb(self) -> pb::ErrorKind {
-        self.to_protocol().to_pb()
     }
 
     pub(crate) const fn from_protocol(kind: flowstone_protocol::ErrorKind) -> Self {
@@ -275,31 +266,6 @@ impl ErrorCode {
     /// Returns the code's stable name, such as `UNKNOWN_TOPIC`.
     pub fn as_str(self) -> &'static str {
         self.to_protocol().as_str()
-    }
-}
-
-/// Deprecated functions, kept for compatibility with earlier releases.
-// COMPAT(0.1.0): Its public API had these functions.
-#[doc(hidden)]
-impl ErrorCode {
-    #[deprecated(note = "gRPC's types are not part of this crate's interface any more; use `kind`")]
-    pub const fn status_code(self) -> tonic::Code {
-        self.to_protocol().status_code()
-    }
-
-    #[deprecated(note = "use `as_str`")]
-    pub fn as_str_name(&self) -> &'static str {
-        self.to_protocol().as_str_name()
-    }
-
-    #[deprecated(note = "compare with `as_str`")]
-    pub fn from_str_name(name: &str) -> Option<Self> {
-        flowstone_protocol::ErrorCode::from_str_name(name).map(Self::from_protocol)
-    }
-
-    #[deprecated(note = "use `ErrorCode::try_from`")]
-    pub fn is_valid(number: i32) -> bool {
-        Self::try_from(number).is_ok()
     }
 }
 
