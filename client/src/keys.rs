@@ -252,9 +252,9 @@ impl Keys {
     /// and their dead letters.
     ///
     /// # Errors
-    /// `TOPIC_READ_ONLY` in a frozen topic, and in a mirror that has no tombstone of the key. `UNSUPPORTED` below
-    /// feature level 4. `INVALID_REQUEST` after the erasure, if a dead-letter topic of the topic's queues still has the
-    /// key. That search needs `delete` on those topics.
+    /// `TOPIC_READ_ONLY` in a frozen topic, and in a mirror that has no tombstone of the key. `INVALID_REQUEST`
+    /// after the erasure, if a dead-letter topic of the topic's queues still has the key. That search needs `delete` on
+    /// those topics.
     pub async fn erase(&self, key: impl AsRef<[u8]>) -> Result<Erased> {
         self.erase_and_check(owned(key), false).await
     }
@@ -268,12 +268,6 @@ impl Keys {
         let erased = erasure::erase(&self.target, key.clone(), validate_only).await?;
         dead_letters::check_none(&self.target, key).await?;
         Ok(erased)
-    }
-
-    /// Like [`erase`](Self::erase), for a caller that sees to the dead letters. It is no part of this crate's interface.
-    #[doc(hidden)]
-    pub async fn erase_in_topic(&self, key: Bytes) -> Result<Erased> {
-        erasure::erase(&self.target, key, false).await
     }
 
     /// Asks every replica how far the latest erasure of `key` has got; `None` if the key was never erased. Needs the

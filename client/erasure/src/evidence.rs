@@ -134,11 +134,8 @@ impl Evidence {
         let mut stored_by_end: BTreeMap<i64, Vec<Bytes>> = BTreeMap::new();
         for (stored, hit) in searched.erased_hits() {
             match self.end_of(partition, hit.key) {
-                Some(end) if !searched.is_from_index => stored_by_end.entry(end).or_default().push(stored.clone()),
-                // An index hides the erased records of exactly these bytes, so what it has found is newer.
-                // COMPAT(0.3.0): Its brokers search only the index.
-                Some(_) if *stored == search.keys[hit.key].given => {}
-                _ => missed += hit.records,
+                Some(end) => stored_by_end.entry(end).or_default().push(stored.clone()),
+                None => missed += hit.records,
             }
         }
 
@@ -159,8 +156,10 @@ impl Evidence {
 pub(crate) fn had_records(erasure: &pb::ErasureStatus) -> bool {
     match erasure.records {
         Some(records) => records > 0,
-        // COMPAT(0.3.0): Its brokers count no records. They report no steps either, so their index is 0.
-        None => erasure.tombstone_until.is_some() || erasure.last_index > erasure.index || erasure.index == 0,
+        // No replica has applied it yet, so it may have.
+        None if erasure.index == 0 => true,
+        // STORED(0.3.0): Its erasures have no count of their records.
+        None => erasure.tombstone_until.is_some() || erasure.last_index > erasure.index,
     }
 }
 
@@ -193,7 +192,7 @@ async fn ask_broker(topic: &Keys, metadata: &pb::TopicMetadata, broker: i32, key
     for asked in listed.chunks(keys_per_call) {
         let keys = asked.iter().map(|(_, bytes)| bytes.clone()).collect();
         let request = pb::DescribeErasuresRequest { topic_id: metadata.topic_id.clone(), keys };
-        for replica in calls::describe(topic, broker, &request).await? {
+        for replica in topic.call_broker(broker, &request).await?.replicas {
             let told = replicas.entry(replica.partition).or_insert(Ok(BTreeMap::new()));
             add_answer(told, replica, asked);
         }

@@ -129,7 +129,7 @@ pub(crate) async fn tables_of(client: &Client, topic: &str, evidence: &Evidence)
             // A writer that has just started has yet to commit.
             let mark = marks.get(partition).copied().unwrap_or(Some(TableMark::default()));
             if !mark.is_some_and(|mark| mark.covers(erasure)) {
-                // An erasure has no time below feature level 5, where no writer can read it.
+                // STORED(0.3.0): Its erasures have no time, and no writer can read them.
                 behind.push(erasure.begun_at.and(mark));
             }
         }

@@ -70,7 +70,7 @@ pub struct KeyReceipt {
     pub had_records: bool,
     /// Number of the records that its latest erasures have found; `None` if one has not counted them.
     pub erased_records: Option<u64>,
-    /// When its latest erasure began; `None` without one, or if that was below feature level 5.
+    /// When its latest erasure began; `None` without one, or if it has not stored its time.
     pub erased_at_ms: Option<i64>,
 }
 

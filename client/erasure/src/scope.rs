@@ -80,12 +80,6 @@ impl Scope {
         self.topics.iter().any(|topic| topic.name == name)
     }
 
-    /// Returns whether `topic` is the only one that is no dead-letter topic of the others.
-    pub(crate) fn is_only_source(&self, topic: &Topic) -> bool {
-        let sources: Vec<&Topic> = self.topics.iter().filter(|other| other.sources.is_empty()).collect();
-        matches!(sources[..], [only] if only.name == topic.name)
-    }
-
     /// Returns the living and the gone topics that `arguments` name or match, and their successors.
     async fn resolve_names(
         &mut self,
@@ -240,11 +234,7 @@ pub(crate) async fn restricted_user(client: &Client) -> Result<Option<String>> {
 }
 
 async fn deleted_names(client: &Client) -> Result<Vec<String>> {
-    match client.admin().list_deleted_topics(None).await {
-        // COMPAT(0.4.0): Its brokers keep no deleted topics, and lack this call.
-        Err(error) if error.code() == ErrorCode::Unsupported => Ok(Vec::new()),
-        listed => Ok(listed?.topics.into_iter().map(|topic| topic.name).collect()),
-    }
+    Ok(client.admin().list_deleted_topics(None).await?.topics.into_iter().map(|topic| topic.name).collect())
 }
 
 /// Returns the routes of the queues that the user may describe.

@@ -40,7 +40,7 @@ pub struct UnderWay {
 pub struct OpenErasure {
     /// Name of the topic.
     pub topic: String,
-    /// When the first partition began, in milliseconds since 1970; `None` if that was below feature level 5.
+    /// When the first partition began, in milliseconds since 1970; `None` if that was not stored.
     pub begun_at_ms: Option<i64>,
     /// The partitions of which a copy remains.
     pub partitions: BTreeSet<i32>,

@@ -111,7 +111,6 @@ fn keys(keys: Keys, values: Vec<String>) {
         keys.update("k", |history| Ok([Event::json(&history.records().len())?])).await?;
         keys.get_current("k").await?;
         keys.check_erase("k").await?;
-        keys.erase_in_topic("k".into()).await?;
         keys.erase("k").await?;
         keys.erasure("k").await?;
         keys.metadata().await?;

@@ -101,6 +101,7 @@ fn erase_waits_and_shows_its_evidence(broker: &Daemon) {
     assert_eq!(broker.run(&["key", "history", "t", "ada"]).text(), "");
     let again = broker.run(&["key", "erase", "t", "ada", "--yes"]).stderr;
     assert!(again.contains("begun before") && !again.contains("spelling"), "{again}");
+    // The log was trimmed, so it stores even an erasure that finds nothing.
     broker.run(&["key", "erase", "t", "nobody", "--yes"]).ok();
     assert_eq!(
         broker.run(&["key", "erase", "t", "nobody", "--status", "--wait", "-o", "json"]).json()["had_records"],

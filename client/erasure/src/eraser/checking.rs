@@ -78,7 +78,6 @@ impl Eraser {
             return Err(gap);
         }
 
-        receipt.warnings.extend(search.limitation());
         // The search's own sentence has both keys, and a receipt may have to be without them.
         if search.similar().is_some() {
             receipt.warnings.push(format!("{name} keeps keys that are similar to a named one; a dry run shows one"));

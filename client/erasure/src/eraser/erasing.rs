@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use flowstone_client::{Error, ErrorCode, Result};
+use flowstone_client::{Error, Result};
 use flowstone_protocol::ErrorCode as Code;
 use futures::FutureExt;
 use tokio::time::{Instant, sleep};
 
 use super::{Eraser, LOOK_EVERY};
-use crate::calls::{self, error, several};
+use crate::calls::{error, several};
 use crate::deleted::Deleted;
 use crate::evidence::Ends;
 use crate::places;
@@ -58,9 +58,6 @@ impl Eraser {
         let failure = self.search_and_erase(topic, &mut search, report.dry_run).await.err();
 
         report.warnings.extend(search.foreign_letters());
-        if failure.is_none() {
-            report.warnings.extend(search.limitation());
-        }
         report.doubts.extend(search.undecoded());
         report.doubts.extend(search.similar());
 
@@ -112,14 +109,10 @@ impl Eraser {
         // Some partitions may have begun although another one has failed.
         let mut ends = Ends::new();
         let erased = erase_partitions(search, dry_run, &mut ends).await;
-        let has_begun = !ends.is_empty();
-        if has_begun {
+        if !ends.is_empty() {
             self.begun.entry(topic.name.clone()).or_default().extend(ends);
         }
-        erased?;
-
-        // COMPAT(0.3.0): Scripts for that release wait for the status of an erasure that has found nothing.
-        if dry_run || has_begun { Ok(()) } else { self.leave_status(topic).await }
+        erased
     }
 
     fn note_outcome(&mut self, topic: &str, error: Option<&Error>) {
@@ -127,20 +120,6 @@ impl Eraser {
             Some(error) => self.failed.insert(topic.to_owned(), error.clone()),
             None => self.failed.remove(topic),
         };
-    }
-
-    /// Records the erasure of one key from one indexed topic, although it has found nothing.
-    async fn leave_status(&self, topic: &Topic) -> Result<()> {
-        let [key] = &self.keys[..] else { return Ok(()) };
-        if !self.scope.is_only_source(topic) || !self.evidence(&topic.name).await?.erasures.is_empty() {
-            return Ok(());
-        }
-
-        match self.client.keys(&topic.name).erase_in_topic(key.given.clone()).await {
-            // The topic has no key index.
-            Err(error) if error.code() == ErrorCode::InvalidConfig => Ok(()),
-            erased => erased.map(drop),
-        }
     }
 
     /// Waits until no dead letter of an erased job can be on its way to `topic`. Fails if one still can.
@@ -193,7 +172,7 @@ async fn erase_partition(
 ) -> Result<()> {
     let mut result = Ok(());
     for call in search.erase_calls(wanted, partition, dry_run) {
-        let answers = calls::erase(&search.topic, &call.request).await?;
+        let answers = search.topic.call_leader(partition, &call.request).await?.keys;
 
         // A mirror refuses single keys, and still erases the others.
         if let Some(refusal) = answers.iter().find_map(|answer| answer.error.as_ref()) {

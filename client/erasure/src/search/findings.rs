@@ -60,17 +60,6 @@ impl Search {
             "{topic} keeps keys that are similar to `{named}`, such as `{stored}`; to erase one, name it as shown"
         ))
     }
-
-    /// Says that the brokers have looked only for the predicted forms.
-    pub(crate) fn limitation(&self) -> Option<String> {
-        self.partitions.iter().any(|partition| partition.is_from_index).then(|| {
-            format!(
-                "{} was searched only for the usual encodings of a key, because a broker of an older release neither \
-                 lists keys nor counts records",
-                self.topic.topic()
-            )
-        })
-    }
 }
 
 fn gap_in(number: usize, partition: &Partition) -> Option<Error> {

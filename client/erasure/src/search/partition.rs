@@ -9,8 +9,6 @@ use crate::letters::Left;
 
 #[derive(Debug, Default)]
 pub(crate) struct Partition {
-    /// Whether the broker has only asked its index, as one of release 0.3 does.
-    pub(crate) is_from_index: bool,
     /// By stored key.
     pub(super) hits: BTreeMap<Bytes, Hit>,
     /// What stays here; `None` unless the topic is erased only for its dead letters.

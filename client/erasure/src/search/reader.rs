@@ -8,9 +8,9 @@ use flowstone_registry::{Decoded, Decoder, ErrorKind, Named, Part, Registry, Sch
 
 use super::SCHEMAS_MAX;
 use super::partition::{Hit, Partition};
+use crate::forms;
 use crate::key::Key;
 use crate::matcher::{Match, Matcher};
-use crate::{calls, forms};
 
 /// What the searches of a topic's partitions share.
 pub(super) struct Reader<'a> {
@@ -25,10 +25,6 @@ pub(super) struct Reader<'a> {
 impl Reader<'_> {
     /// Searches a partition from where its last search has ended.
     pub(super) async fn read(&self, number: i32, partition: &mut Partition) -> Result<()> {
-        // An index has no offset from which to go on, and would count its keys twice.
-        if partition.is_from_index {
-            *partition = Partition::default();
-        }
         partition.damage = None;
 
         let mut request = pb::FindKeysRequest { partition: number, ..self.request.clone() };
@@ -36,7 +32,7 @@ impl Reader<'_> {
         loop {
             request.from = partition.next;
             request.lists_encoded &= !partition.is_unread;
-            let page = match calls::find(self.topic, &request).await {
+            let page = match self.topic.call_leader(number, &request).await {
                 Ok(page) => page,
                 Err(error) if error.code() == ErrorCode::PermissionDenied && request.lists_encoded => {
                     partition.is_unread = true;
@@ -50,13 +46,12 @@ impl Reader<'_> {
                 Err(error) => return Err(error),
             };
 
-            self.take_keys(&page.found.keys, &mut decoder, partition).await;
-            partition.next = page.found.next;
-            partition.is_from_index = page.is_from_index;
-            if page.found.next >= page.found.end {
+            self.take_keys(&page.keys, &mut decoder, partition).await;
+            partition.next = page.next;
+            if page.next >= page.end {
                 return Ok(());
             }
-            request.end = Some(page.found.end);
+            request.end = Some(page.end);
         }
     }
 
