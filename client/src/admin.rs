@@ -171,10 +171,10 @@ pub struct ConfigValue {
     pub value: String,
     /// Where the value comes from: the default, the cluster's configuration or the topic's.
     pub source: ConfigSource,
-    /// The built-in value. Empty if there is none, or if the broker is too old to report it.
+    /// The built-in value. Empty if there is none.
     #[serde(skip)]
     pub default_value: String,
-    /// Description of the setting. Empty if the broker is too old to report it.
+    /// Description of the setting.
     #[serde(skip)]
     pub help: String,
 }
@@ -230,7 +230,7 @@ pub struct PartitionDescription {
     pub archived_end: Option<i64>,
     /// Size of the partition's objects in the archive, in bytes.
     pub archived_bytes: u64,
-    /// What the partition is known to have lost, by first offset. Losses are stored from feature level 5 on.
+    /// What the partition is known to have lost, by first offset.
     pub lost: Vec<LostRange>,
     /// The reason why the partition cannot serve requests now; `None` if it can.
     pub error: Option<String>,
@@ -702,10 +702,7 @@ fn description(topic: Option<pb::TopicDescription>) -> Result<TopicDescription> 
         return Err(Error::new(ErrorCode::Internal, "the broker answered without the topic; report this"));
     };
     let partitions = topic.partitions.into_iter().map(|partition| PartitionDescription {
-        // COMPAT(0.3.0): Its brokers give no verdict, and their health counts every replica that is not in sync.
-        under_replicated: partition.leader_id >= 0
-            && partition.error.is_none()
-            && partition.under_replicated.unwrap_or(partition.in_sync.len() < partition.replicas.len()),
+        under_replicated: partition.leader_id >= 0 && partition.error.is_none() && partition.under_replicated(),
         partition: partition.partition,
         leader: (partition.leader_id >= 0).then_some(partition.leader_id),
         leader_epoch: partition.leader_epoch,

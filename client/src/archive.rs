@@ -46,8 +46,8 @@ type ProgressListener = dyn Fn(&Progress) + Send + Sync;
 /// A call waits as long as its work takes. The request timeout only limits how long the cluster may be silent. The work
 /// goes on if the call is dropped.
 ///
-/// All calls but [`status`](Self::status) fail with `INVALID_CONFIG` if the brokers have no `archive.url`, with
-/// `STORAGE_FAILED` if the archive does not answer, and with `UNSUPPORTED` while some broker is too old.
+/// All calls but [`status`](Self::status) fail with `INVALID_CONFIG` if the brokers have no `archive.url`, and with
+/// `STORAGE_FAILED` if the archive does not answer.
 #[derive(Clone)]
 pub struct Archive {
     cluster: Arc<Cluster>,
@@ -86,6 +86,7 @@ impl Archive {
         request: R,
         progress: fn(&mut R::Response) -> Option<pb::Progress>,
     ) -> Result<R::Response> {
+        self.cluster.reached().await?;
         let mut has_begun = false;
         loop {
             let mut response = self.cluster.call_admin(&request).await.map_err(|error| {

@@ -310,7 +310,7 @@ impl ClientBuilder {
     /// # Errors
     /// - `INVALID_REQUEST` for an address that is not `HOST:PORT`, an invalid setting, or a missing or unusable file.
     /// - `UNAUTHENTICATED` if the login or a certificate is refused; `PERMISSION_DENIED` if a login is required.
-    /// - `UNSUPPORTED` if only one of client and broker uses TLS.
+    /// - `UNSUPPORTED` if only one of client and broker uses TLS, or if the cluster is older than release 0.5.0.
     /// - `TIMED_OUT` if no server answers within the request timeout, or at once if every server refuses the connection
     ///   and [`wait_for_broker`](Self::wait_for_broker) is not set. [`Error::is_unreachable`] is true for both.
     /// - The server's own error if it rejects the request.

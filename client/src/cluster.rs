@@ -5,6 +5,7 @@ pub(crate) mod coordinator;
 pub(crate) mod failed_transactions;
 pub(crate) mod metadata;
 mod recent_commits;
+mod release;
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
@@ -124,8 +125,18 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until this client has received cluster metadata for the first time. Fails after the request timeout.
+    /// Waits until this client has received the cluster's metadata, and checks that it can use the cluster's release.
+    ///
+    /// A lazy client has not done that at its start. So a call does it first if an old broker would ignore a part of it,
+    /// such as the options of a restore.
     pub(crate) async fn reached(&self) -> Result<()> {
+        self.first_metadata().await?;
+        let Some(old) = self.snapshot().old_broker.clone() else { return Ok(()) };
+        old.check_is_shut_out(self.call_admin(&pb::WhoAmIRequest {}).await)
+    }
+
+    /// Waits until this client has received cluster metadata for the first time. Fails after the request timeout.
+    async fn first_metadata(&self) -> Result<()> {
         let deadline = Instant::now() + self.request_timeout;
         let servers = self.bootstrap.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let mut waiting = self.waits.begin();

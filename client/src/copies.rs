@@ -4,7 +4,7 @@ use flowstone_protocol::pb;
 use serde::Serialize;
 
 use crate::cluster::Cluster;
-use crate::error::{ErrorCode, Result};
+use crate::error::Result;
 
 /// The erasures in one partition whose copies are looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,11 +120,7 @@ impl Copies {
 
     /// Returns the deleted topics as places, and the renamed ones as related topics.
     pub(crate) async fn of_deleted(cluster: &Cluster, request: &pb::MarkDeletedTopicsRequest) -> Result<Self> {
-        let pb::MarkDeletedTopicsResponse { places, renamed_topics } = match cluster.call_admin(request).await {
-            // COMPAT(0.4.0): A cluster with one of its brokers keeps no deleted topics.
-            Err(error) if error.code() == ErrorCode::Unsupported => return Ok(Self::default()),
-            response => response?,
-        };
+        let pb::MarkDeletedTopicsResponse { places, renamed_topics } = cluster.call_admin(request).await?;
         let places = places.into_iter().map(Place::from_pb).collect();
         Ok(Self { places, related_topics: renamed_topics, ..Self::default() })
     }

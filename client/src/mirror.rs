@@ -33,7 +33,7 @@ pub use verdict::Verdict;
 /// Lists and promotes the mirrors that fill this cluster, and freezes topics; made by
 /// [`Client::mirrors`](crate::Client::mirrors).
 ///
-/// Changes fail with `UNSUPPORTED` while some broker is too old. They may be repeated. After `TIMED_OUT` a change may be
+/// Changes may be repeated. After `TIMED_OUT` a change may be
 /// stored; it then takes effect in each partition as soon as that has a leader.
 #[derive(Clone, Debug)]
 pub struct Mirrors {

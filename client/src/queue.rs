@@ -127,8 +127,8 @@ impl Queue {
     /// Starts a worker. It gets no record before the first call of [`Worker::next_job`].
     ///
     /// # Errors
-    /// `UNKNOWN_QUEUE`, `PERMISSION_DENIED`; `INVALID_REQUEST` for an invalid setting; `UNSUPPORTED` while some broker
-    /// is too old; `GROUP_FULL` if the queue has too many workers; `TIMED_OUT` if no broker answers.
+    /// `UNKNOWN_QUEUE`, `PERMISSION_DENIED`; `INVALID_REQUEST` for an invalid setting; `GROUP_FULL` if the queue has
+    /// too many workers; `TIMED_OUT` if no broker answers.
     pub async fn start(self) -> Result<Worker> {
         worker::start(&self).await
     }

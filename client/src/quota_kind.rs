@@ -19,9 +19,9 @@ pub enum QuotaKind {
     Connections,
     /// New connections per second.
     ConnectionRate,
-    /// Partitions that are created or deleted per second. Needs feature level 6.
+    /// Partitions that are created or deleted per second.
     MutationRate,
-    /// The broker's time for requests, in percent of one thread. Needs feature level 6.
+    /// The broker's time for requests, in percent of one thread.
     RequestPercentage,
 }
 

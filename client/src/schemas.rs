@@ -39,7 +39,7 @@ pub use subjects::{ListSubjects, Subject, SubjectPage};
 /// Registers, reads and deletes schemas; made by [`Client::schemas`](crate::Client::schemas). Cheap to clone.
 ///
 /// A permission on the subject `T-key` or `T-value` can also be given on the topic `T`. All calls fail with
-/// `UNSUPPORTED` while some broker is too old.
+/// `UNSUPPORTED` while an ordinary topic has the name `__schemas`.
 #[derive(Clone, Debug)]
 pub struct Schemas {
     coordinator: Arc<Coordinator>,

@@ -35,8 +35,7 @@ pub use limits::{Limit, Limits};
 
 /// Administers the spaces of a cluster; made by [`Client::spaces`](crate::Client::spaces).
 ///
-/// A change needs the permission `alter` on the cluster and feature level 6, and returns once all reachable brokers apply
-/// it. Every call fails with `UNSUPPORTED` if the broker that answers has a release without spaces.
+/// A change needs the permission `alter` on the cluster, and returns once all reachable brokers apply it.
 #[derive(Clone, Debug)]
 pub struct Spaces {
     cluster: Arc<Cluster>,

@@ -599,8 +599,8 @@ impl<'a> Transaction<'a> {
     /// that, the program can still settle the job, or accept it in another transaction. The commit uses the job up: if
     /// it fails, the queue delivers the job again, and [`TransactionalProducer::transaction`] does not retry.
     ///
-    /// The commit fails with `TRANSACTION_ABORTED` if the job's lock has ended, or if the job was settled otherwise. It
-    /// needs feature level 5, and the worker's user needs `write` on the transactional id too.
+    /// The commit fails with `TRANSACTION_ABORTED` if the job's lock has ended, or if the job was settled otherwise. The
+    /// worker's user needs `write` on the transactional id too.
     pub fn accept(&self, job: &Job) {
         self.producer.producer.note_accept(job.queue());
         locked(&self.consumed).jobs.add(job.claim());

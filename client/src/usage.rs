@@ -1,8 +1,7 @@
 //! Who uses a topic, which of its bytes cross racks, and who is connected. [`Admin`] has the calls.
 //!
 //! Each answer has a [`Coverage`], which says what it may lack. A list or a sum that would lack a broker's share fails
-//! with `TIMED_OUT`; see [`Admin::accepting_partial_usage`]. A window may be up to 90 days long. Every call fails with
-//! `UNSUPPORTED` if the broker that answers has a release without it.
+//! with `TIMED_OUT`; see [`Admin::accepting_partial_usage`]. A window may be up to 90 days long.
 //!
 //! ```no_run
 //! # async fn run(admin: flowstone_client::Admin) -> flowstone_client::Result<()> {
@@ -36,7 +35,7 @@ pub use answers::{
 pub use racks::{DirectBytes, RackBytes, RackTraffic, TopicRackTraffic};
 
 impl Admin {
-    /// Returns an `Admin` whose lists and sums of usage leave out the brokers that are down or too old, instead of
+    /// Returns an `Admin` whose lists and sums of usage leave out the brokers that are down, instead of
     /// failing. Each answer names those brokers.
     #[must_use]
     pub fn accepting_partial_usage(&self) -> Self {
@@ -123,7 +122,7 @@ fn check_is_whole(admin: &Admin, silent: &[i32], old: &[i32]) -> Result<()> {
         return Ok(());
     }
     let text = format!(
-        "the answer would be incomplete, because broker(s) {} did not give their figures; start, upgrade or \
+        "the answer would be incomplete, because broker(s) {} did not give their figures; start or \
          decommission them",
         lacking.join(", ")
     );

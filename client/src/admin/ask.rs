@@ -19,11 +19,10 @@ pub struct BrokerAnswer {
     /// The cluster as the answering broker sees it. [`answered_by`](ClusterDescription::answered_by) is that broker's
     /// id.
     pub cluster: ClusterDescription,
-    /// `HOST:PORT` of the broker's admin HTTP listener; `None` if the broker is too old to report it. A wildcard host,
-    /// such as `0.0.0.0`, stands for the host of the client listener.
+    /// `HOST:PORT` of the broker's admin HTTP listener. A wildcard host, such as `0.0.0.0`, stands for the host of the
+    /// client listener.
     pub admin_address: Option<String>,
-    /// The broker's wall-clock time when it responded, in milliseconds since 1970; `None` if the broker is too old to
-    /// report it.
+    /// The broker's wall-clock time when it responded, in milliseconds since 1970.
     pub clock_ms: Option<i64>,
     /// Time between sending the request and receiving the answer.
     pub round_trip: Duration,

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use flowstone_protocol::pb;
-use flowstone_protocol::unary::Unary;
 use serde::Serialize;
 
 use super::Admin;
@@ -29,7 +28,7 @@ pub enum AutopilotMode {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Autopilot {
-    /// The mode in effect. Below feature level 4 it is [`Advise`](AutopilotMode::Advise).
+    /// The mode in effect.
     pub mode: AutopilotMode,
     /// Whether the autopilot is paused. It then only advises.
     pub paused: bool,
@@ -62,7 +61,7 @@ pub struct Autopilot {
     pub obstacles: Vec<AutopilotObstacle>,
     /// For people: why the autopilot holds back at the moment.
     pub brakes: Vec<String>,
-    /// The last 200 actions, the latest first. Below feature level 5, only those of this controller.
+    /// The last 200 actions, the latest first.
     pub actions: Vec<AutopilotAction>,
     /// Number of partitions that the autopilot moves only off a dead broker or a faulty disk.
     pub pinned_partitions: u32,
@@ -164,25 +163,25 @@ impl Admin {
     /// Returns the state of the autopilot.
     ///
     /// # Errors
-    /// `UNSUPPORTED` if the controller has a release without the autopilot.
+    /// `NO_LEADER` while the cluster has no controller.
     pub async fn describe_autopilot(&self) -> Result<Autopilot> {
-        Ok(Autopilot::from_pb(self.call_autopilot(&pb::DescribeAutopilotRequest {}).await?))
+        Ok(Autopilot::from_pb(self.cluster.call_admin(&pb::DescribeAutopilotRequest {}).await?))
     }
 
     /// Keeps the autopilot from beginning anything, also for a dead broker. Moves that are under way continue.
     ///
     /// # Errors
-    /// `UNSUPPORTED` below feature level 4.
+    /// Only errors that every call may return, such as `PERMISSION_DENIED`.
     pub async fn pause_autopilot(&self) -> Result<()> {
-        self.call_autopilot(&pb::PauseAutopilotRequest { paused: true }).await.map(drop)
+        self.cluster.call_admin(&pb::PauseAutopilotRequest { paused: true }).await.map(drop)
     }
 
     /// Ends a pause. It does not change the mode.
     ///
     /// # Errors
-    /// `UNSUPPORTED` below feature level 4.
+    /// Only errors that every call may return, such as `PERMISSION_DENIED`.
     pub async fn resume_autopilot(&self) -> Result<()> {
-        self.call_autopilot(&pb::PauseAutopilotRequest { paused: false }).await.map(drop)
+        self.cluster.call_admin(&pb::PauseAutopilotRequest { paused: false }).await.map(drop)
     }
 
     /// Takes a broker into maintenance for `duration` from now on, and returns the end in milliseconds since 1970. The
@@ -190,22 +189,21 @@ impl Admin {
     /// Changes nothing with `validate_only`.
     ///
     /// # Errors
-    /// `INVALID_REQUEST` for an unknown broker, or a duration outside of 1 s to 30 days; `UNSUPPORTED` below feature
-    /// level 4.
+    /// `INVALID_REQUEST` for an unknown broker, or a duration outside of 1 s to 30 days.
     pub async fn maintain_broker(&self, broker: i32, duration: Duration, validate_only: bool) -> Result<i64> {
         let duration_ms = i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
         let request = pb::MaintainBrokerRequest { broker_id: broker, duration_ms, end: false, validate_only };
-        let until_ms = self.call_autopilot(&request).await?.until_ms;
+        let until_ms = self.cluster.call_admin(&request).await?.until_ms;
         until_ms.ok_or_else(|| Error::new(ErrorCode::Internal, "the broker answered without the end; report this"))
     }
 
     /// Ends the maintenance of a broker, if it is in one. Changes nothing with `validate_only`.
     ///
     /// # Errors
-    /// `INVALID_REQUEST` for an unknown broker; `UNSUPPORTED` below feature level 4.
+    /// `INVALID_REQUEST` for an unknown broker.
     pub async fn end_maintenance(&self, broker: i32, validate_only: bool) -> Result<()> {
         let request = pb::MaintainBrokerRequest { broker_id: broker, duration_ms: 0, end: true, validate_only };
-        self.call_autopilot(&request).await.map(drop)
+        self.cluster.call_admin(&request).await.map(drop)
     }
 
     /// Lets the autopilot move a partition again that [`move_partition`](Self::move_partition) has pinned; every
@@ -213,24 +211,11 @@ impl Admin {
     /// `validate_only`.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `UNSUPPORTED` below feature level 4, where nothing is pinned.
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`.
     pub async fn unpin(&self, topic: &str, partition: Option<i32>, validate_only: bool) -> Result<Vec<i32>> {
         let request = pb::UnpinPartitionsRequest { topic: topic.to_owned(), partition, validate_only };
-        Ok(self.call_autopilot(&request).await?.partitions)
+        Ok(self.cluster.call_admin(&request).await?.partitions)
     }
-
-    async fn call_autopilot<R: Unary>(&self, request: &R) -> Result<R::Response> {
-        self.cluster.call_admin(request).await.map_err(naming_the_upgrade)
-    }
-}
-
-/// Explains the refusal of a release without the autopilot. A refusal for the feature level has its own remedy.
-fn naming_the_upgrade(error: Error) -> Error {
-    if error.code() != ErrorCode::Unsupported || error.message().contains("feature level") {
-        return error;
-    }
-    let text = "the cluster runs a release without the autopilot, pins and maintenance; upgrade all brokers";
-    Error::new(ErrorCode::Unsupported, text)
 }
 
 impl Autopilot {
@@ -328,12 +313,5 @@ mod tests {
         assert_eq!(mean_load(vec![small.clone(), large, broker(false, None, 1.0)]), Some(0.25));
         assert_eq!(mean_load(vec![small, broker(true, None, 1.0)]), None);
         assert_eq!(mean_load(Vec::new()), None);
-    }
-
-    #[test]
-    fn older_release_is_named_and_refusal_for_the_level_is_kept() {
-        let told = |text: &str| naming_the_upgrade(Error::new(ErrorCode::Unsupported, text)).message().to_owned();
-        assert!(told("b:1 does not know this call").ends_with("upgrade all brokers"));
-        assert_eq!(told("maintenance needs feature level 4"), "maintenance needs feature level 4");
     }
 }

@@ -119,8 +119,8 @@ impl Admin {
         self.cancel_moves_boxed(which, false).await
     }
 
-    /// Returns what [`cancel_moves`](Self::cancel_moves) would do. A broker of release 0.3.0 does not say which moves are
-    /// past return, so these count as cancelled here, and a note says so.
+    /// Returns what [`cancel_moves`](Self::cancel_moves) would do. A move in a phase that only a later release knows
+    /// counts as cancelled here, and a note says so.
     ///
     /// # Errors
     /// As [`cancel_moves`](Self::cancel_moves).
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn move_of_an_older_broker_is_tried_unless_it_only_adds() {
+    fn move_in_an_unknown_phase_is_tried_unless_it_only_adds() {
         let expected = |phase, removing: &[i32]| CancelledMove::expected(moving(phase, &[4], removing)).outcome;
         assert_eq!((expected("", &[1]), expected("", &[])), (CancelOutcome::Cancelled, CancelOutcome::OnlyAdds));
         assert_eq!(expected("past_return", &[1]), CancelOutcome::PastReturn);

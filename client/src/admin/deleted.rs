@@ -230,8 +230,6 @@ impl Admin {
                     Some(_) => unknown,
                     None => Deletion { id: None, kept: Kept::No },
                 },
-                // COMPAT(0.4.0): It keeps no deleted topics.
-                Err(error) if error.code() == ErrorCode::Unsupported => Deletion { id: None, kept: Kept::No },
                 Err(_) => unknown,
             })
         })
@@ -258,7 +256,7 @@ impl Admin {
     /// those that had this name. The broker asks the other brokers for the topics' files.
     ///
     /// # Errors
-    /// `UNSUPPORTED` from a broker that is too old to keep deleted topics.
+    /// Only errors that every call may return, such as `TIMED_OUT`.
     pub async fn list_deleted_topics(&self, name: Option<&str>) -> Result<DeletedTopics> {
         let response = self.kept_topics(name.unwrap_or_default()).await?;
         let topics = response.topics.into_iter().map(DeletedTopic::from_pb).collect();
@@ -269,18 +267,14 @@ impl Admin {
         })
     }
 
-    /// Returns how long the cluster keeps a topic or queue that is deleted now. Returns zero if it removes them at once,
-    /// as a cluster below feature level 6 does. Needs no permission.
+    /// Returns how long the cluster keeps a topic or queue that is deleted now. Returns zero if it removes them at once.
+    /// Needs no permission.
     ///
     /// # Errors
     /// Only errors that every call may return, such as `TIMED_OUT`.
     pub async fn undelete_window(&self) -> Result<Duration> {
-        match self.kept_topics(NEVER_DELETED).await {
-            Ok(listed) => Ok(Duration::from_millis(listed.window_ms.try_into().unwrap_or(0))),
-            // COMPAT(0.4.0): It keeps no deleted topics.
-            Err(error) if error.code() == ErrorCode::Unsupported => Ok(Duration::ZERO),
-            Err(error) => Err(error),
-        }
+        let window_ms = self.kept_topics(NEVER_DELETED).await?.window_ms;
+        Ok(Duration::from_millis(window_ms.try_into().unwrap_or(0)))
     }
 
     /// Checks that the cluster has the room to keep the topic `name` if it is deleted now. Passes in a cluster that keeps
@@ -289,19 +283,15 @@ impl Admin {
     /// # Errors
     /// `INVALID_REQUEST` if the deletion would be final, so that it needs [`DeleteTopic::now`].
     pub async fn check_undoable(&self, name: &str) -> Result<()> {
-        match self.kept_topics(name).await {
-            Ok(listed) if listed.why_final.is_empty() => Ok(()),
-            Ok(listed) => Err(Error::new(ErrorCode::InvalidRequest, listed.why_final).at_topic(name)),
-            Err(error) if error.code() == ErrorCode::Unsupported => Ok(()),
-            Err(error) => Err(error),
-        }
+        let why_final = self.kept_topics(name).await?.why_final;
+        if why_final.is_empty() { Ok(()) } else { Err(Error::new(ErrorCode::InvalidRequest, why_final).at_topic(name)) }
     }
 
     #[inline(never)]
     fn kept_topics<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<pb::ListDeletedTopicsResponse>> {
         Box::pin(async move {
             let request = pb::ListDeletedTopicsRequest { name: name.to_owned() };
-            self.cluster.call_admin(&request).await.map_err(explain_old_broker)
+            self.cluster.call_admin(&request).await
         })
     }
 
@@ -311,9 +301,9 @@ impl Admin {
     /// The client chooses the topic before it sends the request. So a retry never brings back a second topic.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC` if no such topic is kept; `TOPIC_ALREADY_EXISTS` if the name is taken; `UNSUPPORTED` from a
-    /// broker that is too old. The broker also refuses without [`accept_loss`](UndeleteTopic::accept_loss) or
-    /// [`without_erasures`](UndeleteTopic::without_erasures), where they apply.
+    /// `UNKNOWN_TOPIC` if no such topic is kept; `TOPIC_ALREADY_EXISTS` if the name is taken. The broker also refuses
+    /// without [`accept_loss`](UndeleteTopic::accept_loss) or [`without_erasures`](UndeleteTopic::without_erasures),
+    /// where they apply.
     pub async fn undelete_topic(&self, undeletion: UndeleteTopic) -> Result<UndeletedTopic> {
         self.undelete_topic_boxed(undeletion).await
     }
@@ -324,7 +314,7 @@ impl Admin {
             let UndeleteTopic { mut request, id } = undeletion;
             request.topic_id = self.chosen_topics(&request.name, id.as_deref()).await?.swap_remove(0);
             // A second broker would answer sooner, but without the warnings that the first one is still collecting.
-            let response = self.cluster.call_admin_moving(false, &request).await.map_err(explain_old_broker)?;
+            let response = self.cluster.call_admin_moving(false, &request).await?;
             // The cache may still have another topic under this name. If the call fails, the watch corrects that.
             let _ = self.cluster.ask_for_topic(&response.name).await;
             Ok(UndeletedTopic {
@@ -341,7 +331,7 @@ impl Admin {
     /// undone.** A living topic is never affected. Returns the ids of the removed topics. Needs `delete` on the name.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC` if no such topic is kept; `UNSUPPORTED` from a broker that is too old.
+    /// `UNKNOWN_TOPIC` if no such topic is kept.
     pub async fn purge_topic(&self, name: &str, topic_id: Option<&str>) -> Result<Vec<String>> {
         self.purge_topic_boxed(name, topic_id).await
     }
@@ -357,7 +347,7 @@ impl Admin {
                 let mut retried = false;
                 match self.cluster.call_admin_once(&request, &mut retried).await {
                     Ok(response) => purged.extend(response.topic_ids.iter().map(|id| uuid(id))),
-                    Err(error) if error.code() != ErrorCode::UnknownTopic => return Err(explain_old_broker(error)),
+                    Err(error) if error.code() != ErrorCode::UnknownTopic => return Err(error),
                     // The first attempt removed the topic, but its answer was lost.
                     Err(_) if retried && !request.topic_id.is_empty() => purged.push(uuid(&request.topic_id)),
                     Err(error) => missing = Some(error),
@@ -409,12 +399,4 @@ impl DeletedTopic {
             missed_erasure_at_ms: if_ever(topic.missed_erasure_at_ms),
         }
     }
-}
-
-/// Adds to the error of a broker that lacks a call what this means for deleted topics and queues.
-pub(super) fn explain_old_broker(error: Error) -> Error {
-    if error.code() != ErrorCode::Unsupported {
-        return error;
-    }
-    error.adding("deleted topics and queues are kept only from feature level 6 on; before that, restore a backup")
 }

@@ -9,7 +9,7 @@ use super::Admin;
 use super::fields::if_not_empty;
 use super::survey::Gathered;
 use crate::cluster::coordinator::ask_all_coordinators;
-use crate::error::{Error, ErrorCode, Result};
+use crate::error::Result;
 
 /// The use of a limit that clients share, in the place where it is fullest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -58,13 +58,10 @@ impl Admin {
     /// and schemas are listed once the cluster has had one of them.
     ///
     /// # Errors
-    /// `UNSUPPORTED` if the controller or the broker that answers has release 0.4.0 or an older one.
+    /// `NO_LEADER` while the cluster has no controller.
     pub async fn limits(&self) -> Result<Gathered<LimitUse>> {
+        self.cluster.reached().await?;
         let health = self.cluster.call_admin(&pb::ClusterHealthRequest::default()).await?;
-        if health.limits.is_empty() {
-            let text = "the controller or the broker that answers has a release that reports no limits; upgrade it";
-            return Err(Error::new(ErrorCode::Unsupported, text));
-        }
         Ok(Gathered {
             items: health.limits.into_iter().map(LimitUse::from_pb).collect(),
             missing: health.limits_missing,
@@ -75,7 +72,7 @@ impl Admin {
     /// unfinished transaction stays. With `validate_only`, only counts them.
     ///
     /// # Errors
-    /// `UNSUPPORTED` if a coordinator has release 0.4.0 or an older one. Others may have removed their ids.
+    /// The error of a coordinator. Others may have removed their ids.
     pub async fn forget_transactional_ids(
         &self,
         prefix: &str,

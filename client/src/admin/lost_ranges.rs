@@ -58,7 +58,7 @@ impl Admin {
     /// `alter` on the topic.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `UNSUPPORTED` below feature level 5, where no loss is stored.
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`.
     pub async fn acknowledge_loss(
         &self,
         topic: &str,

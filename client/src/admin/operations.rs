@@ -16,8 +16,7 @@ use crate::error::{Error, ErrorCode, Result};
 pub struct ClusterHealth {
     /// Whether all partitions have a leader, are fully replicated and accept records.
     pub healthy: bool,
-    /// Reasons why the cluster is unhealthy, most serious first. Always empty if the controller's version is too old to
-    /// report them.
+    /// Reasons why the cluster is unhealthy, most serious first.
     pub causes: Vec<HealthCause>,
     /// Broker id of the controller; `None` if no controller is elected.
     pub controller: Option<i32>,
@@ -198,8 +197,8 @@ pub struct MoveDescription {
     /// Whether the move waits for a leader, a broker or disk space, or a new replica has received nothing for a while.
     pub stalled: bool,
     /// What has begun the move: `autopilot`, `move`, `kafka_reassignment`, `drain`, `replace`, `rebalance`,
-    /// `replication_factor`, `lost_replica`, or `cancel` for the way back. Later releases may add others. Below feature
-    /// level 5, it is `None` unless it is the autopilot.
+    /// `replication_factor`, `lost_replica`, or `cancel` for the way back. Later releases may add others.
+    /// `None` if it is unknown.
     pub order: Option<String>,
     /// The principal that has given the order; `None` if it is unknown, or the cluster has acted by itself.
     pub user: Option<String>,
@@ -253,8 +252,9 @@ impl Admin {
     /// writes.
     ///
     /// # Errors
-    /// `INVALID_REQUEST` for an unknown broker; `UNSUPPORTED` if the answer depends on a broker of an older release.
+    /// `INVALID_REQUEST` for an unknown broker.
     pub async fn cluster_health_without(&self, broker: i32) -> Result<ClusterHealth> {
+        self.cluster.reached().await?;
         self.cluster_health_boxed(Some(broker)).await
     }
 
@@ -262,14 +262,6 @@ impl Admin {
     fn cluster_health_boxed(&self, without: Option<i32>) -> BoxFuture<'_, Result<ClusterHealth>> {
         Box::pin(async move {
             let health = self.cluster.call_admin(&pb::ClusterHealthRequest { without_broker_id: without }).await?;
-            // COMPAT(0.2.0): Its brokers ignore `without_broker_id`, and their answer must not count as a yes.
-            if let (Some(broker), None) = (without, &health.without) {
-                let text = format!(
-                    "cannot tell whether broker {broker} can be stopped: the broker that was asked, or the controller, \
-                     runs an older release; until all are upgraded, wait for `flowstone cluster health --wait`"
-                );
-                return Err(Error::new(ErrorCode::Unsupported, text));
-            }
             let mut brokers: Vec<BrokerHealth> =
                 health.brokers.into_iter().map(|broker| BrokerHealth::from_pb(broker, &health.notes)).collect();
             brokers.sort_by_key(|broker| broker.id);

@@ -72,7 +72,7 @@ impl NewQueue {
     }
 
     /// Makes a partition refuse producers once it has `bytes` from its oldest unfinished job on. Needs `alter` on the
-    /// topics, and feature level 5. Without this call, retention waits up to the topic's `flowstone.hold.overdue.bytes`.
+    /// topics. Without this call, retention waits up to the topic's `flowstone.hold.overdue.bytes`.
     pub fn hold_bytes(self, bytes: u64) -> Self {
         self.config(HOLD_BYTES, bytes.to_string())
     }
@@ -120,7 +120,7 @@ impl AlterQueue {
     }
 
     /// Pauses or resumes the queue. A paused queue delivers nothing; its workers stay connected, and can settle the jobs
-    /// that they have. Needs feature level 5.
+    /// that they have.
     pub fn paused(self, is_paused: bool) -> Self {
         if is_paused { self.set(PAUSED, "true") } else { self.unset(PAUSED) }
     }
@@ -164,7 +164,6 @@ impl SeekQueue {
     }
 }
 
-/// All calls about queues fail with `UNSUPPORTED` while some broker is too old.
 impl Admin {
     /// Creates a queue.
     ///

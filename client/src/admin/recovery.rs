@@ -40,7 +40,7 @@ pub struct RecoveredPartition {
     pub detail: String,
     /// The backup from which the partition continues, if it does. The other fields then describe the backup's records.
     pub backup: Option<Backup>,
-    /// Id of the broker whose replica is kept; `None` if none is, or if the controller is too old to report it.
+    /// Id of the broker whose replica is kept; `None` if none is.
     pub broker: Option<i32>,
     /// Offsets below the end whose records cannot be read any more; at most 1000 ranges. Readers skip them.
     pub gaps: Vec<Range<i64>>,
@@ -146,7 +146,7 @@ impl Admin {
     /// result's `end_offset`.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `UNSUPPORTED` below feature level 6; `INVALID_REQUEST` if a running broker
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if a running broker
     /// or a backup has records, or if groups or the archive cannot be asked and `min_offset` is `None`.
     pub async fn recover_partition_empty(
         &self,
@@ -301,16 +301,12 @@ impl Admin {
                 }
             }
             let is_registry = request.topic == "__schemas";
-            match self.ask_until_done(pb::RecoverPartitionRequest { only_wait: true, ..request }).await {
-                // The last answer tells which schemas were taken from a backup.
-                Ok(done) if is_registry => {
-                    Ok(RecoveredPartition { detail: planned.detail.clone() + &done.detail, ..planned })
-                }
-                // COMPAT(0.2.0): Its controller takes this for a dry run, and refuses it once the partition has a
-                // majority.
-                Err(error) if error.code() != ErrorCode::InvalidRequest => Err(error),
-                _ => Ok(planned),
+            let done = self.ask_until_done(pb::RecoverPartitionRequest { only_wait: true, ..request }).await?;
+            // The last answer tells which schemas were taken from a backup.
+            if is_registry {
+                return Ok(RecoveredPartition { detail: planned.detail.clone() + &done.detail, ..planned });
             }
+            Ok(planned)
         })
     }
 

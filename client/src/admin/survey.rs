@@ -38,7 +38,7 @@ impl Admin {
     /// leader does not answer has an [error](super::PartitionDescription::error).
     ///
     /// # Errors
-    /// `UNSUPPORTED` from a broker of a release without this call.
+    /// Only errors that every call may return, such as `TIMED_OUT`.
     pub async fn survey_topics(&self, include_internal: bool) -> Result<Gathered<TopicDescription>> {
         self.survey_topics_boxed(include_internal).await
     }
@@ -100,13 +100,13 @@ pub(super) async fn answers_of<T>(what: &str, mut calls: Calls<T>) -> Result<(BT
 /// Returns a sentence for each broker in `failed`, which says that `what` of that broker is missing, and why.
 ///
 /// # Errors
-/// If no broker has answered, the most telling of their errors. Brokers that lack the call cause no error.
+/// If no broker has answered, the most telling of their errors. `UNSUPPORTED` is none: it comes from a
+/// broker whose history is turned off.
 pub(super) fn missing(what: &str, mut failed: Vec<(i32, Error)>, has_answers: bool) -> Result<Vec<String>> {
     failed.sort_by_key(|(broker, _)| *broker);
     let errors = failed.iter().map(|(_, error)| error);
     // A refusal says more than a broker that is down.
     let decisive = errors.min_by_key(|error| (error.is_retriable(), error.code() == ErrorCode::Unsupported));
-    // COMPAT(level-2): Its brokers do not know the call, which is no reason to fail.
     if let Some(error) = decisive.filter(|error| !has_answers && error.code() != ErrorCode::Unsupported) {
         return Err(error.clone());
     }

@@ -1,7 +1,6 @@
 //! Shows the feature level, and shows, holds and finishes an upgrade of the cluster.
 
 use flowstone_protocol::pb;
-use flowstone_protocol::unary::Unary;
 use serde::Serialize;
 
 use super::Admin;
@@ -76,38 +75,38 @@ pub struct BrokerRelease {
 impl Admin {
     /// Returns the cluster's feature level. Unlike [`Self::describe_cluster`], this needs no permission.
     ///
-    /// Returns `None` if the broker that answers has release 0.3.0 or an older one. Nothing follows from that about the
-    /// level, which can be up to 4.
+    /// Returns `None` if the broker that answers does not know the level yet.
     ///
     /// # Errors
     /// Only errors that every call may return, such as `TIMED_OUT`.
     pub async fn feature_level(&self) -> Result<Option<i32>> {
-        level_of(self.cluster.call_admin(&pb::WhoAmIRequest {}).await)
+        let level = self.cluster.call_admin(&pb::WhoAmIRequest {}).await?.feature_level;
+        Ok((level > 0).then_some(level))
     }
 
     /// Returns the state of the cluster's upgrade.
     ///
     /// # Errors
-    /// `UNSUPPORTED` if all brokers that answer have a release without this call. So it is for the calls below.
+    /// Only errors that every call may return, such as `PERMISSION_DENIED`.
     pub async fn describe_upgrade(&self) -> Result<Upgrade> {
-        Upgrade::from_pb(self.call_newer_broker(&pb::DescribeUpgradeRequest {}).await?.upgrade, Vec::new())
+        Upgrade::from_pb(self.cluster.call_admin(&pb::DescribeUpgradeRequest {}).await?.upgrade, Vec::new())
     }
 
     /// Keeps the feature level from rising, until [`Self::finish_upgrade`] or [`Self::resume_upgrade`]. Without an
     /// upgrade under way, holds the next one.
     ///
     /// # Errors
-    /// `INVALID_REQUEST` below feature level 3.
+    /// Only errors that every call may return, such as `PERMISSION_DENIED`.
     pub async fn hold_upgrade(&self) -> Result<Upgrade> {
-        Upgrade::from_pb(self.call_newer_broker(&pb::HoldUpgradeRequest { undo: false }).await?.upgrade, Vec::new())
+        Upgrade::from_pb(self.cluster.call_admin(&pb::HoldUpgradeRequest { undo: false }).await?.upgrade, Vec::new())
     }
 
     /// Ends a hold. The whole wait begins again.
     ///
     /// # Errors
-    /// `INVALID_REQUEST` below feature level 3.
+    /// Only errors that every call may return, such as `PERMISSION_DENIED`.
     pub async fn resume_upgrade(&self) -> Result<Upgrade> {
-        Upgrade::from_pb(self.call_newer_broker(&pb::HoldUpgradeRequest { undo: true }).await?.upgrade, Vec::new())
+        Upgrade::from_pb(self.cluster.call_admin(&pb::HoldUpgradeRequest { undo: true }).await?.upgrade, Vec::new())
     }
 
     /// Raises the feature level now, also if the upgrade is held. **The older release is refused from then on.** Changes
@@ -116,35 +115,8 @@ impl Admin {
     /// # Errors
     /// `INVALID_REQUEST` while a broker runs an older release, or last ran one.
     pub async fn finish_upgrade(&self, validate_only: bool) -> Result<Upgrade> {
-        let answer = self.call_newer_broker(&pb::FinishUpgradeRequest { validate_only }).await?;
+        let answer = self.cluster.call_admin(&pb::FinishUpgradeRequest { validate_only }).await?;
         Upgrade::from_pb(answer.upgrade, answer.warnings)
-    }
-
-    /// Sends a request to one broker after another, until one has a release that knows it.
-    // COMPAT(0.2.0): Its brokers do not know the calls about upgrades.
-    async fn call_newer_broker<R: Unary>(&self, request: &R) -> Result<R::Response> {
-        let refusal = match self.cluster.call_admin(request).await {
-            Err(error) if error.code() == ErrorCode::Unsupported => error,
-            answer => return answer,
-        };
-        self.cluster.reached().await?;
-        let addresses: Vec<_> = self.cluster.snapshot().brokers.values().map(|it| it.address.clone()).collect();
-        for address in &addresses {
-            match self.cluster.call(Some(address), request).await {
-                Err(error) if error.code() == ErrorCode::Unsupported => {}
-                answer => return answer,
-            }
-        }
-        Err(refusal.adding("upgrade one broker first, and ask that one"))
-    }
-}
-
-fn level_of(answer: Result<pb::WhoAmIResponse>) -> Result<Option<i32>> {
-    match answer {
-        Ok(answer) => Ok(Some(answer.feature_level).filter(|level| *level > 0)),
-        // COMPAT(0.1.0): Its brokers lack the call.
-        Err(error) if error.code() == ErrorCode::Unsupported => Ok(None),
-        Err(error) => Err(error),
     }
 }
 
@@ -179,19 +151,5 @@ impl Upgrade {
             remedy: if_not_empty(status.remedy),
             warnings,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn level_is_unknown_without_the_field_or_the_call() {
-        let told = |feature_level| level_of(Ok(pb::WhoAmIResponse { feature_level, ..Default::default() })).ok();
-        assert_eq!([told(0), told(1), told(4)], [Some(None), Some(Some(1)), Some(Some(4))]);
-        let failed = |code| level_of(Err(Error::new(code, "refused"))).map_err(|error| error.code());
-        assert_eq!(failed(ErrorCode::Unsupported), Ok(None));
-        assert_eq!(failed(ErrorCode::TimedOut), Err(ErrorCode::TimedOut));
     }
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{Archive, Hold, converted, present, request_id};
 use crate::admin::fields::{if_not_empty, uuid};
-use crate::error::{Error, ErrorCode, Result};
+use crate::error::Result;
 
 /// A state of the whole cluster, from which it can be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -35,8 +35,8 @@ pub struct Backup {
     pub has_deleted_topic: bool,
     /// Whether its manifest is damaged. Only its number is known then; its time and its figures mean nothing.
     pub unreadable: bool,
-    /// The topics whose records a restore would lack, even if the backup is complete; `None` if that is unknown. Backups
-    /// store it from feature level 6 on.
+    /// The topics whose records a restore would lack, even if the backup is complete; `None` if the backup has not
+    /// stored them.
     pub lacking: Option<LackingTopics>,
     /// The topic that was asked for with [`ListBackups::topic`].
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -249,7 +249,7 @@ impl Archive {
     /// backup.
     ///
     /// # Errors
-    /// `INVALID_REQUEST` if the archive has no such cluster; `UNSUPPORTED` if a broker is too old for the request.
+    /// `INVALID_REQUEST` if the archive has no such cluster.
     pub async fn list_backups_with(&self, which: ListBackups) -> Result<BackupList> {
         self.list_backups_boxed(which.request).await
     }
@@ -257,16 +257,11 @@ impl Archive {
     #[inline(never)]
     fn list_backups_boxed(&self, request: pb::ListBackupsRequest) -> BoxFuture<'_, Result<BackupList>> {
         Box::pin(async move {
-            let (topic, wants_expiry) = (request.topic.clone(), request.retention_ms.is_some());
             let answer = self.call_until_done(
                 pb::ListBackupsRequest { request_id: request_id(), ..request },
                 |answer: &mut pb::ListBackupsResponse| answer.progress.take(),
             );
             let answer = answer.await?;
-            if answer.topic != topic || answer.expiry.is_some() != wants_expiry {
-                let text = "a broker is too old to look into the backups; upgrade all brokers";
-                return Err(Error::new(ErrorCode::Unsupported, text));
-            }
             Ok(BackupList {
                 cluster_id: answer.cluster_id,
                 backups: converted(answer.backups, Backup::from_pb),

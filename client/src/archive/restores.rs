@@ -1,13 +1,12 @@
 //! Restores a topic or a whole cluster from a backup.
 
-use flowstone_basics::levels::gates;
 use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
 use super::{Archive, Backup, converted, present, request_id};
 use crate::admin::fields::{if_not_empty, uuid};
-use crate::error::{Error, ErrorCode, Result};
+use crate::error::Result;
 
 /// Request to restore a topic; by default under its own name, from this cluster's newest backup that has it.
 #[derive(Clone, Debug)]
@@ -252,8 +251,6 @@ impl Archive {
     #[inline(never)]
     fn restore_topic_boxed(&self, request: pb::RestoreTopicRequest) -> BoxFuture<'_, Result<Restore>> {
         Box::pin(async move {
-            self.check_options(request.at_ms.is_some() || request.read || request.skip_lost || request.with_groups)
-                .await?;
             let answer = self.call_until_done(
                 pb::RestoreTopicRequest { request_id: request_id(), ..request },
                 |answer: &mut pb::RestoreTopicResponse| answer.progress.take(),
@@ -275,31 +272,12 @@ impl Archive {
     #[inline(never)]
     fn restore_cluster_boxed(&self, request: pb::RestoreClusterRequest) -> BoxFuture<'_, Result<Restore>> {
         Box::pin(async move {
-            self.check_options(request.at_ms.is_some() || request.read || request.skip_lost).await?;
             let answer = self.call_until_done(
                 pb::RestoreClusterRequest { request_id: request_id(), ..request },
                 |answer: &mut pb::RestoreClusterResponse| answer.progress.take(),
             );
             Restore::from_pb(answer.await?.restore)
         })
-    }
-
-    /// Fails if the request `has_options` that an older broker would ignore, and so restore something else.
-    // COMPAT(0.2.0): Its brokers ignore the options of a restore.
-    async fn check_options(&self, has_options: bool) -> Result<()> {
-        if !has_options {
-            return Ok(());
-        }
-        let level = self.cluster.call_admin(&pb::DescribeClusterRequest {}).await?.feature_level;
-        if gates::RESTORE_OPTIONS.is_open_at(level) {
-            return Ok(());
-        }
-        let text = format!(
-            "a restore by time, with groups, with a check of checksums or past lost files needs feature level \
-             {}, and the cluster has {level}; upgrade all brokers, then run `flowstone cluster upgrade finish`",
-            gates::RESTORE_OPTIONS
-        );
-        Err(Error::new(ErrorCode::Unsupported, text))
     }
 }
 

@@ -36,7 +36,7 @@ pub struct ArchiveStatus {
     pub topics_archived: u32,
     /// Number of topics that are not archived, and so would be empty after a restore.
     pub topics_not_archived: u32,
-    /// Names of those topics, sorted; at most 1 000. Older brokers send none.
+    /// Names of those topics, sorted; at most 1 000.
     pub not_archived: Vec<String>,
     /// Committed bytes that wait for upload, on the brokers that have answered.
     pub pending_bytes: u64,

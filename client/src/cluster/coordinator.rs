@@ -49,7 +49,7 @@ impl Coordinator {
             return Ok(known);
         }
         let request = pb::FindCoordinatorsRequest { kind: self.kind.into(), keys: vec![self.key.clone()] };
-        let answer = self.cluster.call(None, &request).await.map_err(|error| self.explained(error))?;
+        let answer = self.cluster.call(None, &request).await?;
         let found = answer.coordinators.into_iter().next().unwrap_or_default();
         if let Some(detail) = &found.error {
             return Err(Error::from_detail(detail));
@@ -58,14 +58,6 @@ impl Coordinator {
         let address = self.cluster.addressing().locate(broker.broker_id, &broker.address)?;
         *locked(&self.known) = Some(address.clone());
         Ok(address)
-    }
-
-    /// Replaces the error with which a broker without a schema registry refuses that kind of coordinator.
-    fn explained(&self, error: Error) -> Error {
-        if self.kind != CoordinatorKind::Schemas || error.code() != ErrorCode::InvalidRequest || !error.is_of_broker() {
-            return error;
-        }
-        Error::new(ErrorCode::Unsupported, "the broker's release has no schema registry; upgrade all brokers")
     }
 
     /// Returns the coordinator's most likely address without asking the brokers; `None` if it was never found.

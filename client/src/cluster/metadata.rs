@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flowstone_protocol::pb;
 
+use super::release::OldBroker;
 use crate::address::{Addressing, ServerAddress};
 use crate::error::Error;
 use crate::placement::KeyPartitioner;
@@ -113,6 +114,7 @@ pub(crate) struct Snapshot {
     pub(crate) cluster_id: String,
     pub(crate) controller: Option<i32>,
     pub(crate) brokers: HashMap<i32, BrokerInfo>,
+    pub(super) old_broker: Option<OldBroker>,
     topics: HashMap<Arc<str>, Arc<TopicInfo>>,
     metadata_offset: i64,
     metadata_recovery: i64,
@@ -198,6 +200,7 @@ impl Snapshot {
         self.controller = (update.controller_id >= 0).then_some(update.controller_id);
         if !update.brokers.is_empty() {
             self.brokers = brokers(&update.brokers, self.addressing).collect();
+            self.old_broker = OldBroker::among(&update.brokers);
         }
         if !deleted.is_empty() {
             // A topic that is ahead of the update has been undeleted since.

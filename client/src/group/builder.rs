@@ -34,7 +34,7 @@ pub enum Assignor {
     /// Assigns partitions one by one, to each member in turn.
     RoundRobin,
     /// Gives the partitions of one number, of all topics, to one member: they are a *task*. A task moves only to a
-    /// member that has its state. For [`GroupBuilder::join_for_leases`]; needs feature level 3.
+    /// member that has its state. For [`GroupBuilder::join_for_leases`].
     Tasks,
 }
 

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use super::calls::{Answer, Target, call};
 use super::version::Version;
 use crate::consumer::ConsumerRecord;
-use crate::error::{Error, ErrorCode, Result};
+use crate::error::{Error, Result};
 
 /// The newest record of a key; returned by [`Keys::get`](super::Keys::get).
 #[derive(Clone, Debug)]
@@ -192,11 +192,8 @@ pub(super) fn newest<'a>(target: &'a Target, key: &'a Bytes) -> BoxFuture<'a, Re
 #[inline(never)]
 pub(super) fn current<'a>(target: &'a Target, key: &'a Bytes) -> BoxFuture<'a, Result<Newest>> {
     Box::pin(async move {
-        match call(target, key, &mut false, &|_, _| Ok(Call::GetCurrent(Get {}))).await {
-            // COMPAT(0.2.0): Its brokers do not know this call.
-            Err(error) if error.code() == ErrorCode::InvalidRequest => newest(target, key).await,
-            answer => Ok(Newest(KeyHistory::new(target, key, 0, answer?))),
-        }
+        let answer = call(target, key, &mut false, &|_, _| Ok(Call::GetCurrent(Get {}))).await?;
+        Ok(Newest(KeyHistory::new(target, key, 0, answer)))
     })
 }
 

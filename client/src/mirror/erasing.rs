@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 
 use super::Mirrors;
 use crate::copies::{Copies, ErasedPartition, PlaceKind, PlaceState};
-use crate::error::{ErrorCode, Result};
+use crate::error::Result;
 
 /// The limits for the keys of one request. A broker takes 1 MiB by default.
 const KEYS_MAX: usize = 10_000;
@@ -34,13 +34,7 @@ impl Erasing {
     /// Like [`Self::gone_topics`]. It also returns those of `prefixes` with which a hidden topic may begin.
     #[inline(never)]
     pub fn unlisted_topics(&self, prefixes: Vec<String>) -> BoxFuture<'_, Result<pb::ListGoneTopicsResponse>> {
-        Box::pin(async move {
-            match self.0.cluster.call_admin(&pb::ListGoneTopicsRequest { prefixes }).await {
-                // COMPAT(0.4.0): A cluster with one of its brokers forgets a mirror with its topic.
-                Err(error) if error.code() == ErrorCode::Unsupported => Ok(pb::ListGoneTopicsResponse::default()),
-                response => response,
-            }
-        })
+        Box::pin(async move { self.0.cluster.call_admin(&pb::ListGoneTopicsRequest { prefixes }).await })
     }
 
     /// Orders the mirrors of the gone topic `name` to erase `keys`.

@@ -32,7 +32,7 @@ pub struct Mirror {
     pub problems: Vec<String>,
     /// What the source had and the copier left out, when a copier last looked; `None` if that is unknown.
     pub left_out: Option<Vec<LeftOut>>,
-    /// Set while the source is another history than the one that was copied. Needs feature level 6.
+    /// Set while the source is another history than the one that was copied.
     pub verdict: Option<Verdict>,
     /// The topics, sorted by name. Includes promoted ones.
     pub topics: Vec<MirrorTopic>,
@@ -112,7 +112,7 @@ pub struct MirrorOrigin {
     /// Time at which it was promoted; `None` while a copier fills it.
     pub promoted_at_ms: Option<i64>,
     /// For each partition at the promotion, the offset below which it has the source's records; `None` if unknown.
-    /// Empty before the promotion, and after one below feature level 6.
+    /// Empty before the promotion, and after one that has not stored them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub copied_ends: Vec<Option<i64>>,
 }

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 
 use super::Schemas;
 use super::source::{present, too_new};
-use crate::error::{Error, ErrorCode, Result};
+use crate::error::Result;
 
 /// Which earlier versions a new one must agree with, and in which direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -285,14 +285,14 @@ impl AlterSettings {
         self
     }
 
-    /// Sets the policy. `None` removes the setting. [`Policy::Lenient`] needs feature level 5.
+    /// Sets the policy. `None` removes the setting.
     pub fn policy(mut self, policy: Option<Policy>) -> Self {
         self.0.reset_policy = policy.is_none();
         self.0.set.get_or_insert_default().policy = policy.map_or(0, |it| it.to_pb().into());
         self
     }
 
-    /// Sets [`Settings::validate_new`]. `None` removes the setting. `false` needs feature level 5.
+    /// Sets [`Settings::validate_new`]. `None` removes the setting.
     pub fn validate_new(mut self, validate: Option<bool>) -> Self {
         self.0.reset_validate_new = validate.is_none();
         self.0.set.get_or_insert_default().validate_new = validate;
@@ -347,18 +347,10 @@ impl Schemas {
     #[inline(never)]
     fn alter_settings_boxed(&self, request: pb::AlterSchemaSettingsRequest) -> BoxFuture<'_, Result<AlteredSettings>> {
         Box::pin(async move {
+            self.coordinator.cluster().reached().await?;
             let pb::AlterSchemaSettingsResponse { previous, own, effective } = self.coordinator.call(&request).await?;
             let (previous, own) = (Settings::from_pb(previous)?, Settings::from_pb(own)?);
-            let (set, effective) = (Settings::from_pb(request.set)?, Effective::from_pb(effective)?);
-            // COMPAT(0.3.0): Its brokers ignore these two fields.
-            if set.policy.is_some_and(|it| it != effective.policy)
-                || set.validate_new.is_some_and(|it| it != effective.validate_new)
-            {
-                let what = "the broker is too old for `compatibilityPolicy` and `validateNewSchemas`, and has changed \
-                            only the other settings; upgrade all brokers";
-                return Err(Error::new(ErrorCode::Unsupported, what));
-            }
-            Ok(AlteredSettings { previous, own, effective })
+            Ok(AlteredSettings { previous, own, effective: Effective::from_pb(effective)? })
         })
     }
 }

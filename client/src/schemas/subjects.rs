@@ -38,7 +38,7 @@ pub struct SubjectPage {
     /// Whether more subjects follow. Pass the last name to [`ListSubjects::after`] to get them.
     pub has_more: bool,
     /// Whether the registry has a subject, even a deleted one, that the caller may not describe. `None` if the request
-    /// has a prefix or is for a later page, or if the broker is too old to tell.
+    /// has a prefix or is for a later page.
     pub has_hidden: Option<bool>,
 }
 

@@ -76,7 +76,7 @@ pub struct Denial {
     pub count: u64,
     /// Time of the last of the denied requests, in milliseconds since 1970.
     pub last_ms: i64,
-    /// What [`Security::test_access`] answers for this request now. `None` if the broker is too old to report it.
+    /// What [`Security::test_access`] answers for this request now.
     #[serde(skip)]
     pub decision: Option<AccessDecision>,
 }

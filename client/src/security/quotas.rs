@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 
 use super::{Security, principal};
-use crate::error::{Error, ErrorCode, Result};
+use crate::error::Result;
 use crate::quota_kind::QuotaKind;
 
 /// One limit of a user, a client id or an IP address.
@@ -74,17 +74,7 @@ impl Security {
     #[inline(never)]
     fn alter_quotas(&self, quotas: Vec<pb::Quota>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let mut request = pb::AlterQuotasRequest { quotas, validate_only: false };
-            let Err(error) = self.cluster.call_admin(&request).await else { return Ok(()) };
-            // Brokers of release 0.4.0 refuse even to remove the kinds that they do not know, and have none of them.
-            let newer = [QuotaKind::MutationRate, QuotaKind::RequestPercentage].map(QuotaKind::as_str);
-            let count = request.quotas.len();
-            request.quotas.retain(|quota| quota.value.is_some() || !newer.contains(&quota.key.as_str()));
-            if request.quotas.len() == count || !is_unknown_kind(&error) {
-                return Err(error);
-            }
-            self.cluster.call_admin(&request).await?;
-            Ok(())
+            self.cluster.call_admin(&pb::AlterQuotasRequest { quotas, validate_only: false }).await.map(drop)
         })
     }
 
@@ -106,10 +96,6 @@ impl Security {
             Ok(quotas)
         })
     }
-}
-
-fn is_unknown_kind(error: &Error) -> bool {
-    error.code() == ErrorCode::InvalidRequest && error.to_string().contains("unknown quota")
 }
 
 pub(crate) fn change(entity: &str, kind: QuotaKind, value: Option<u64>) -> pb::Quota {

@@ -39,12 +39,19 @@ async fn producer(client: &Client) -> Producer {
 }
 
 #[tokio::test]
-async fn controller_that_ignores_the_question_permits_no_stop() {
+async fn cluster_of_an_old_release_is_refused() {
     let cluster = FakeCluster::start(&NO_RACKS, &[]).await;
-    let admin = cluster.client(1).await.admin();
-    assert!(admin.cluster_health().await.unwrap().is_healthy());
-    let error = admin.cluster_health_without(2).await.unwrap_err();
-    assert!(error.code() == ErrorCode::Unsupported && error.to_string().contains("older release"), "{error}");
+    cluster.shared.set_version("0.2.0");
+    let lazy = Client::builder(cluster.proxy(1).address.to_string()).connect_lazy().unwrap();
+    let refusals = [
+        cluster.try_client(1).await.unwrap_err(),
+        lazy.admin().cluster_health_without(2).await.unwrap_err(),
+        lazy.archive().list_backups(None).await.unwrap_err(),
+    ];
+    for error in refusals {
+        assert_eq!(error.code(), ErrorCode::Unsupported);
+        assert!(error.message().contains("runs Flowstone 0.2.0"), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -492,18 +499,6 @@ async fn admin_request_with_lost_response_is_not_repeated() {
     cluster.broker(1).set_admin_fault(AdminFault::LoseAnswer);
     admin.decommission_broker(3).await.unwrap();
     assert_eq!(admin.decommission_broker(3).await.unwrap_err().code(), ErrorCode::InvalidRequest);
-}
-
-#[tokio::test]
-async fn broker_without_the_calls_keeps_no_deleted_topic() {
-    let (_cluster, client) = with_fault(AdminFault::LoseAnswer).await;
-    let admin = client.admin();
-    let deletion = admin.delete_topic_with(flowstone_client::DeleteTopic::new("old")).await.unwrap();
-    assert_eq!(deletion.kept, flowstone_client::admin::Kept::No);
-    assert!(admin.undelete_window().await.unwrap().is_zero());
-    let error = admin.undelete_topic(flowstone_client::UndeleteTopic::new("old")).await.unwrap_err();
-    assert_eq!(error.code(), ErrorCode::Unsupported);
-    assert!(error.message().contains("only from feature level 6"), "{error}");
 }
 
 #[tokio::test]

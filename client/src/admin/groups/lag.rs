@@ -29,7 +29,7 @@ pub struct PartitionLag {
     /// is committed, all records count.
     pub lag: u64,
     /// Age of the first unread batch in seconds, by its timestamp and this machine's clock; 0 if nothing is unread.
-    /// `None` if the batch has no timestamp or cannot be read, or if the leader is too old to report it.
+    /// `None` if the batch has no timestamp or cannot be read.
     pub lag_seconds: Option<u64>,
     /// Whether the group still subscribes to this topic; always `true` for a group without members. If `false`, the
     /// committed offset is left over from an earlier subscription and will expire, so the lag is meaningless.

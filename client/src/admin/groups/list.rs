@@ -83,7 +83,7 @@ impl Admin {
         Box::pin(async move {
             let request = pb::ListGroupsRequest { with_lag: true, topic: topic.unwrap_or_default().to_owned() };
             let mut calls = self.ask_each_broker(&request).await?;
-            let (mut answers, mut failed, mut older) = (Vec::new(), Vec::new(), Vec::new());
+            let (mut answers, mut failed) = (Vec::new(), Vec::new());
             let mut coverage = Coverage::default();
             // A broker that is down need not be awaited once the others coordinate its groups.
             while !coverage.is_complete()
@@ -91,9 +91,8 @@ impl Admin {
             {
                 match answer {
                     Ok(answer) => {
-                        match &answer.coverage {
-                            Some(listed) => coverage.add(listed),
-                            None => older.push(broker),
+                        if let Some(listed) = &answer.coverage {
+                            coverage.add(listed);
                         }
                         answers.push(answer);
                     }
@@ -101,18 +100,12 @@ impl Admin {
                 }
             }
             let mut missing = missing("the groups", failed, !answers.is_empty())?;
-            if coverage.is_complete() || (coverage.partitions == 0 && older.is_empty() && !answers.is_empty()) {
+            if coverage.is_complete() || (coverage.partitions == 0 && !answers.is_empty()) {
                 missing.clear();
-            } else if !older.is_empty() {
-                older.sort_unstable();
-                missing.extend(older.iter().map(|id| format!("broker {id} is too old to list the lag of its groups")));
             } else if coverage.partitions > 0 {
                 missing.insert(0, coverage.gap(GROUPS));
             }
-            let mut items = summaries(answers);
-            // COMPAT(level-2): Its brokers ignore the request's topic.
-            items.retain(|group| topic.is_none() || !group.topics.is_empty());
-            Ok(Gathered { items, missing })
+            Ok(Gathered { items: summaries(answers), missing })
         })
     }
 }

@@ -98,7 +98,7 @@ impl Admin {
     ///
     /// # Errors
     /// `UNKNOWN_QUEUE`, `UNKNOWN_TOPIC`; `INVALID_REQUEST` if the queue has no dead-letter topic, if reading that takes
-    /// more than a minute, or if more than a million letters are selected; `UNSUPPORTED` below feature level 5.
+    /// more than a minute, or if more than a million letters are selected.
     pub async fn plan_retry(
         &self,
         queue: &str,

@@ -4,7 +4,6 @@ use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
-use crate::admin::deleted::explain_old_broker;
 use crate::admin::{Admin, Deletion, Kept};
 use crate::error::{Error, ErrorCode, Result};
 
@@ -124,17 +123,14 @@ impl Admin {
     /// Of those with one name, the last that was deleted comes first.
     ///
     /// # Errors
-    /// `UNSUPPORTED` from a broker that is too old to keep deleted queues.
+    /// Only errors that every call may return, such as `TIMED_OUT`.
     pub async fn list_deleted_queues(&self) -> Result<Vec<DeletedQueue>> {
         Ok(self.kept_queues().await?.into_iter().map(DeletedQueue::from_pb).collect())
     }
 
     #[inline(never)]
     fn kept_queues(&self) -> BoxFuture<'_, Result<Vec<pb::DeletedQueue>>> {
-        Box::pin(async move {
-            let listed = self.cluster.call_admin(&pb::ListDeletedQueuesRequest {}).await;
-            Ok(listed.map_err(explain_old_broker)?.queues)
-        })
+        Box::pin(async move { Ok(self.cluster.call_admin(&pb::ListDeletedQueuesRequest {}).await?.queues) })
     }
 
     /// Brings a deleted queue back, with its settings and progress. Needs `read` on its old name, and the permissions to
@@ -143,8 +139,7 @@ impl Admin {
     /// The client chooses the queue before it sends the request. So a retry never brings back a second queue.
     ///
     /// # Errors
-    /// `UNKNOWN_QUEUE` if no such queue is kept; `QUEUE_ALREADY_EXISTS` if the name is taken; `UNSUPPORTED` from a
-    /// broker that is too old.
+    /// `UNKNOWN_QUEUE` if no such queue is kept; `QUEUE_ALREADY_EXISTS` if the name is taken.
     pub async fn undelete_queue(&self, undeletion: UndeleteQueue) -> Result<UndeletedQueue> {
         self.undelete_queue_boxed(undeletion).await
     }
@@ -154,7 +149,7 @@ impl Admin {
         Box::pin(async move {
             let UndeleteQueue { mut request, id } = undeletion;
             request.id = self.chosen_queues(&request.name, id.as_deref()).await?[0];
-            let response = self.cluster.call_admin(&request).await.map_err(explain_old_broker)?;
+            let response = self.cluster.call_admin(&request).await?;
             Ok(UndeletedQueue { name: response.name })
         })
     }
@@ -163,7 +158,7 @@ impl Admin {
     /// undone.** A living queue is never affected. Returns the ids of the removed queues. Needs `delete` on the name.
     ///
     /// # Errors
-    /// `UNKNOWN_QUEUE` if no such queue is kept; `UNSUPPORTED` from a broker that is too old.
+    /// `UNKNOWN_QUEUE` if no such queue is kept.
     pub async fn purge_queue(&self, name: &str, queue_id: Option<&str>) -> Result<Vec<String>> {
         self.purge_queue_boxed(name, queue_id).await
     }
@@ -179,7 +174,7 @@ impl Admin {
                 let mut retried = false;
                 match self.cluster.call_admin_once(&request, &mut retried).await {
                     Ok(response) => purged.extend(response.ids),
-                    Err(error) if error.code() != ErrorCode::UnknownQueue => return Err(explain_old_broker(error)),
+                    Err(error) if error.code() != ErrorCode::UnknownQueue => return Err(error),
                     // The first attempt removed the queue, but its answer was lost.
                     Err(_) if retried && id != ANY_QUEUE => purged.push(id),
                     Err(error) => missing = Some(error),

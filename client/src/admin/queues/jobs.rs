@@ -60,7 +60,7 @@ impl Admin {
     ///
     /// # Errors
     /// `UNKNOWN_QUEUE`, `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if the job's state does not allow the
-    /// change, or for a rejection without a dead-letter topic; `UNSUPPORTED` below feature level 5.
+    /// change, or for a rejection without a dead-letter topic.
     pub async fn change_job(&self, change: ChangeJob) -> Result<ChangedJob> {
         self.change_job_boxed(change.0).await
     }

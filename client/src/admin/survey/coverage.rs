@@ -53,8 +53,8 @@ impl Coverage {
     }
 }
 
-/// Describes what the lists with these coverages lack. Returns `None` if they are complete, or if a broker is too old
-/// to tell.
+/// Describes what the lists with these coverages lack. Returns `None` if they are complete, or if a broker does not
+/// tell, as one of release 0.5.0 does not for transactions.
 pub(in crate::admin) fn gap_in<'a>(
     things: Listable,
     of_brokers: impl IntoIterator<Item = Option<&'a pb::GroupCoverage>>,
@@ -99,6 +99,6 @@ mod tests {
         let [even, odd, none] = [vec![0, 2], vec![1], vec![]].map(|listed| pb::GroupCoverage { partitions: 3, listed });
         assert_eq!(gap_in(GROUPS, [Some(&even), Some(&odd)]), None);
         assert!(gap_in(GROUPS, [Some(&even), Some(&none)]).is_some_and(|gap| gap.contains("1 of 3")));
-        assert_eq!(gap_in(GROUPS, [Some(&even), None]), None, "an older release");
+        assert_eq!(gap_in(GROUPS, [Some(&even), None]), None, "a broker that does not tell");
     }
 }

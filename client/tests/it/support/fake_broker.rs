@@ -86,6 +86,8 @@ struct State {
     controller: i32,
     brokers: Vec<Member>,
     recoveries: Vec<pb::PartitionRecovery>,
+    /// The version of all brokers.
+    version: &'static str,
 }
 
 /// A broker as the metadata describes it to clients.
@@ -183,6 +185,7 @@ impl Shared {
             controller: replicas[0],
             brokers: Vec::new(),
             recoveries: Vec::new(),
+            version: "fake",
         };
         let shared =
             Self { state: Arc::new(Mutex::new(state)), grown: watch::Sender::new(0), metadata: watch::Sender::new(1) };
@@ -221,6 +224,10 @@ impl Shared {
     /// Adds a topic as if another client had created it, without notifying clients that watch the metadata.
     pub(crate) fn add_topic(&self, name: &str, partitions: usize, replicas: &[i32]) {
         self.state.lock().unwrap().add_topic(name, partitions, replicas);
+    }
+
+    pub(crate) fn set_version(&self, version: &'static str) {
+        self.state.lock().unwrap().version = version;
     }
 
     pub(crate) fn topic_names(&self) -> Vec<String> {
@@ -527,7 +534,7 @@ impl State {
                     id: member.id,
                     address: member.address.to_string(),
                     rack: member.rack.clone(),
-                    version: "fake".into(),
+                    version: self.version.into(),
                 })
                 .collect(),
             controller_id: self.controller,
@@ -1013,8 +1020,11 @@ impl Admin for Service {
         &self,
         request: Request<pb::RecoverPartitionRequest>,
     ) -> Result<Response<pb::RecoverPartitionResponse>, Status> {
-        let pb::RecoverPartitionRequest { topic, partition, from_broker_id: from, validate_only, .. } =
+        let pb::RecoverPartitionRequest { topic, partition, from_broker_id: from, validate_only, only_wait, .. } =
             request.into_inner();
+        if only_wait {
+            return self.tell(|_| Ok(pb::RecoverPartitionResponse::default()));
+        }
         let recover = |state: &mut State| {
             let part = part_of(state, &topic, partition)?;
             if part.leader >= 0 {
@@ -1050,7 +1060,7 @@ impl Admin for Service {
         })
     }
 
-    /// Answers as a release that does not know `without_broker_id`.
+    /// Ignores `without_broker_id`, as an old release does.
     async fn cluster_health(
         &self,
         _: Request<pb::ClusterHealthRequest>,
