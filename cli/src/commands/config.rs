@@ -111,19 +111,15 @@ impl Row for Explained {
     }
 }
 
-/// Returns whether a key of a broker or of the cluster was added after release 0.1.0. `-o name` lists such a key only
-/// if it is set, so that scripts for that release see the same names.
-// COMPAT(0.1.0): Its scripts expect a fixed list of keys.
-pub(crate) fn is_new_key(key: &str) -> bool {
-    let new_prefixes =
-        ["archive.", "autopilot.", "backup.", "parcels.", "topic.local.retention.", "topic.remote.storage."];
+/// Returns whether `-o name` lists a key only if it is set. The manual promises scripts a list that no upgrade changes.
+fn is_new_key(key: &str) -> bool {
+    let new_prefixes = ["topic.local.retention.", "topic.remote.storage."];
     let new_keys = [
         "topic.flush.messages",
         "topic.flush.ms",
         "topic.message.timestamp.before.max.ms",
         "topic.message.timestamp.difference.max.ms",
         "topic.remote.log.copy.disable",
-        "undelete.window",
     ];
     new_keys.contains(&key)
         || KEYS.iter().any(|known| known.name == key && known.is_new())

@@ -60,7 +60,6 @@ pub(crate) async fn run(args: ExportArgs, common: &Common) -> Outcome {
         for left_out in left_out::find(&client, &Vec::from_iter(topics.into_values())).await {
             say(format_args!("note: {left_out}"));
         }
-        state.leave_out_empty_sections();
     }
     output::print_line(&write(&state))
 }

@@ -237,7 +237,7 @@ async fn list(client: &Client, args: &ListArgs, format: Format) -> Outcome {
     } else {
         topics::resolve(client, &args.topics).await?
     };
-    // A survey also asks the followers' brokers, which alone know of their own faults. Older releases have none.
+    // A survey also asks the followers' brokers, which alone know of their own faults.
     let survey = if args.topics.is_empty() { admin.survey_topics(args.internal).await.ok() } else { None };
     let mut surveyed: HashMap<_, _> =
         survey.into_iter().flat_map(|it| it.items).map(|it| (it.name.clone(), it)).collect();

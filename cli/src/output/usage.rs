@@ -38,7 +38,7 @@ pub(crate) fn check_has_all_brokers(coverage: &Coverage) -> Outcome {
         return Ok(());
     }
     Err(Failure::failed(format!(
-        "the sums may be too low, because broker(s) {} did not give their figures; start, upgrade or decommission them",
+        "the sums may be too low, because broker(s) {} did not give their figures; start or decommission them",
         lacking.join(", ")
     )))
 }

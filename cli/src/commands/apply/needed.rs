@@ -4,7 +4,7 @@ use super::diff::Diff;
 use super::scope::Scope;
 use crate::commands::queue::settings::DEAD_LETTERS;
 use crate::failure::Outcome;
-use flowstone_client::{Admin, ErrorCode};
+use flowstone_client::Admin;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -95,13 +95,9 @@ fn apps_of(topic: &str) -> Vec<&str> {
 /// Returns the `topics` that are still in use after a short wait. This finds the readers without a group, the writers,
 /// and the groups and queues that are hidden from the user.
 async fn of_clients(admin: &Admin, topics: BTreeSet<String>) -> Outcome<Reasons> {
-    let look = async || match admin.list_topic_use(RECENT).await {
-        Ok(uses) => {
-            let uses = uses.topics.into_iter().filter(|it| topics.contains(&it.topic));
-            Ok(BTreeMap::from_iter(uses.filter_map(|it| Some((it.topic, it.last_ms?)))))
-        }
-        Err(error) if error.code() == ErrorCode::Unsupported => Ok(BTreeMap::new()),
-        Err(error) => Err(error),
+    let look = async || -> flowstone_client::Result<_> {
+        let uses = admin.list_topic_use(RECENT).await?.topics.into_iter().filter(|it| topics.contains(&it.topic));
+        Ok(BTreeMap::from_iter(uses.filter_map(|it| Some((it.topic, it.last_ms?)))))
     };
     let first = look().await?;
     if first.is_empty() {

@@ -127,13 +127,9 @@ pub(super) fn warnings_of(queue: &QueueDefinition) -> Vec<String> {
     queue.warnings.iter().map(|warning| format!("queue {}: {warning}", queue.name)).collect()
 }
 
-/// Returns the queues of the cluster. A cluster that does not support them has none.
+/// Returns the queues of the cluster.
 pub(super) async fn fetch(admin: &Admin, is_wanted: impl Fn(&str) -> bool) -> Outcome<BTreeMap<String, Queue>> {
-    let listed = match admin.list_queues(false).await {
-        // COMPAT(0.2.0): It has no queues.
-        Err(error) if error.code() == ErrorCode::Unsupported => Vec::new(),
-        listed => listed?,
-    };
+    let listed = admin.list_queues(false).await?;
     let mut queues = BTreeMap::new();
     for QueueDefinition { name, topics, hidden_topics, configs, .. } in listed.into_iter().map(|listing| listing.queue)
     {

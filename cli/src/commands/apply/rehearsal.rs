@@ -61,6 +61,7 @@ pub(super) async fn rehearse(
                 objections.mistakes.push(Mistake { line: None, what: what.to_owned() });
                 break;
             }
+            // A broker of release 0.5.0 lacks the call.
             Err(error) if error.code() == ErrorCode::Unsupported => {
                 say(format_args!(
                     "warning: this broker checks each change alone, so a limit can stop the file halfway"

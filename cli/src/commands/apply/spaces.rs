@@ -6,9 +6,9 @@ use crate::commands::space::limits::{self, KEYS};
 use crate::commands::space::view;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::values::principal;
+use flowstone_client::Spaces;
 use flowstone_client::admin::Rehearsed;
 use flowstone_client::spaces::{AlterSpace, ChangedSpace, NewSpace, Space};
-use flowstone_client::{ErrorCode, Spaces};
 use std::collections::{BTreeMap, BTreeSet};
 use toml_edit::{Array, Key, Value};
 
@@ -34,13 +34,9 @@ pub(super) struct SpaceChange {
     pub(super) after: Space,
 }
 
-/// Returns the spaces of the cluster. A cluster that does not support them has none.
+/// Returns the spaces of the cluster.
 pub(super) async fn fetch(spaces: &Spaces) -> Outcome<KnownSpaces> {
-    let listed = match spaces.list_without_use().await {
-        // COMPAT(0.4.0): It has no spaces.
-        Err(error) if error.code() == ErrorCode::Unsupported => return Ok(KnownSpaces::default()),
-        listed => listed?,
-    };
+    let listed = spaces.list_without_use().await?;
     let copied = listed.spaces.iter().filter(|it| it.mirror.is_some()).map(|it| it.space.name.clone()).collect();
     let by_name = listed.spaces.into_iter().map(|it| (it.space.name.clone(), with_sorted_rules(it.space))).collect();
     Ok(KnownSpaces { by_name, copied, has_hidden: !listed.is_complete })

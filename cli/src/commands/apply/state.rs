@@ -8,7 +8,7 @@ use crate::values::principal;
 use clap::ValueEnum;
 use flowstone_client::schemas::{Compatibility, ListSubjects, Schemas};
 use flowstone_client::security::{Acl, QuotaKind, Security};
-use flowstone_client::{Admin, Client, ConfigSource, ErrorCode, TopicDescription};
+use flowstone_client::{Admin, Client, ConfigSource, TopicDescription};
 use futures::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -144,21 +144,6 @@ impl State {
         topics.into_iter().chain(users).chain(queues).chain(owned).collect()
     }
 
-    /// Takes `queues`, `compatibility` and `spaces` out of an export if they are empty, so that earlier releases can read
-    /// the file.
-    // COMPAT(0.2.0): It refuses a file with sections that it does not know.
-    pub(crate) fn leave_out_empty_sections(&mut self) {
-        if self.queues.is_empty() {
-            self.sections.remove(&Section::Queues);
-        }
-        if self.levels.is_empty() {
-            self.sections.remove(&Section::Compatibility);
-        }
-        if self.spaces.by_name.is_empty() {
-            self.sections.remove(&Section::Spaces);
-        }
-    }
-
     /// Forgets the cluster's roles, ACLs and quotas that follow a mirror's source and that `file` does not name. Their
     /// copier would bring them back, so they are not pruned. Returns their number.
     pub(super) async fn forget_copies(&mut self, security: &Security, file: &State) -> Outcome<usize> {
@@ -237,11 +222,7 @@ async fn levels(schemas: &Schemas, is_wanted: impl Fn(&str) -> bool) -> Outcome<
     if !schemas.is_in_use().await? {
         return Ok(Levels::new());
     }
-    let global = match schemas.settings(None).await {
-        // COMPAT(0.2.0): It has no schema registry.
-        Err(error) if error.code() == ErrorCode::Unsupported => return Ok(Levels::new()),
-        global => global?,
-    };
+    let global = schemas.settings(None).await?;
     let mut levels = Levels::from_iter(global.own.compatibility.map(|level| (None, level)));
     for subject in schemas.subjects(ListSubjects::default().deleted(true)).await? {
         let Some(settings) = subject.settings else {

@@ -183,7 +183,7 @@ pub(crate) async fn run(command: BenchCommand, common: &Common) -> Outcome {
     };
     if matches!(command, BenchCommand::Queue(_))
         && let Err(error) = admin.delete_queue_with(DeleteQueue::new(&queue).force(true).now(true)).await
-        && !matches!(error.code(), ErrorCode::UnknownQueue | ErrorCode::Unsupported)
+        && error.code() != ErrorCode::UnknownQueue
     {
         say(format_args!("warning: cannot remove the temporary queue {queue}: {}", chain(&error)));
     }

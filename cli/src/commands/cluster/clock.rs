@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
-use flowstone_basics::levels::gates;
 use flowstone_client::{Admin, AlterClusterConfig, ConfigValue};
 
 use crate::command_line::args::Common;
@@ -56,11 +55,6 @@ pub(crate) struct IgnoreArgs {
 pub(super) async fn run(command: ClockCommand, common: &Common) -> Outcome {
     let client = connect(common).await?;
     let admin = client.admin();
-    // COMPAT(0.4.0): Its controller would only call the keys unknown.
-    if !gates::CLOCKS.is_open_at(admin.describe_cluster().await?.feature_level) {
-        let text = format!("this needs feature level {}; see `flowstone cluster upgrade`", gates::CLOCKS);
-        return Err(Failure::failed(text));
-    }
     let mut settings = match command {
         ClockCommand::Confirm(args) => confirm_leaps(&admin, &args).await?,
         ClockCommand::Ignore(args) => ignore(&admin, &args).await?,

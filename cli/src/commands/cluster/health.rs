@@ -110,9 +110,7 @@ struct Look {
 
 /// Describes what is left of the moves that somebody has ordered, whose next step may be to stop their source.
 async fn unfinished_order(admin: &Admin, health: &ClusterHealth) -> flowstone_client::Result<Option<String>> {
-    // A release that does not count its moves is unhealthy while they copy.
     let mut moves = if health.moving.unwrap_or(0) > 0 { admin.list_moves().await? } else { Vec::new() };
-    // COMPAT(0.3.0): Its moves do not name their order, but the autopilot's always have their rule.
     moves.retain(|moving| moving.autopilot_rule.is_none());
     if let Some(first) = moves.first() {
         let others = if moves.len() > 1 { format!(", and {} more", moves.len() - 1) } else { String::new() };

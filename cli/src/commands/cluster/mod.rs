@@ -10,7 +10,6 @@ mod upgrade;
 
 use crate::command_line::args::{Common, key_value};
 use crate::commands::archive::{backup, restore};
-use crate::commands::config::is_new_key;
 use crate::commands::topic::retention;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
@@ -18,9 +17,7 @@ use crate::output::stdio::{confirm_losses, say};
 use crate::output::{self, Format, List, Row, Shown};
 use crate::values::moment;
 use clap::{Args, Subcommand};
-use flowstone_client::{
-    AlterClusterConfig, BrokerDescription, ClusterDescription, ConfigSource, ConfigValue, PartitionRecovery,
-};
+use flowstone_client::{AlterClusterConfig, BrokerDescription, ClusterDescription, PartitionRecovery};
 
 /// Show the state of the cluster, configure it, or restore it
 #[derive(Debug, Subcommand)]
@@ -188,19 +185,12 @@ pub(crate) async fn run(command: ClusterCommand, common: &Common) -> Outcome {
     }
 }
 
-fn print_settings(format: Format, mut settings: Vec<ConfigValue>) -> Outcome {
-    if format == Format::Name {
-        settings.retain(|setting| setting.source != ConfigSource::Default || !is_new_key(&setting.key));
-    }
-    output::print(format, &List(settings))
-}
-
 async fn configure(command: ConfigCommand, common: &Common) -> Outcome {
     let client = connect(common).await?;
     let admin = client.admin();
     let change = AlterClusterConfig::new();
     let (change, dry_run, yes) = match command {
-        ConfigCommand::List => return print_settings(common.output, admin.cluster_config().await?),
+        ConfigCommand::List => return output::print(common.output, &List(admin.cluster_config().await?)),
         ConfigCommand::Set(SetArgs { settings, dry_run, yes }) => {
             (settings.into_iter().fold(change, |change, (key, value)| change.set(key, value)), dry_run, yes)
         }
@@ -223,7 +213,7 @@ async fn configure(command: ConfigCommand, common: &Common) -> Outcome {
         }
     }
     if common.output != Format::Table {
-        return print_settings(common.output, configs);
+        return output::print(common.output, &List(configs));
     }
     match dry_run {
         true => say(format_args!("dry run: the cluster's configuration would be changed")),

@@ -9,7 +9,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::new_file;
 use crate::output::stdio::say;
 use flowstone_client::security::PrincipalChange;
-use flowstone_client::{AlterClusterConfig, Client, ErrorCode};
+use flowstone_client::{AlterClusterConfig, Client};
 use flowstone_security::Secret;
 use flowstone_security::authority::{CA_DAYS, CERTIFICATE_DAYS, Validity};
 use serde::Serialize;
@@ -17,7 +17,7 @@ use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 
 /// Name of the administrator account that `flowstone dev --secure` creates.
@@ -167,14 +167,7 @@ impl Secure {
             .await?;
         let password = flowstone_client::Secret::new(self.password.expose());
         let admin = PrincipalChange::create_or_change(USER).password(password).grant_role("admin").disabled(false);
-        let (security, began) = (client.security(), Instant::now());
-        // The controller allows users only after it has raised the feature level, which can be after brokers are ready.
-        while let Err(error) = security.alter_principals([admin.clone()]).await {
-            if error.code() != ErrorCode::Unsupported || began.elapsed() > SETUP_MAX {
-                return Err(error);
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        client.security().alter_principals([admin]).await?;
         client.admin().alter_cluster_config(AlterClusterConfig::new().set("security.access", "enforce")).await.map(drop)
     }
 }

@@ -237,7 +237,6 @@ impl From<flowstone_client::ClusterHealth> for Health {
     }
 }
 
-/// Returns none for brokers of an older release, which have no parcels.
 async fn held_up_producers(admin: &Admin) -> Vec<String> {
     let connections = admin
         .accepting_partial_usage()
@@ -314,7 +313,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
 async fn with_few_replicas(admin: &Admin, timeout: Duration) -> FewReplicas {
     let time_is_up = tokio::time::sleep(timeout);
     let mut topics = admin.list_all_topics().await.unwrap_or_default();
-    // The list has only the fewest replicas of a partition, or with older brokers the number at the topic's creation.
+    // The list has only the fewest replicas of a partition.
     topics.sort_by_key(|topic| (topic.replication_factor != 2, topic.replication_factor));
     let found = stream::iter(topics).map(|topic| async move {
         let partitions = admin.describe_topic(&topic.name).await.ok()?.partitions;

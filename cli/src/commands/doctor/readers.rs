@@ -44,8 +44,6 @@ pub(super) async fn find(admin: &Admin, timeout: Duration) -> FarReaders {
     }
     found.error = match tokio::time::timeout(timeout, search(admin, &racks, &mut found)).await {
         Ok(Ok(())) => None,
-        // COMPAT(0.4.0): It does not count by rack.
-        Ok(Err(error)) if error.code() == ErrorCode::Unsupported => None,
         Ok(Err(error)) => Some(chain(&error)),
         Err(_) => Some("the check is limited in time".to_owned()),
     };

@@ -1,9 +1,10 @@
 //! Finds what a cluster holds and an exported file lacks, kind by kind.
 
 use flowstone_client::schemas::{ListSubjects, Settings};
-use flowstone_client::{Client, ConfigSource, ErrorCode, PartitionDescription, Result, TopicDescription};
+use flowstone_client::{Client, ConfigSource, PartitionDescription, Result, TopicDescription};
 use flowstone_inventory::{Kind, Way, some_of};
 use futures::future::join_all;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Time after which a kind is unknown. The file does not depend on these calls, so they must not hold it up.
@@ -14,8 +15,6 @@ pub(super) async fn find(client: &Client, topics: &[TopicDescription]) -> Vec<St
     let lines = Kind::ALL.iter().map(|&kind| async move {
         let what = match tokio::time::timeout(PATIENCE, held(client, topics, kind)).await {
             Ok(Ok(what)) => what?,
-            // COMPAT(0.4.0): The cluster's release has no such state.
-            Ok(Err(error)) if error.code() == ErrorCode::Unsupported => return None,
             Ok(Err(error)) => format!("unknown: {error}"),
             Err(_) => "unknown: the cluster has not answered".to_owned(),
         };
@@ -64,11 +63,10 @@ async fn held(client: &Client, topics: &[TopicDescription], kind: Kind) -> Resul
         }
         Kind::LostRanges => partitions(|partition| !partition.lost.is_empty()),
         Kind::Pins => partitions(|partition| partition.pinned),
-        Kind::DeletedTopics => match admin.list_deleted_topics(None).await {
-            // COMPAT(0.4.0): It keeps no deleted topics.
-            Err(error) if error.code() == flowstone_client::ErrorCode::Unsupported => None,
-            listed => some_of(std::collections::BTreeSet::from_iter(listed?.topics.iter().map(|topic| &topic.name))),
-        },
+        Kind::DeletedTopics => {
+            let deleted = admin.list_deleted_topics(None).await?.topics;
+            some_of(BTreeSet::from_iter(deleted.iter().map(|topic| &topic.name)))
+        }
         Kind::Usage => {
             let topics = admin.list_all_topics().await?;
             some_of(topics.iter().filter(|it| it.internal && it.name == "__usage").map(|it| &it.name))

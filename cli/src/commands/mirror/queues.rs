@@ -3,7 +3,7 @@
 use super::view::printable;
 use crate::command_line::args::Common;
 use crate::output::stdio::say;
-use flowstone_client::{Client, ErrorCode};
+use flowstone_client::Client;
 use flowstone_mirror::file::MirrorFile;
 use flowstone_mirror::task::queue_warnings;
 
@@ -28,13 +28,8 @@ pub(super) async fn warn(file: &MirrorFile, common: &Common) {
 
 /// Says what becomes of the queues that read `topics` when these are reversed.
 pub(super) async fn tell_reversal(client: &Client, file: &MirrorFile, topics: &[&str], common: &Common) {
-    let listed = async {
-        let follows = client.mirrors().copying().list_queues(Default::default()).await?.has_progress;
-        client.admin().list_queues(true).await.map(|listed| (follows, listed))
-    };
-    let (follows, mut listed) = match listed.await {
+    let mut listed = match client.admin().list_queues(true).await {
         Ok(listed) => listed,
-        Err(error) if error.code() == ErrorCode::Unsupported => return,
         Err(error) => return say(format_args!("warning: cannot check the queues at `to`: {error}")),
     };
     listed.retain(|listing| listing.queue.topics.iter().any(|topic| topics.contains(&topic.name.as_str())));
@@ -50,14 +45,12 @@ pub(super) async fn tell_reversal(client: &Client, file: &MirrorFile, topics: &[
             say(format_args!(
                 "warning: `groups` does not match queue {name}, so {stale}; add it, or delete it at `to`"
             ));
-        } else if follows && !file.everything {
+        } else if !file.everything {
             say(format_args!(
                 "note: queue {name} will follow the one at `from`; if that has none, delete it at `to`, or {stale}"
             ));
-        } else if follows {
-            say(format_args!("note: queue {name} will follow the one at `from`, and is deleted if that has none"));
         } else {
-            say(format_args!("warning: `to` is below feature level 5, so delete queue {name} there, or {stale}"));
+            say(format_args!("note: queue {name} will follow the one at `from`, and is deleted if that has none"));
         }
     }
     if !listed.is_empty() {

@@ -2,15 +2,13 @@
 
 use crate::commands::space::view::why_full;
 use crate::output::stdio::say;
+use flowstone_client::Client;
 use flowstone_client::spaces::Limit;
-use flowstone_client::{Client, ErrorCode};
 
 /// Names each space of the standby that would be full after its promotion.
 pub(super) async fn warn(standby: &Client) {
     let listed = match standby.spaces().list().await {
         Ok(listed) => listed,
-        // COMPAT(0.4.0): It has no spaces.
-        Err(error) if error.code() == ErrorCode::Unsupported => return,
         Err(error) => return say(format_args!("warning: it is unknown whether a space would be full: {error}")),
     };
     for described in &listed.spaces {

@@ -29,7 +29,7 @@ pub(super) async fn unpin(
     output::print_done(format, &List(done.collect()))
 }
 
-/// Prints a note if a move has pinned the partition. A cluster below feature level 4 has no pins.
+/// Prints a note if a move has pinned the partition.
 pub(super) async fn tell(admin: &Admin, topic: &str, partition: i32) {
     if admin.unpin(topic, Some(partition), true).await.is_ok_and(|pinned| !pinned.is_empty()) {
         say(format_args!(

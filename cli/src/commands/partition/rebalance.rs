@@ -6,7 +6,7 @@ use crate::output::moves::{self, Awaited};
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Format, Row, Shown};
 use clap::Args;
-use flowstone_client::{Admin, AutopilotBroker, ErrorCode, RebalancePlan};
+use flowstone_client::{Admin, AutopilotBroker, RebalancePlan};
 
 /// Maximum number of topics listed in the note about unreplicated topics.
 const SINGLE_NAMED_MAX: usize = 10;
@@ -78,8 +78,6 @@ pub(super) async fn run(admin: &Admin, args: &RebalanceArgs, format: Format) -> 
 async fn tell_skipped_brokers(admin: &Admin) -> bool {
     let autopilot = match admin.describe_autopilot().await {
         Ok(autopilot) => autopilot,
-        // COMPAT(0.2.0): Its brokers skip no live broker.
-        Err(error) if error.code() == ErrorCode::Unsupported => return false,
         Err(error) => {
             say(format_args!("note: it is unknown whether the plan skips a broker: {error}"));
             return true;

@@ -4,8 +4,8 @@ use super::printable;
 use crate::failure::{Exit, exit_of};
 use crate::output::counted;
 use crate::output::stdio::say;
+use flowstone_client::Admin;
 use flowstone_client::admin::{QueueDescription, QueuePartition};
-use flowstone_client::{Admin, ErrorCode};
 
 /// Names the queues that write dead letters to these topics or read them, before the topics are deleted.
 pub(crate) async fn warn_of_deletion(admin: &Admin, topics: &[&str]) {
@@ -101,7 +101,6 @@ async fn queues_of(admin: &Admin, topics: &[&str]) -> Vec<QueueDescription> {
         Ok::<(), flowstone_client::Error>(())
     };
     if let Err(error) = looked.await
-        && error.code() != ErrorCode::Unsupported
         && exit_of(&error) != Exit::Denied
     {
         say(format_args!("warning: it is unknown whether queues lose records: {error}"));

@@ -5,17 +5,13 @@ use super::retention;
 use crate::failure::{Failure, Outcome};
 use crate::output::moves;
 use crate::output::stdio::{confirm_losses, say};
-use flowstone_client::{
-    Admin, AlterTopic, BrokerState, ConfigSource, ErrorCode, PlannedMove, RetentionLoss, TopicDescription,
-};
+use flowstone_client::{Admin, AlterTopic, BrokerState, ConfigSource, PlannedMove, RetentionLoss, TopicDescription};
 use futures::{StreamExt, TryStreamExt, stream};
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 pub(crate) const PROTECTED: &str = "flowstone.protected";
 /// Number of calls about moves that are in flight at once.
 const CALLS_AT_ONCE: usize = 8;
-/// The default of `autopilot.disk_max`, for a release without the autopilot.
-const DISK_MAX_PERCENT: u32 = 80;
 
 /// A change of one topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,22 +37,16 @@ pub(crate) struct Checked {
 /// Asks the cluster for its brokers, with their loads and disks.
 pub(crate) async fn hosts(admin: &Admin) -> Outcome<Hosts> {
     let health = admin.cluster_health().await?;
-    let autopilot = match admin.describe_autopilot().await {
-        Ok(autopilot) => Some(autopilot),
-        // COMPAT(0.2.0): It has no autopilot.
-        Err(error) if error.code() == ErrorCode::Unsupported => None,
-        Err(error) => return Err(error.into()),
-    };
-    let disk_max_percent = autopilot.as_ref().map_or(DISK_MAX_PERCENT, |it| it.disk_max_percent);
+    let autopilot = admin.describe_autopilot().await?;
     let brokers = health.brokers.into_iter().map(|broker| {
-        let seen = autopilot.iter().flat_map(|it| &it.brokers).find(|it| it.id == broker.id);
+        let seen = autopilot.brokers.iter().find(|it| it.id == broker.id);
         let total_bytes = seen.and_then(|it| it.disk_total_bytes).unwrap_or(broker.disk_total_bytes);
         let free_bytes = match total_bytes {
             _ if seen.is_some_and(|it| it.disk_full) => 0,
             0 => u64::MAX,
             _ => broker.disk_free_bytes,
         };
-        let above_limit = total_bytes / 100 * u64::from(100_u32.saturating_sub(disk_max_percent));
+        let above_limit = total_bytes / 100 * u64::from(100_u32.saturating_sub(autopilot.disk_max_percent));
         let host = Host {
             takes_replicas: broker.state == BrokerState::Alive && !broker.draining,
             replicas: broker.replicas,

@@ -7,8 +7,8 @@ use crate::output::{self, Format, Shown, aligned, bytes};
 use crate::values::moment;
 use crate::values::topics::Topics;
 use clap::Args;
+use flowstone_client::Admin;
 use flowstone_client::usage::{Coverage, TopicClient, TopicClients, TopicUse, Verdict};
-use flowstone_client::{Admin, ErrorCode};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -77,7 +77,7 @@ pub(super) async fn list(admin: &Admin, args: &ClientsArgs, format: Format) -> O
     let lacking = [&listed.coverage.silent_brokers[..], &listed.coverage.old_brokers[..]].concat();
     if !lacking.is_empty() {
         let lacking = output::numbers(&lacking);
-        let why = format!("it lacks the clients of broker(s) {lacking}; start, upgrade or decommission them");
+        let why = format!("it lacks the clients of broker(s) {lacking}; start or decommission them");
         return Err(Failure::failed(why).context("the list is incomplete"));
     }
     Ok(())
@@ -128,10 +128,6 @@ pub(super) async fn warn_of_deletion(admin: &Admin, topics: &[&str]) {
     for topics in topics.chunks(ASKED_MAX) {
         let listed = match admin.accepting_partial_usage().list_topic_clients(topics, RECENT).await {
             Ok(listed) => listed,
-            // COMPAT(0.4.0): It counts no clients.
-            Err(error) if error.code() == ErrorCode::Unsupported => {
-                return say(format_args!("note: the cluster is too old to name recent clients"));
-            }
             Err(error) => return say(format_args!("note: recent clients are not known: {error}")),
         };
         for topic in topics {

@@ -33,28 +33,19 @@ async fn port_answers_503_while_the_broker_starts() {
     let (folder, silent) =
         (TempDir::new().expect("a folder"), std::net::TcpListener::bind("127.0.0.1:0").expect("a port"));
     let mut config = config(&folder);
-    let listeners = Listeners::bind(&config).await.expect("bound");
+    let site = Site::new(|_, _| Box::pin(async { Response::default() }));
+    let site = site.with_registry(flowstone_web::is_of_registry, flowstone_web::is_public_in_registry);
+    let listeners = Listeners::bind(&config).await.expect("bound").with_site(site);
     let api = Api::at(&listeners.http_addrs[0].to_string());
     config.cluster.seeds = vec![listeners.peer_addr.to_string(), silent.local_addr().expect("an address").to_string()];
     tokio::select! {
         started = Broker::start_on(config, listeners) => panic!("a seed is missing: {:?}", started.err()),
-        answer = api.get("session") => {
+        (answer, of_registry) = async { (api.get("session").await, api.get("/subjects").await) } => {
             answer.fails(503, "starting");
+            assert_eq!(of_registry.json()["error_code"], 50001);
             assert_eq!(answer.header("retry-after"), Some("1"));
         }
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn port_answers_503_below_feature_level_3() {
-    let folder = TempDir::new().expect("a folder");
-    let site = Site::new(|_, _| Box::pin(async { Response::default() }));
-    let site = site.with_registry(flowstone_web::is_of_registry, flowstone_web::is_public_in_registry);
-    let listeners = Listeners::bind(&config(&folder)).await.expect("bound").with_site(site);
-    let broker = Broker::start_as(config(&folder), listeners, 2).await.expect("it starts");
-    let api = Api::at(&broker.http_addrs[0].to_string());
-    api.get("session").await.fails(503, "all brokers");
-    assert_eq!(api.get("/subjects").await.json()["error_code"], 50001);
 }
 
 #[tokio::test(flavor = "multi_thread")]

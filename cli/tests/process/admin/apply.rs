@@ -66,7 +66,7 @@ fn cluster_follows_file_and_loses_only_what_is_pruned() {
     assert!(!broker.run(&["topic", "list", "--internal"]).text().contains("__schemas"), "no export creates it");
     let levels = "[compatibility]\nglobal = 'full'\nsubjects.'a.b' = 'NONE'";
     assert_eq!(apply(&broker, levels, &[]).text(), "+ compatibility: FULL\n+ compatibility a.b: NONE\n");
-    assert!(export().ends_with("[compatibility]\nglobal = \"FULL\"\nsubjects.\"a.b\" = \"NONE\"\n"));
+    assert!(export().ends_with("[compatibility]\nglobal = \"FULL\"\nsubjects.\"a.b\" = \"NONE\"\n\n[spaces]\n"));
     apply(&broker, "[quotas]", &[]).fails(0, &["nothing to change"]);
     broker.run(&["schema", "mode", "a.b", "--set", "readonly"]).ok();
     apply(&broker, "[compatibility]", &["--prune", "compatibility"]).fails(1, &["nothing was changed", "READONLY"]);

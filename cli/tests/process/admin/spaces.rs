@@ -164,7 +164,7 @@ fn mistake_in_the_flags_is_named_before_a_broker_is_asked() {
 fn exported_spaces_are_applied_to_another_cluster() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let [first, second] = ["first", "second"].map(|name| Cluster::start(folder.path(), name));
-    assert!(!first.admin("export").text().contains("[spaces"), "earlier releases refuse the section");
+    assert!(first.admin("export").text().ends_with("\n[spaces]\n"), "only an empty section can be pruned");
     // This topic is older than the rule that it breaks.
     first.admin("topic create ads.old -c retention.ms=-1").ok();
     first.add_spaces();

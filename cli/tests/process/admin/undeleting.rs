@@ -2,11 +2,7 @@
 
 use crate::daemon::{Daemon, Setup};
 use crate::running::{Ended, flowstone};
-use flowstone_broker::{Broker, Config, Listeners};
-use flowstone_test_support::LIGHT_SETTINGS;
 use flowstone_test_support::blocking::until;
-use std::path::Path;
-use std::time::Duration;
 use tempfile::TempDir;
 
 /// A broker of a new cluster, with one record in the topic `orders`.
@@ -17,10 +13,7 @@ struct Site {
 
 impl Site {
     fn new() -> Site {
-        Site::in_folder(tempfile::tempdir().expect("a temporary folder"))
-    }
-
-    fn in_folder(folder: TempDir) -> Site {
+        let folder = tempfile::tempdir().expect("a temporary folder");
         let site = Site { broker: Daemon::start(&folder.path().join("data")), folder };
         site.run("topic create orders").ok();
         site.broker.feed(&["produce", "orders"], b"apples\n").ok();
@@ -55,16 +48,6 @@ impl Site {
     fn run(&self, line: &str) -> Ended {
         self.broker.run(&Vec::from_iter(line.split(' ')))
     }
-}
-
-/// Forms a cluster in `data_dir` as a release with feature level 5 does, and stops it.
-fn form_at_level_5(data_dir: &Path) {
-    let mut config = Config::dev(data_dir, 0);
-    LIGHT_SETTINGS.iter().for_each(|(key, value)| config.set_key(key, value).expect("a setting"));
-    tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
-        let listeners = Listeners::bind(&config).await.expect("free ports");
-        Broker::start_as(config, listeners, 5).await.expect("it starts").shutdown(Duration::from_secs(5)).await;
-    });
 }
 
 #[test]
@@ -221,18 +204,4 @@ fn deletion_that_would_be_final_is_refused_before_any_change() {
     site.broker.feed(&["apply", "-f", "-", "--prune", "topics", "--yes"], b"[topics.bills]").fails(2, &refusal);
     assert_eq!(site.run("topic list -o name").text(), "orders\n");
     site.run("topic delete orders --now").ok();
-}
-
-#[test]
-fn upgraded_cluster_keeps_deleted_topics() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    form_at_level_5(&folder.path().join("data"));
-    let site = Site::in_folder(folder);
-    until("the end of the upgrade", || {
-        // It is refused until the broker has reported its new release.
-        drop(site.run("cluster upgrade finish --yes"));
-        site.run("topic delete orders --dry-run").fails(0, &[]).contains("could be undone for up to 1d").then_some(())
-    });
-    site.run("topic delete orders").ok();
-    site.run("topic undelete orders").ok();
 }

@@ -144,7 +144,7 @@ fn produce_request(batch_bytes: usize) -> Vec<u8> {
 #[test]
 fn held_up_producer_sends_larger_batches() {
     let racks = Racks::start();
-    until("the feature level", || racks.run("topic alter t -c flowstone.replication=bucket").status.success());
+    until("the setting", || racks.run("topic alter t -c flowstone.replication=bucket").status.success());
     let leader = racks.kafka[racks.leader()];
     let doctor =
         || String::from_utf8_lossy(&racks.run("doctor").stdout).split_whitespace().collect::<Vec<_>>().join(" ");

@@ -24,7 +24,7 @@ fn queues_follow_the_file_and_lose_only_what_is_pruned() {
     let site = Site::new();
     let export = || site.run("export").text();
     let empty = export();
-    assert!(!empty.contains("queues"), "{empty}");
+    assert!(empty.contains("[queues]") && !empty.contains("[queues."), "{empty}");
     apply(&site, &FILE.replace("1m", "2h"), "").fails(2, &["stdin:4:", "share.record.lock.duration.ms"]);
     apply(&site, &FILE.replace("[\"new\"]", "[\"new\", \"absent\"]"), "").fails(2, &["stdin:4:", "absent"]);
     assert!(apply(&site, FILE, "--dry-run").text().contains("+ queue mail.eu: topics = new\n"));
