@@ -49,7 +49,7 @@ test('the autopilot is paused, a broker maintained and a partition unpinned', { 
   await until(async () => !(await json(cluster, 'partition', 'list', topic))[0].pinned);
 });
 
-test('the page shows 100 brokers, an upgrade, a denial, and a cluster without a controller', async ({ open }) => {
+test('the page shows 100 brokers, a denial, and a cluster without a controller', async ({ open }) => {
   const page = await open('#/autopilot');
   const answer = async (status, body) => {
     await page.route('**/api/v1/autopilot', (route) => route.fulfill({ status, json: body }));
@@ -58,10 +58,9 @@ test('the page shows 100 brokers, an upgrade, a denial, and a cluster without a 
   await page.getByText('With 3 brokers it cannot heal a partition that has 3 replicas').waitFor();
   const busy = busyAutopilot(100);
   busy.obstacles[0].what = HOSTILE;
-  await answer(200, { ...busy, mode: 'advise', feature_level: 3 });
-  await page.getByText('the cluster has 3.').waitFor();
+  await answer(200, { ...busy, mode: 'advise' });
+  await page.getByText('It moves nothing until the setting').waitFor();
   await page.locator('.cause', { hasText: HOSTILE_SHOWN }).waitFor();
-  assert.match(await page.getByRole('button', { name: 'Pause…' }).getAttribute('title'), /upgrade finish/);
   await page.getByRole('cell', { name: 'under way', exact: true }).waitFor();
   const load = page.locator('.shares').first();
   assert.deepEqual([await load.locator('.known').count(), await load.locator('.unknown').count()], [99, 1]);

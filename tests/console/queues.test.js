@@ -206,7 +206,7 @@ test('a retry takes the dead letters of its preview, and none that came later', 
   await cluster.api('DELETE', `topics/${dead}`);
 });
 
-test('an unknown partition is not shown as empty, and an old cluster shows a hint to upgrade', async ({ cluster, open }) => {
+test('an unknown partition is not shown as empty', async ({ cluster, open }) => {
   const [name, topic] = [unique('unknown'), await topicWith(cluster)];
   await cluster.api('POST', 'queues', { name, topics: [topic] });
   const described = await cluster.api('GET', `queues/${name}`);
@@ -219,9 +219,4 @@ test('an unknown partition is not shown as empty, and an old cluster shows a hin
   assert.equal(await page.getByText('Not known', { exact: true }).count(), 2);
   await page.locator('.cause', { hasText: 'The partition has no leader.' }).waitFor();
   await audit(page);
-
-  await page.route('**/api/v1/queues?*', (route) => route.fulfill({ status: 400, json: { error: { code: 'UNSUPPORTED', message: 'too old' } } }));
-  await visit(page, '#/queues');
-  await page.getByRole('heading', { name: 'Queues need feature level 4' }).waitFor();
-  assert.match(await cluster.paste(await page.locator('.command pre').textContent()), /level/);
 });

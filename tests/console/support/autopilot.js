@@ -19,6 +19,6 @@ export function busyAutopilot(count) {
     obstacles: [{ rule: 'heal', what: 'broker 3 has been dead for 20m; no other broker can take its replicas', remedy: 'add one', broker: 3 }],
     brakes: ['balancing waits until broker 3 is back or healed'],
     actions: [{ at_ms: Date.now() - 9000, step: move, error: null, outcome: 'under_way' }, { at_ms: Date.now() - 400_000, step: lead, error: 'the plan is outdated', outcome: 'refused' }],
-    pinned_partitions: 2, feature_level: 4, allowed: ['alter', 'describe'],
+    pinned_partitions: 2, feature_level: 7, allowed: ['alter', 'describe'],
   };
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use flowstone_client::admin::QueueListing;
 use flowstone_client::security::{Operation, Resource};
-use flowstone_client::{ErrorCode, GroupSummary, HistoryOf};
+use flowstone_client::{GroupSummary, HistoryOf};
 use serde::Serialize;
 
 use super::answers::{Totals, ok};
@@ -79,11 +79,7 @@ pub(super) async fn list(call: Call) -> Answer {
     let mut missing = std::mem::take(&mut topics.missing);
     let groups = if_known("the groups", groups, &mut missing);
     missing.extend(groups.iter().flat_map(|groups| groups.missing.clone()));
-    let queues = match queues {
-        // The cluster's feature level has no queues.
-        Err(failure) if failure.code() == ErrorCode::Unsupported => Vec::new(),
-        queues => if_known("the queues", queues, &mut missing).unwrap_or_default(),
-    };
+    let queues = if_known("the queues", queues, &mut missing).unwrap_or_default();
     missing.append(&mut latest.missing);
 
     let mut readers = readers_by_topic(groups.as_ref().map_or(&[], |groups| &groups.items));

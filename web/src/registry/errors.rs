@@ -44,7 +44,7 @@ pub(super) fn from_registry(error: Error) -> Failure {
         ErrorCode::InvalidSubject => INVALID_SUBJECT,
         ErrorCode::SchemaTooLarge | ErrorCode::MessageTooLarge => TOO_LARGE,
         ErrorCode::InvalidRequest => 422,
-        // The feature level is too low, or a user's topic has the name of the registry's log.
+        // A user's topic may have the name of the registry's log.
         ErrorCode::Unsupported | ErrorCode::TopicAlreadyExists | ErrorCode::TimedOut => UNAVAILABLE,
         _ => return error.into(),
     };

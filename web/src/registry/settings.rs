@@ -114,14 +114,8 @@ pub(super) async fn set_config(call: Call) -> Answer {
     if let Some(validates) = validates {
         (set.validate_new, request) = (validates, request.validate_new(validates));
     }
-    let needs_schema_options = set.policy == Some(Policy::Lenient) || set.validate_new == Some(false);
-    match alter(&call, request).await {
-        // The usual 503 would make the client retry.
-        Err(failure) if needs_schema_options && failure.code() == ErrorCode::Unsupported => {
-            Err(refusal(NOT_PERMITTED, failure.message()))
-        }
-        altered => altered.and_then(|_| answer("compatibility", set)),
-    }
+    alter(&call, request).await?;
+    answer("compatibility", set)
 }
 
 /// Answers with the level that applied before.

@@ -44,6 +44,7 @@ pub(super) async fn register(call: Call) -> Answer {
     let body: Submitted = call.document().await?;
     let mut request = RegisterSchema::new(call.subject()?, body.source(&call).await?);
     match body.version.unwrap_or(0) {
+        LATEST if body.id.is_none_or(|id| id <= 0) => request = request.version(LATEST),
         0 | LATEST => {}
         version @ 1.. => request = request.version(version),
         _ => {
@@ -62,14 +63,7 @@ pub(super) async fn register(call: Call) -> Answer {
     }
     let (registry, request) =
         (call.schema_api()?, request.normalize(call.is_set("normalize")).force(call.is_set("force")));
-    let mut stored = soon(registry.register(request.clone())).await?;
-    // During an upgrade the coordinator may be too old for -1. So that is sent only where it changes the result.
-    if body.version == Some(LATEST) && !stored.created && body.id.is_none_or(|id| id <= 0) {
-        let latest = soon(registry.get_version(GetVersion::new(call.subject()?, LATEST))).await?;
-        if latest.version.version != stored.version.version {
-            stored = soon(registry.register(request.version(LATEST))).await?;
-        }
-    }
+    let stored = soon(registry.register(request)).await?;
     let version = &stored.version;
     if body.schema.is_none() {
         return Shown::version(version, &stored.source).answer();

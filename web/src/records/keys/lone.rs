@@ -50,7 +50,7 @@ pub(in crate::records) async fn append_lone(
     let mut append = Append::new(target, Wanted::Any, vec![record], Some((once, id)))?;
     append.searched_max = SEARCHED_RECORDS_MAX;
     let offset = match append.store().await {
-        Err(failure) if matches!(failure.code(), ErrorCode::InvalidConfig | ErrorCode::Unsupported) => return Ok(None),
+        Err(failure) if failure.code() == ErrorCode::InvalidConfig => return Ok(None),
         stored => stored?.since() - 1,
     };
     // An earlier attempt, or the leader, may have chosen the timestamp. An open transaction can hide the record.

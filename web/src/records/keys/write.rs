@@ -44,7 +44,7 @@ pub(super) struct Append {
 
 /// What the last record of a request with an `Idempotency-Key` is recognized by.
 struct Repeatable {
-    /// The append's id. It is the same only for the same bytes of a request, and is all that release 0.2 knows.
+    /// The append's id. It is the same only for the same bytes of a request.
     id: [u8; 16],
     mark: String,
 }
@@ -287,6 +287,7 @@ impl Repeatable {
     /// Returns whether `record` ends an earlier attempt. Fails if it ends another change with this `Idempotency-Key`.
     fn has_written(&self, record: &ConsumerRecord) -> Result<bool, Failure> {
         let mark = record.headers.iter().rfind(|(name, _)| name == MARK_HEADER).and_then(|(_, mark)| mark.as_deref());
+        // STORED(0.2.0): Its records have the id of their append, and no mark.
         if append_id(record) == Some(self.id) || mark == Some(self.mark.as_bytes()) {
             return Ok(true);
         }

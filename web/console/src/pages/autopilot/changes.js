@@ -4,13 +4,12 @@ import { api } from '../../kit/api.js';
 import { change } from '../../kit/dialog.js';
 import { refusal } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
-import { LEVEL } from './words.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 
 /** Returns why the user cannot pause the autopilot or maintain a broker, if so. @param {Schemas['Autopilot']} it */
-export function whyNot({ allowed, feature_level: level }) {
-  return refusal(allowed, { operation: 'alter' }) ?? (level < LEVEL && 'Finish the upgrade first: flowstone cluster upgrade finish');
+export function whyNot({ allowed }) {
+  return refusal(allowed, { operation: 'alter' });
 }
 
 export function pause() {

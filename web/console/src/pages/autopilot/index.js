@@ -37,7 +37,6 @@ export default function autopilot(page) {
       const link = h('a', { href: href(['brokers']) }, 'The page Brokers');
       return [header('Autopilot'), card(null, empty('The autopilot is not running', ['It runs on the controller, and there is none. ', link, ' says why.']))];
     }
-    if (code === 'UNSUPPORTED') return [header('Autopilot'), card(null, empty('The controller has no autopilot yet', 'It runs an older release. Upgrade all brokers.'))];
     const content = loaded(polled, (it) => [
       summary(it),
       causes(it.obstacles.map(asCause)),

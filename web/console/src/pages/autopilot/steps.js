@@ -14,9 +14,6 @@ import { placeName } from '../replicas/plan.js';
 /** @import { Column } from '../../kit/table.js' */
 /** @typedef {Schemas['AutopilotStep']} Step */
 
-/** The feature level from which the history survives a change of controller. */
-const HISTORY_LEVEL = 5;
-
 const COLUMNS = /** @satisfies {Record<string, Column<Step>>} */ ({
   partition: { title: 'Partition', cell: (step) => h('a', { href: href(['replicas'], { topic: step.topic, partition: step.partition }) }, placeName(step)) },
   change: { title: 'Change', cell: change },
@@ -50,13 +47,13 @@ export function adviceCard(page, { advice, advice_total: total }) {
 }
 
 /** @param {Page} page @param {Schemas['Autopilot']} it */
-export function actionsCard(page, { actions, controller, feature_level: level }) {
+export function actionsCard(page, { actions }) {
   const rows = actions.map(({ step, ...action }) => ({ ...step, ...action }));
   return cardWith('Last actions', h('a.link', { href: href(['audit']) }, 'Audit log'), localTable(page, rows, {
     label: 'Last actions',
     prefix: 'actions_',
     key: (row) => `${row.at_ms} ${placeName(row)}`,
-    empty: h('p.pad.dim', level < HISTORY_LEVEL ? `None since broker ${controller} became the controller.` : 'None so far.'),
+    empty: h('p.pad.dim', 'None so far.'),
     columns: [
       { title: 'When', wide: true, cell: ({ at_ms: at }) => h('span', { title: time(at) }, ago(at)) },
       COLUMNS.partition,

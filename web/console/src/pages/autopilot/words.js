@@ -7,14 +7,11 @@ import { sentence } from '../../kit/text.js';
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Cause } from '../../kit/layout.js' */
 
-/** The feature level from which the autopilot acts, and pins and maintenance exist. */
-export const LEVEL = 4;
 /** By default a topic has a replica on every broker, up to this many. */
 const USUAL_REPLICAS = 3;
 
 /** @param {Schemas['Autopilot']} it @returns {[title: string, text: string]} */
-export function modeText({ mode, paused, feature_level: level, dead_after_ms: deadAfter, brokers }) {
-  if (level < LEVEL) return ['Advises only.', `It can act once the upgrade is finished: that needs feature level ${LEVEL}, and the cluster has ${level}.`];
+export function modeText({ mode, paused, dead_after_ms: deadAfter, brokers }) {
   const also = paused ? ' It is also paused.' : '';
   if (mode === 'off') return ['Off.', `It neither moves nor advises until the setting autopilot.mode is on.${also}`];
   if (mode === 'advise') return ['Advises only.', `It moves nothing until the setting autopilot.mode is on.${also}`];

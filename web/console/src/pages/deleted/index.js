@@ -45,7 +45,7 @@ export default function deleted(page) {
       key: idOf,
       empty: data.window_ms > 0
         ? empty(noneText('topics'))
-        : empty(noneText('topics'), 'This cluster removes them at once. From feature level 6 on, this keeps topics and queues for a day:',
+        : empty(noneText('topics'), 'This cluster removes them at once. This keeps topics and queues for a day:',
           commandLine('cluster config set', ['undelete.window=1d'])),
       columns: [
         { title: 'Topic', sort: 'name', cell: (topic) => nameCell(topic.name) },

@@ -15,7 +15,7 @@ import { undoAfterDeletion } from '../deleted/undo.js';
 import { createQueue } from './changes.js';
 import { isNotedAsFull } from './notes.js';
 import { queuePage } from './queue.js';
-import { ageOf, isUnsupported, lagOf, needsUpgrade, stateOf, workersOf } from './words.js';
+import { ageOf, lagOf, stateOf, workersOf } from './words.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Page } from '../../kit/page.js' */
@@ -33,7 +33,7 @@ export default function queues(page) {
     ? page.poll((signal) => api.get('/cluster/health', { signal }), { key: () => '' })
     : undefined;
   const isFull = (/** @type {string} */ queue) => !health?.error && isNotedAsFull(health?.data?.notes ?? [], queue);
-  return () => (isUnsupported(list.error) ? [header('Queues'), needsUpgrade()] : [
+  return () => [
     // A partition that is missing hides no queue.
     header('Queues', { facts: list.data && listed({ ...list.data, missing: [] }, 'queue') },
       updated(list), button('Create queue…', createQueue, { main: true })),
@@ -56,7 +56,7 @@ export default function queues(page) {
         { title: 'State', sort: 'stalled_partitions', cell: ({ figures, queue }) => figures && stateOf(figures, queue, isFull(queue.name)) },
       ],
     }))),
-  ]);
+  ];
 }
 
 /** @param {Schemas['QueueSummary']} queue */

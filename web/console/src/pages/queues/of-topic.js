@@ -5,7 +5,6 @@ import { api } from '../../kit/api.js';
 import { h } from '../../kit/dom.js';
 import { count } from '../../kit/format.js';
 import { shown } from '../../kit/text.js';
-import { isUnsupported } from './words.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Page } from '../../kit/page.js' */
@@ -22,7 +21,7 @@ export function queuesLine(page, { name, internal }) {
   const query = { topic: name, figures: false, limit: NAMED_MAX };
   const polled = polls.get(page) ?? page.poll((signal) => api.get('/queues', { query, signal }), { every: 30_000, key: () => '' });
   polls.set(page, polled);
-  if (!polled.data) return polled.error && !isUnsupported(polled.error) && h('p.dim', 'Queues: not known');
+  if (!polled.data) return polled.error && h('p.dim', 'Queues: not known');
   const { items, total } = polled.data;
   return total > 0 && h('p.topic-queues',
     h('span.dim', 'Queues: '),

@@ -16,7 +16,7 @@ import { changeKeeping, changeTopics, deleteQueue, seekQueue } from './changes.j
 import { charts } from './charts.js';
 import { changeJob, pauseOrResume, retryLetters } from './incidents.js';
 import { openJobs, partitions, topicLink, workers } from './tables.js';
-import { ageOf, fullPartitions, isUnsupported, lagOf, lagParts, needsUpgrade, queueCauses, stateOf } from './words.js';
+import { ageOf, fullPartitions, lagOf, lagParts, queueCauses, stateOf } from './words.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Page } from '../../kit/page.js' */
@@ -36,7 +36,6 @@ export function queuePage(page, name) {
 
   return () => {
     const { data, error } = described;
-    if (isUnsupported(error)) return [header(name, { parent }), needsUpgrade()];
     if (error instanceof ApiError && error.status === 404) {
       return [header(name, { parent }), undoOffer(page, 'queue', name), card(null, empty('There is no such queue', 'It was deleted, or never created.'))];
     }

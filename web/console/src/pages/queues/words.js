@@ -1,12 +1,9 @@
 // Puts a queue's figures and troubles into words.
 
 import { href } from '../../kit/address.js';
-import { ApiError } from '../../kit/api.js';
 import { h } from '../../kit/dom.js';
 import { count, duration, plural } from '../../kit/format.js';
-import { card, flag } from '../../kit/layout.js';
-import { flowstone } from '../../kit/shell.js';
-import { empty } from '../../kit/states.js';
+import { flag } from '../../kit/layout.js';
 import { sentence, shown } from '../../kit/text.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
@@ -15,17 +12,6 @@ import { sentence, shown } from '../../kit/text.js';
 
 /** A queue's page gives the reasons of this many partitions above its tables. */
 const CAUSES_MAX = 3;
-
-/** Returns whether the cluster's feature level is too low for queues. @param {Error | undefined} error */
-export function isUnsupported(error) {
-  return error instanceof ApiError && error.code === 'UNSUPPORTED';
-}
-
-export function needsUpgrade() {
-  return card(null, empty('Queues need feature level 4',
-    'The cluster reaches it when all brokers run this release and the upgrade is finished. This shows what it waits for:',
-    flowstone('cluster', 'upgrade')));
-}
 
 /** @param {Figures} figures */
 export function lagOf({ lag, known_lag: known }) {

@@ -6,7 +6,7 @@ import { empty } from '../../kit/states.js';
 import { prose } from '../../kit/prose.js';
 import { usesOtherRegistry } from './registry.js';
 
-/** Explains a refusal because of the feature level, or of a topic with the registry's name. @param {Error | undefined} error */
+/** Explains a refusal because of a topic with the registry's name. @param {Error | undefined} error */
 export function unavailable(error) {
   return error instanceof ApiError && error.code === 'UNSUPPORTED' && empty('The schema registry is not available', prose(error.message));
 }
