@@ -383,7 +383,7 @@ impl Admin {
     }
 
     /// Starts to move a partition to these brokers, the preferred leader first. The length of `brokers` becomes the
-    /// partition's number of replicas. From feature level 4 on, this pins the partition: see [`unpin`](Self::unpin).
+    /// partition's number of replicas. This pins the partition: see [`unpin`](Self::unpin).
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if a broker is unknown or dead, or another move of the
