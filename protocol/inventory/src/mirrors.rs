@@ -23,9 +23,7 @@ pub(crate) fn copier(kind: Kind) -> Answer {
         Kind::ClusterSettings => LeftOut(
             "only `security.access=enforce` is copied, with `everything = true`; set the others with `flowstone cluster config set`",
         ),
-        Kind::Erasures => Partly(
-            "the copier repeats them if both clusters have feature level 5, unless its file has `erasures = false`",
-        ),
+        Kind::Erasures => Partly("the copier repeats them, unless its file has `erasures = false`"),
         Kind::Pins => LeftOut("they name the brokers of one cluster"),
         Kind::AuditLog | Kind::Usage => LeftOut("each cluster has its own"),
         Kind::DeletedTopics => {

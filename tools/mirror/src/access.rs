@@ -20,6 +20,7 @@ use self::reading::Reader;
 use self::spaces::SourceSpaces;
 pub(crate) use self::watch::Watch;
 use crate::file::MirrorFile;
+use crate::releases::check_destination;
 use crate::task::gate::{Gate, NOT_CLEARED};
 
 /// Text before each problem of access in a copier's report.
@@ -105,7 +106,6 @@ impl AccessCopier {
                     Err(error) => pass.failures.push(format!("at the destination: {error}")),
                 }
             }
-            pass.problems.extend(read.problems);
             pass
         })
     }
@@ -165,7 +165,13 @@ impl AccessCopier {
     ) -> flowstone_client::Result<()> {
         let destination = match &self.destination {
             Some(client) => client.clone(),
-            None => self.destination.insert(self.builder.clone().connect().await?).clone(),
+            None => {
+                let client = self.builder.clone().connect().await?;
+                let listing = pb::ListMirrorsRequest { name: self.mirror.clone(), with_partitions: false };
+                check_destination(&client.mirrors().copying().list(listing).await?)
+                    .map_err(|error| flowstone_client::Error::other(error.message))?;
+                self.destination.insert(client).clone()
+            }
         };
         Self::write_lists(&destination.security(), request, pass).await?;
         match spaces {

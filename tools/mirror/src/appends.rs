@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_protocol::lost::NOT_REMEMBERED;
 use flowstone_protocol::{ErrorCode, Offset, TopicPartition, pb};
 
 use crate::context::{Context, Purpose};
@@ -93,10 +92,6 @@ impl Appends {
             cx.is_outdated |= cx.job.start != Start::Earliest && sent.expected == Offset::ZERO && sent.bytes > 0;
             if sent.bytes >= self.size(cx) / 2 && cx.now < sent.at + QUICK {
                 self.halvings = self.halvings.saturating_sub(1);
-            }
-            let lacks = sent.losses.is_some() || sent.skipped_to > sent.expected;
-            if lacks && !result.remembers_losses && !std::mem::replace(&mut copy.losses.is_level_noted, true) {
-                cx.note(Note::Problem(format!("{name}/{index} lacks records; at the destination, {NOT_REMEMBERED}")));
             }
             if let skipped @ 1.. = sent.skipped_to.get() - sent.expected.get() {
                 self.skipped_offsets += skipped as u64;

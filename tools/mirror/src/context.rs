@@ -66,10 +66,6 @@ pub(crate) struct Context {
     pub(crate) clock: Clock,
     /// Largest batch that the destination takes.
     pub(crate) batch_bytes_max: usize,
-    /// Whether the destination stores which topics a round has left out.
-    pub(crate) stores_passes: bool,
-    /// Whether the destination takes the topic settings that guard records.
-    pub(crate) keeps_guards: bool,
     /// Whether something suggests that a listing of the source or the destination is out of date.
     pub(crate) is_outdated: bool,
     pub(crate) clearance: Clearance,
@@ -92,8 +88,6 @@ impl Context {
             now: Duration::ZERO,
             clock: Clock::default(),
             batch_bytes_max: usize::MAX,
-            stores_passes: false,
-            keeps_guards: false,
             is_outdated: false,
             clearance: Clearance::default(),
             outcome: None,

@@ -27,6 +27,7 @@ use self::trial::{planned, stop_planned};
 use crate::context::{Change, Context, Purpose};
 use crate::history::History;
 use crate::problems::{Until, some_of};
+use crate::releases::check_destination;
 use crate::requests::{Action, Destination, Listing, Outcome, PlannedTopic, Refusal, Request};
 use crate::settings::{Mode, Start};
 use crate::source::{self, Cluster, ErrorKind};
@@ -111,11 +112,10 @@ impl Follow {
         asked: Duration,
         destination: Result<Destination, Error>,
     ) -> bool {
+        let destination = destination.and_then(|found| check_destination(&found.listed).map(|()| found));
         if let Ok(Destination { listed, .. }) = &destination {
             cx.clock = Clock { read: listed.clock_ms.into(), asked, answered: cx.now };
             cx.batch_bytes_max = usize::try_from(listed.batch_bytes_max).unwrap_or(usize::MAX);
-            cx.stores_passes = listed.stores_passed_at;
-            cx.keeps_guards = listed.keeps_guards;
         }
         self.destination = Some(destination);
         self.compare(cx, topics, history)
@@ -143,14 +143,7 @@ impl Follow {
                 take_source(cx, topics, listing);
                 self.cluster = Some(Arc::new(listing.cluster.clone()));
             }
-            Err(error) => {
-                let cause = match error.kind {
-                    ErrorKind::Denied => Refusal::Denied,
-                    ErrorKind::Unsupported => Refusal::Invalid,
-                    _ => Refusal::Unreachable,
-                };
-                self.obstacle(cx, cause, error.message.clone());
-            }
+            Err(error) => self.obstacle(cx, Refusal::of_source(error), error.message.clone()),
         }
         if listing.is_err() {
             history.listed(cx, asked, &listing);

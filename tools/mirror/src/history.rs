@@ -39,11 +39,10 @@ const CONFLICTS_MAX: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// What the destination has stored. A destination below feature level 6 has only this copier's verdict here.
+    /// What the destination has stored. A dry run keeps its own verdict here.
     stored: pb::MirrorHistory,
     /// When the copier learned of that. An earlier listing may be older than `stored.followed`.
     stored_at: Duration,
-    is_storable: bool,
     reading: Option<Reading>,
     /// The id of a restored cluster that has all that the standby has.
     accepted: Option<Arc<str>>,
@@ -65,11 +64,10 @@ pub(crate) struct History {
 impl History {
     /// Takes what a look has found at the destination, and gives the verdict to the topics.
     pub(crate) fn described(&mut self, cx: &Context, topics: &mut Topics, asked: Duration, destination: &Destination) {
-        self.is_storable = destination.listed.stores_history;
         let listed = destination.listed.mirrors.iter().find_map(|mirror| mirror.history.clone()).unwrap_or_default();
         // An answer that was asked for before this copier's own change may not have it.
         let is_news = listed.revision > self.stored.revision || (listed != self.stored && asked > self.stored_at);
-        if self.is_storable && is_news {
+        if is_news {
             self.adopt(cx, listed);
         }
         self.hold(topics);
@@ -91,7 +89,12 @@ impl History {
         match listing {
             Ok(_) if self.reading.as_ref().is_some_and(|reading| reading.asked > asked) => {}
             Ok(listing) => self.reading = Some(Reading::of(asked, listing)),
-            Err(_) => {
+            Err(error) => {
+                if error.kind == source::ErrorKind::Unsupported {
+                    // An earlier listing may have cleared the records, because the source had not shown its age.
+                    self.reading = None;
+                    cx.clearance = Clearance { refused_to: cx.clearance.refused_to, ..Clearance::default() };
+                }
                 // A source that is away may be restarting, so the waiting times begin again.
                 self.unchecked_since = None;
                 self.unknown_since = None;
@@ -152,10 +155,6 @@ impl History {
             self.unchecked_since = None;
             cx.is_outdated = true;
         }
-        if !self.is_storable && matches!(course, Course::Followed) {
-            self.stored.verdict = None;
-            self.hold(topics);
-        }
 
         self.unknown_since = matches!(course, Course::Unknown(_)).then(|| self.unknown_since.unwrap_or(cx.now));
         let is_followed = matches!(course, Course::Followed);
@@ -207,7 +206,7 @@ impl History {
     /// Returns the history to store, if the latest listing goes beyond the stored one.
     fn unstored(&self, topics: &Topics) -> Option<pb::MirrorHistory> {
         let followed = self.reading.as_ref()?.point();
-        let is_due = self.is_storable && followed != self.stored.followed && topics.live().next().is_some();
+        let is_due = followed != self.stored.followed && topics.live().next().is_some();
         is_due.then(|| pb::MirrorHistory { revision: self.stored.revision + 1, followed, verdict: None })
     }
 
@@ -292,10 +291,6 @@ impl History {
                 _ => self.conclude(cx, topics, verdict, listing),
             };
         }
-        // COMPAT(0.4.0): Its brokers store no history, so the verdict is only in this copier's memory.
-        if !self.is_storable {
-            return self.conclude(cx, topics, verdict, listing);
-        }
 
         let revision = revision + 1;
         if verdict.is_none() {
@@ -379,17 +374,12 @@ impl History {
     /// Tells the operator of a new verdict, and of its end. Returns whether there is news.
     fn tell(&mut self, cx: &mut Context) -> bool {
         let verdict = self.stored.verdict.as_ref();
-        if let Some(verdict) = verdict.filter(|_| !self.is_storable) {
-            // Such a destination shows a verdict only as the copier's problems.
-            explain_verdict(verdict).into_iter().for_each(|line| cx.problem(Until::Look, line));
-        }
         // What only the source has changes for as long as that has clients.
         if verdict.map(|verdict| &verdict.only_standby) == self.told.as_ref().map(|told| &told.only_standby) {
             return false;
         }
 
         match verdict {
-            Some(_) if !self.is_storable => {}
             Some(verdict) => explain_verdict(verdict).into_iter().for_each(|line| cx.note(Note::Problem(line))),
             None => cx.note(Note::Progress("the source's history no longer holds the mirror back".to_owned())),
         }

@@ -10,6 +10,7 @@
 //! | file | decides |
 //! |---|---|
 //! | `history`, `clearance`, `differences` | whether the source still has the history that was copied, without which nothing else happens |
+//! | `releases` | whether a Flowstone cluster is too old for a mirror |
 //! | `follow` | which topics have mirrors, with which partitions, settings and log starts |
 //! | `links` | what is fetched next, over which connection |
 //! | `partition`, `batches`, `stop` | what is appended, and when a partition stops |
@@ -47,6 +48,7 @@ mod partition;
 mod problems;
 mod promotion;
 mod readiness;
+mod releases;
 mod removal;
 mod repair;
 mod report;

@@ -24,8 +24,6 @@ pub(crate) struct Losses {
     told: u64,
     /// Number of keys that the last comparison has not found at the source, and that a loss may explain.
     pub(crate) kept_keys: usize,
-    /// Whether the operator has been told that the destination cannot store ranges.
-    pub(crate) is_level_noted: bool,
 }
 
 /// Returns the ranges that a source's settings show for a partition; `None` if they are malformed.

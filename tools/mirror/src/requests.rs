@@ -186,7 +186,7 @@ pub struct Listing {
     pub settings: Vec<source::Result<Vec<Setting>>>,
     /// The mirrored topics that `cluster` lacks although they may exist. Empty if the settings were requested.
     pub hidden: Vec<(String, SourceError)>,
-    /// The source's lineage, read after all else. Kafka has none, nor has Flowstone below feature level 6.
+    /// The source's lineage, read after all else. Kafka has none.
     pub lineage: source::Result<Option<Lineage>>,
 }
 
@@ -272,6 +272,16 @@ pub enum Refusal {
     Denied,
     /// A cluster does not answer. A copier in [`Mode::Run`](crate::Mode::Run) waits for it instead.
     Unreachable,
+}
+
+impl Refusal {
+    pub(crate) fn of_source(error: &SourceError) -> Self {
+        match error.kind {
+            source::ErrorKind::Denied => Self::Denied,
+            source::ErrorKind::Unsupported => Self::Invalid,
+            _ => Self::Unreachable,
+        }
+    }
 }
 
 /// What a copier would do with a topic.

@@ -21,7 +21,6 @@ use crate::problems::Until;
 use crate::readiness::{Readiness, explain, has_stopped_topic};
 use crate::report::problems;
 use crate::requests::{Note, REQUEST_BYTES, Request};
-use crate::settings::Mode;
 use crate::snapshot::Snapshot;
 use crate::source::GroupOffset;
 use crate::topics::{Standing, Topics};
@@ -123,32 +122,12 @@ impl SyncRound {
             return false;
         }
         self.included = readiness.ready;
-        // COMPAT(0.2.0): Its brokers cannot store which topics the offsets have passed.
-        if (readiness.lacks_topic || !readiness.behind.is_empty()) && !cx.stores_passes {
-            self.leave_out_read_topics(cx, &snapshot, topics);
-        }
         self.unsent = requests(cx, &snapshot, topics, &self.included, &self.activity);
         self.unsent_queues = queues::requests(cx, &snapshot, topics, &mut self.included);
-        if cx.stores_passes && !(self.unsent.is_empty() && self.unsent_queues.is_empty()) {
+        if !(self.unsent.is_empty() && self.unsent_queues.is_empty()) {
             self.report_passed(cx, &snapshot, &readiness.behind);
         }
         self.go_on(cx, topics)
-    }
-
-    /// Keeps the round from copying offsets, except into topics that are about to be promoted together.
-    fn leave_out_read_topics(&mut self, cx: &mut Context, snapshot: &Snapshot, topics: &Topics) {
-        let is_promoted = |name: &str| matches!(&cx.mode, Mode::Promote(selection) if selection(name));
-        let offsets = snapshot.groups.read.iter().flat_map(|group| &group.offsets);
-        let read =
-            offsets.filter(|offset| !is_promoted(&offset.topic)).filter_map(|offset| topics.of_source(&offset.topic));
-        let included = self.included.len();
-        for (id, _) in read {
-            self.included.remove(&id);
-        }
-        if self.included.len() < included {
-            let text = "the groups' offsets wait for all topics, because the destination is below feature level 4";
-            cx.problem(Until::Round, text.to_owned());
-        }
     }
 
     fn report_passed(&mut self, cx: &mut Context, snapshot: &Snapshot, behind: &[TopicId]) {
@@ -240,7 +219,7 @@ impl SyncRound {
         // A topic may have been deleted at the destination, and created again, since the offsets were sent.
         let Readiness { ready, lacks_topic, .. } = Readiness::of(cx, &snapshot, topics);
         let at = cx.clock.at_least(if is_injected(Bug::SyncedAtRoundEnd) { cx.now } else { snapshot.at });
-        let is_alone = lacks_topic || (cx.stores_passes && has_stopped_topic(&snapshot, topics));
+        let is_alone = lacks_topic || has_stopped_topic(&snapshot, topics);
         let mut has_synced = false;
         for (_, topic) in topics.mirrored.iter_mut().filter(|(id, _)| ready.contains(id) && self.included.contains(id))
         {

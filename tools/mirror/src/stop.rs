@@ -10,8 +10,8 @@ const COPY_AGAIN: &str = "delete the topic at the destination to copy it again";
 pub(crate) const SAVE_FIRST: &str = "the mirror may have the only copy of some records. If `flowstone mirror describe` \
     shows a verdict, choose a side. Only otherwise, save them with `flowstone consume`, and delete the topic at the \
     destination to copy it again";
-// COMPAT(0.4.0): Its copiers have stored this advice with another ending.
 /// The part of that advice which all releases have stored.
+// STORED(0.4.0): Its copiers have stored this advice with another ending.
 const ONLY_COPY: &str = "the mirror may have the only copy of some records";
 const REPAIR: &str = "`flowstone mirror repair FILE`";
 /// Why a partition stops that has no reason of its own.

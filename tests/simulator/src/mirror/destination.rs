@@ -115,7 +115,7 @@ pub(super) async fn list(caller: &Caller) -> Result<Destination, Error> {
             batch_bytes_max: BATCH_BYTES_MAX as u64,
             stores_passed_at: true,
             keeps_guards: true,
-            stores_history: false,
+            stores_history: true,
         };
         Ok(Destination { cluster_id: host.process.plan.cluster().to_string(), listed })
     };

@@ -5,7 +5,6 @@ mod consumers;
 mod sight;
 mod topics;
 
-use flowstone_basics::levels::gates;
 use flowstone_client::{Client, ConfigSource};
 use flowstone_inventory::Kind;
 use flowstone_protocol::pb::{self, ResourceType};
@@ -66,10 +65,7 @@ impl<'a> Reader<'a> {
             (Kind::Spaces, _) => access::spaces(&self.client.spaces()).await,
             (Kind::ClusterSettings, _) => self.settings().await,
             (Kind::Erasures, _) => Ok(topics.erasures(admin).await),
-            (Kind::LostRanges, _) => match self.login.as_ref()?.feature_level {
-                level if gates::LOST_RANGES.is_open_at(level) => Ok(topics.lost_ranges()),
-                _ => Err(format!("losses are not recorded below feature level {}", gates::LOST_RANGES)),
-            },
+            (Kind::LostRanges, _) => Ok(topics.lost_ranges()),
             (Kind::Pins, _) => Ok(topics.pins()),
             (Kind::AuditLog | Kind::Usage | Kind::DeletedTopics, _) => Err("it is not read".to_owned()),
         }

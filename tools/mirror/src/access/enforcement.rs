@@ -29,7 +29,7 @@ pub(super) async fn raise(to: &Client, has_rights: bool, dry_run: bool) -> flows
     Ok(Enforcement::Raised(format!("set `{SECURITY_ACCESS}` to enforce")))
 }
 
-pub(super) async fn is_enforced(cluster: &Client) -> flowstone_client::Result<bool> {
+async fn is_enforced(cluster: &Client) -> flowstone_client::Result<bool> {
     Ok(cluster
         .admin()
         .cluster_config()

@@ -9,7 +9,6 @@ use flowstone_inventory::Kind;
 use flowstone_inventory::census::COPIED;
 use flowstone_protocol::pb;
 
-use super::enforcement;
 use super::spaces::SourceSpaces;
 use crate::file::{AccessKinds, MirrorFile, Names};
 use crate::problems::some_of;
@@ -23,7 +22,6 @@ pub(super) struct Read {
     /// `None` if the copies of spaces are to stay as they are.
     pub(super) spaces: Option<SourceSpaces>,
     pub(super) failures: Vec<String>,
-    pub(super) problems: Vec<String>,
     pub(super) notes: Vec<String>,
     /// Whether the source is known to have `security.access=enforce`.
     pub(super) is_enforced: bool,
@@ -78,12 +76,6 @@ impl Reader {
             let mut settings = census.values(Kind::ClusterSettings.name());
             read.is_enforced = settings.any(|setting| setting.split_once('=') == Some((SECURITY_ACCESS, "enforce")));
         }
-        if self.everything && matches!(product, Product::EarlyFlowstone) {
-            match self.is_enforced(&cluster).await {
-                Ok(is_enforced) => read.is_enforced = is_enforced,
-                Err(why) => read.failures.push(format!("cannot read the source's `{SECURITY_ACCESS}`: {why}")),
-            }
-        }
         if let (true, Product::Flowstone(census)) = (self.kinds.spaces, &product) {
             // Without spaces, a copier need not reach the client port.
             let spaces =
@@ -119,10 +111,6 @@ impl Reader {
     async fn client(&mut self, cluster: &Cluster) -> Result<Client, String> {
         let client = self.source.client(cluster, self.timeout).await.map_err(|error| error.message)?;
         client.ok_or_else(|| "set `from.server` to its client ports".to_owned())
-    }
-
-    async fn is_enforced(&mut self, cluster: &Cluster) -> Result<bool, String> {
-        enforcement::is_enforced(&self.client(cluster).await?).await.map_err(|error| error.to_string())
     }
 
     async fn spaces(&mut self, cluster: &Cluster) -> Result<SourceSpaces, String> {
@@ -164,18 +152,13 @@ async fn without_users(
     link: &mut Link,
     read: &mut Read,
 ) {
-    let lacks_subjects = !matches!(product, Product::Flowstone(_));
+    let lacks_subjects = matches!(product, Product::Kafka);
     let mut lists = pb::AccessLists::default();
     let mut password_users = Vec::new();
     if kinds.acls {
         match link.acls(!lacks_subjects, everything).await {
             Ok(acls) => lists.acls = acls.map(|acls| pb::ListAclsResponse { acls, copied: Vec::new() }),
             Err(error) => read.failures.push(format!("cannot copy the ACLs: {error}")),
-        }
-        if matches!(product, Product::EarlyFlowstone) {
-            let text = "ACLs on subjects, also denials, are not copied, since this release of the source hands them out \
-                        only with its users; copy those too, or upgrade the source";
-            read.problems.push(text.to_owned());
         }
     }
     if kinds.quotas {

@@ -1,6 +1,6 @@
 //! Copies spaces. Kafka's protocol has none, so they are read at the source's client port.
 
-use flowstone_client::{Client, ErrorCode};
+use flowstone_client::Client;
 use flowstone_protocol::pb;
 
 use super::Pass;
@@ -40,19 +40,9 @@ impl SourceSpaces {
             is_whole: access.is_whole,
             replaces_own: access.replaces_own,
         };
-        match destination.admin().call_controller(&request).await {
-            Ok(answer) => {
-                pass.changes.extend(answer.changes);
-                pass.problems.extend(answer.problems);
-            }
-            // COMPAT(0.4.0): It has no spaces. A failure would forbid the promotion of a standby that lacks nothing else.
-            Err(error) if error.code() == ErrorCode::Unsupported => {
-                let problem = "the source's spaces are not copied, so the destination lacks their limits and their \
-                               owners' rights; upgrade it to feature level 6";
-                pass.problems.extend((!request.spaces.is_empty()).then(|| problem.to_owned()));
-            }
-            Err(error) => return Err(error),
-        }
+        let answer = destination.admin().call_controller(&request).await?;
+        pass.changes.extend(answer.changes);
+        pass.problems.extend(answer.problems);
         Ok(())
     }
 }

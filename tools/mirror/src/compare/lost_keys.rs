@@ -12,8 +12,8 @@ pub(super) struct LostKeys {
     source: LostRanges,
     mirror: LostRanges,
     mirror_end: Offset,
-    /// The first offsets of the source's holes in which the mirror has a record. A mirror that has passed a hole below
-    /// feature level 5 has no range of it.
+    /// The first offsets of the source's holes in which the mirror has a record.
+    // STORED(0.3.0): Its mirrors have passed holes without storing their ranges.
     filled: BTreeSet<Offset>,
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use flowstone_protocol::{Error, ErrorCode, Offset, pb};
 
 use super::pairing::ahead_of;
-use super::topic_settings::{follows_retention, for_mirror, lacking_guard, lacks_partitioner};
+use super::topic_settings::{follows_retention, for_mirror};
 use super::trial::stop_planned;
 use super::{Follow, refusal_of};
 use crate::context::{Change, Context, Purpose};
@@ -26,22 +26,6 @@ impl Follow {
         for (id, topic) in topics.mirrored.iter_mut().filter(|(_, topic)| matches!(topic.standing, Standing::Copied(_)))
         {
             if let Some((source, Some(settings))) = listing.find(&topic.source.topic) {
-                if lacks_partitioner(cx, settings) {
-                    let text = format!(
-                        "topic {} gets its source's `flowstone.key.partitioner` and key index only once the destination \
-                         has feature level 4; upgrade it before a promotion, and run `flowstone cluster upgrade finish`",
-                        topic.name
-                    );
-                    cx.problem(Until::Look, text);
-                }
-                if let Some(guard) = lacking_guard(cx, settings) {
-                    let text = format!(
-                        "topic {} gets its source's `{guard}` only once the destination has feature level 6; upgrade it \
-                         before a promotion, and run `flowstone cluster upgrade finish`",
-                        topic.name
-                    );
-                    cx.problem(Until::Look, text);
-                }
                 let settings = for_mirror(cx, settings);
                 let partitions = source.partitions.len();
                 if topic.settings.as_ref() != Some(&settings) || partitions > topic.partitions.len() {

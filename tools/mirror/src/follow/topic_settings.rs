@@ -5,7 +5,6 @@ use std::time::Duration;
 use flowstone_coordination::config::guards::{self, Guard};
 use flowstone_coordination::config::topic::topic_key;
 use flowstone_inventory::{Answer, SettingGroup, TOPIC_SETTINGS, Way};
-use flowstone_protocol::partitioner::{KEY_PARTITIONER, KeyPartitioner};
 use flowstone_protocol::protection::PROTECTED;
 use flowstone_protocol::{Offset, TopicId, pb};
 
@@ -13,7 +12,6 @@ use crate::context::Context;
 use crate::settings::Job;
 use crate::source::Setting;
 
-const KEY_INDEX: &str = "flowstone.key.index";
 const RETENTION: [&str; 2] = ["retention.bytes", "retention.ms"];
 /// Its limit depends on the number of replicas, which is known only once the mirror topic exists.
 pub(crate) const MIN_INSYNC: &str = "min.insync.replicas";
@@ -59,20 +57,10 @@ pub(crate) fn for_mirror(cx: &Context, source: &[Setting]) -> Vec<(String, Optio
     let followed = followed.map(|name| {
         let setting = source.iter().find(|setting| setting.name == *name && is_set(job, setting));
         let setting = setting.filter(|_| follows_retention(job) || !RETENTION.contains(name));
-        let must_wait = match *name {
-            KEY_PARTITIONER => !cx.stores_passes,
-            // By murmur2, the index would look in the wrong partitions.
-            KEY_INDEX => lacks_partitioner(cx, source),
-            _ => Guard::named(name).is_some() && (!cx.keeps_guards || is_dormant(source, name)),
-        };
+        let must_wait = Guard::named(name).is_some() && is_dormant(source, name);
         ((*name).to_owned(), setting.filter(|_| !must_wait).map(fitting))
     });
     followed.chain(job.topic_settings.iter().map(|(name, value)| (name.clone(), Some(value.clone())))).collect()
-}
-
-/// Returns whether the source's topic has a partitioner that the destination, below feature level 4, cannot store.
-pub(super) fn lacks_partitioner(cx: &Context, source: &[Setting]) -> bool {
-    !cx.stores_passes && value(source, KEY_PARTITIONER).is_some_and(|name| name != KeyPartitioner::Murmur2.as_str())
 }
 
 /// Returns whether the source has no effect of the guard `name`, whatever value it shows. A copy of the value would make
@@ -85,17 +73,6 @@ fn is_dormant(source: &[Setting], name: &str) -> bool {
 /// Returns whether these are the settings of a topic in a Flowstone cluster.
 pub(super) fn is_of_flowstone(source: &[Setting]) -> bool {
     value(source, "flowstone.flush").is_some()
-}
-
-/// Returns a guard of the source's topic that the destination, below feature level 6, cannot store.
-pub(super) fn lacking_guard<'a>(cx: &Context, source: &'a [Setting]) -> Option<&'a str> {
-    let is_wanted = |setting: &&Setting| {
-        Guard::named(&setting.name).is_some_and(|guard| guard.restricts(&setting.value))
-            && SettingGroup::of(&setting.name).is_some_and(|group| is_followed(group, cx.job.everything))
-            && is_set(&cx.job, setting)
-            && !is_dormant(source, &setting.name)
-    };
-    source.iter().filter(|_| !cx.keeps_guards).find(is_wanted).map(|setting| setting.name.as_str())
 }
 
 fn value<'a>(source: &'a [Setting], name: &str) -> Option<&'a str> {

@@ -55,7 +55,7 @@ impl Reading {
                 runs.had_end(point.runs, point.runs_digest) == Some(false)
                     || changes.had_end(point.changes, point.changes_digest) == Some(false)
             }
-            // A feature level never falls, so this disk is from before an upgrade.
+            // Only a source with a lineage has had a point.
             Ok(None) => true,
             Err(_) => false,
         }
@@ -89,8 +89,7 @@ impl History {
             return Some(Course::Elsewhere);
         }
 
-        // A verdict that is only in memory ends with its evidence, since no command can end it.
-        if let Some(verdict) = self.stored.verdict.as_ref().filter(|_| self.is_storable) {
+        if let Some(verdict) = &self.stored.verdict {
             return Some(Course::Parted(verdict.cause.clone()));
         }
         if live().any(|topic| topic.shows_older_disk()) {

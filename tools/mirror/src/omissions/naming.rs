@@ -14,8 +14,7 @@ use crate::source::Census;
 /// What a source is known to have.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holdings {
-    /// The things of each kind. It lacks the settings of the cluster that the destination has too, and the lost ranges
-    /// that it can store.
+    /// The things of each kind. It lacks the settings of the cluster that the destination has too.
     pub(super) things: Census,
     /// The names of the settings that mirrored topics set themselves, each with those topics.
     pub(super) settings: BTreeMap<String, BTreeSet<String>>,
@@ -23,8 +22,6 @@ pub(super) struct Holdings {
     pub(super) unknown: BTreeSet<Kind>,
     /// Whether the source is not Flowstone, and so hands out neither users nor schemas.
     pub(super) is_kafka: bool,
-    /// Whether one of the clusters is too old for repeating erasures.
-    pub(super) cannot_erase: bool,
 }
 
 impl Holdings {
@@ -34,7 +31,6 @@ impl Holdings {
 
     /// Keeps what was known `earlier` of the kinds that are unknown now. A failing source answers only in part.
     pub(super) fn remember(&mut self, earlier: Self) {
-        self.cannot_erase |= earlier.cannot_erase && self.unknown.contains(&Kind::Erasures);
         for kind in &self.unknown {
             earlier.things.values(kind.name()).for_each(|thing| self.things.insert(kind.name(), thing));
         }
@@ -54,10 +50,7 @@ impl Holdings {
         let is_queue = |name: &str| self.things.values(Kind::Queues.name()).any(|queue| queue == name);
         match kind {
             // These go with their topics and queues.
-            Kind::Records | Kind::QueueProgress => Vec::new(),
-            Kind::LostRanges => {
-                self.named(kind, Answer::LeftOut("a destination stores them from feature level 5 on"), &|_| true)
-            }
+            Kind::Records | Kind::LostRanges | Kind::QueueProgress => Vec::new(),
             Kind::Topics => self.named(kind, answer, &|name| !file.topics.matches(name)),
             Kind::TopicSettings => self.of_settings(file, way),
             Kind::GroupOffsets => self.named(kind, answer, &|name| !file.groups.matches(name) && !is_queue(name)),
@@ -78,7 +71,7 @@ impl Holdings {
                 let is_raised = file.everything && file.access.acls;
                 self.named(kind, answer, &|setting| !is_raised || setting != "security.access=enforce")
             }
-            Kind::Erasures if file.erasures && !self.cannot_erase => Vec::new(),
+            Kind::Erasures if file.erasures => Vec::new(),
             Kind::Erasures | Kind::Pins => self.named(kind, answer, &|topic| file.topics.matches(topic)),
             Kind::Quotas | Kind::AuditLog | Kind::Usage | Kind::DeletedTopics => unless(false),
         }
@@ -89,7 +82,7 @@ impl Holdings {
         let names = some_of(self.things.values(kind.name()).filter(|name| *name != UNNAMED && is_left_out(name)));
         let has_unnamed = self.things.values(kind.name()).any(|name| name == UNNAMED);
         let what = match names {
-            Some(names) if matches!(kind, Kind::Erasures | Kind::LostRanges | Kind::Pins) => format!("in {names}"),
+            Some(names) if matches!(kind, Kind::Erasures | Kind::Pins) => format!("in {names}"),
             Some(names) if has_unnamed => format!("{names}, and others"),
             Some(names) => names,
             None if has_unnamed && matches!(kind, Kind::Topics | Kind::GroupOffsets | Kind::Queues) => {
@@ -141,7 +134,7 @@ mod tests {
 
     fn of_every_kind() -> Holdings {
         let mut holdings = Holdings::default();
-        for kind in Kind::ALL.iter().filter(|kind| !matches!(kind, Kind::TopicSettings | Kind::LostRanges)) {
+        for kind in Kind::ALL.iter().filter(|kind| **kind != Kind::TopicSettings) {
             holdings.things.insert(kind.name(), if *kind == Kind::Quotas { UNNAMED } else { kind.name() });
         }
         holdings

@@ -102,6 +102,6 @@ async fn repeat(
         drop(found.send((listing.cluster.id, holdings.left_out(&file, Way::Copier))).await);
         known = holdings;
         // Without a census the lists are long, and the source logs each one that it denies.
-        tokio::time::sleep(if survey.has_census { follow_interval / 2 } else { follow_interval * 6 }).await;
+        tokio::time::sleep(if known.is_kafka { follow_interval * 6 } else { follow_interval / 2 }).await;
     }
 }

@@ -3,11 +3,9 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_client::{Admin, Client, ErrorCode};
 use flowstone_inventory::Kind;
 use flowstone_inventory::census::{COVERS_REGISTRY, UNNAMED};
-use flowstone_protocol::lost::SETTING_PREFIX;
 use futures::future::{join_all, select_ok};
 
 use super::naming::Holdings;
@@ -25,14 +23,12 @@ pub(super) struct Survey {
     destination: Option<Client>,
     /// Whether the destination has denied its settings. Each further request would go into its audit log.
     is_denied: bool,
-    /// Whether the last survey has had a census.
-    pub(super) has_census: bool,
 }
 
 impl Survey {
     pub(super) fn new(file: &MirrorFile, timeout: Duration) -> Self {
         let source = Source::new(file.from.clone());
-        Self { file: file.clone(), source, timeout, destination: None, is_denied: false, has_census: false }
+        Self { file: file.clone(), source, timeout, destination: None, is_denied: false }
     }
 
     pub(super) async fn with_own_listing(&mut self) -> Result<Holdings> {
@@ -47,31 +43,12 @@ impl Survey {
         let mut found = Holdings::default();
         add_settings(listing, &mut found);
         self.add_names(cluster, &mut found).await?;
-        self.add_losses(listing, &mut found).await;
-        let product = self.source.product(cluster).await?;
-        self.has_census = matches!(product, Product::Flowstone(_));
-        found.is_kafka = matches!(product, Product::Kafka);
-        match self.has_census {
-            true => self.add_census(cluster, &mut found).await,
-            false => self.add_lists(cluster, &mut found).await?,
+        found.is_kafka = matches!(self.source.product(cluster).await?, Product::Kafka);
+        match found.is_kafka {
+            true => self.add_lists(cluster, &mut found).await?,
+            false => self.add_census(cluster, &mut found).await,
         }
-        let may_have = found.things.has(Kind::Erasures.name()) || found.unknown.contains(&Kind::Erasures);
-        found.cannot_erase = self.file.erasures && may_have && (!self.has_census || self.lacks_level(cluster).await);
         Ok(found)
-    }
-
-    /// Returns whether a cluster is known to lack the feature level for repeating erasures. One that cannot be asked
-    /// is a problem of the copier.
-    async fn lacks_level(&mut self, cluster: &Cluster) -> bool {
-        let source = self.source.client(cluster, self.timeout).await.ok().flatten().map(|client| client.admin());
-        for admin in [source, self.destination().await.ok()] {
-            let Some(admin) = admin else { continue };
-            let is_too_low = |level: Option<i32>| level.is_none_or(|level| !gates::ERASED_COPIES.is_open_at(level));
-            if admin.feature_level().await.is_ok_and(is_too_low) {
-                return true;
-            }
-        }
-        false
     }
 
     /// Adds the topics and groups that the copier's user may describe. Reads none of them.
@@ -116,22 +93,6 @@ impl Survey {
         }
     }
 
-    /// Adds the topics with lost ranges, if the destination cannot store those.
-    async fn add_losses(&mut self, listing: &Listing, found: &mut Holdings) {
-        let topics = listing.cluster.topics.iter().zip(&listing.settings);
-        let damaged: Vec<_> = topics
-            .filter(|(_, all)| all.iter().flatten().any(|setting| setting.name.starts_with(SETTING_PREFIX)))
-            .collect();
-        if damaged.is_empty() {
-            return;
-        }
-        match async { self.destination().await?.feature_level().await }.await {
-            Ok(Some(level)) if gates::LOST_RANGES.is_open_at(level) => {}
-            Ok(_) => damaged.iter().for_each(|(topic, _)| found.things.insert(Kind::LostRanges.name(), &topic.name)),
-            Err(_) => found.unknown.extend([Kind::LostRanges]),
-        }
-    }
-
     /// Returns the settings of the destination's cluster, as a census writes them.
     async fn destination_settings(&mut self) -> flowstone_client::Result<Vec<String>> {
         let settings = self.destination().await?.cluster_config().await?;
@@ -146,7 +107,7 @@ impl Survey {
         Ok(self.destination.insert(builder.connect().await?).admin())
     }
 
-    /// Adds what Kafka's own requests show of a source without a census.
+    /// Adds what Kafka's own requests show of a source that is not Flowstone.
     async fn add_lists(&self, cluster: &Cluster, found: &mut Holdings) -> Result<()> {
         let asked: Vec<_> =
             cluster.brokers.iter().take(3).map(|broker| Box::pin(self.source.connect(broker))).collect();
@@ -157,24 +118,18 @@ impl Survey {
                 // The listings have shown these.
                 Kind::Topics | Kind::TopicSettings | Kind::Records | Kind::LostRanges => continue,
                 Kind::GroupOffsets | Kind::Queues | Kind::QueueProgress => continue,
-                // A Flowstone cluster that keeps deleted topics, or that has spaces, has a census.
-                Kind::DeletedTopics | Kind::Spaces => Some(false),
-                // So has one that stores the use of its topics.
-                Kind::Usage => Some(false),
+                // Only Flowstone has these.
+                Kind::DeletedTopics | Kind::Spaces | Kind::Usage => continue,
+                Kind::Roles | Kind::Erasures | Kind::Pins | Kind::AuditLog => continue,
                 Kind::Schemas => has_registry.then_some(true),
                 Kind::SchemaSettings | Kind::ClusterSettings => None,
                 Kind::Users => link.password_users().await.ok().map(|users| !users.is_empty()),
                 Kind::Acls if self.file.access.acls => continue,
-                // An earlier Flowstone may still have ACLs on subjects.
-                Kind::Acls => {
-                    let acls = link.acls(false, true).await.ok().map(Option::unwrap_or_default);
-                    acls.map(|acls| !acls.is_empty()).filter(|exists| *exists || found.is_kafka)
-                }
+                Kind::Acls => link.acls(false, true).await.ok().map(|acls| acls.is_some_and(|acls| !acls.is_empty())),
                 Kind::Quotas => link.quotas().await.ok().map(|(quotas, foreign)| {
                     foreign.iter().for_each(|entity| found.things.insert(kind.name(), entity));
                     !quotas.is_empty()
                 }),
-                Kind::Roles | Kind::Erasures | Kind::Pins | Kind::AuditLog => found.is_kafka.then_some(false),
             };
             match exists {
                 Some(true) => found.things.insert(kind.name(), UNNAMED),

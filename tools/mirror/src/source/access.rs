@@ -23,7 +23,7 @@ const DENY: i8 = 2;
 const ALLOW: i8 = 3;
 
 impl Link {
-    /// Returns the ACLs. Only a source that gives a census can list them `with_subjects`. A source without an
+    /// Returns the ACLs. Only Flowstone can list them `with_subjects`. A source without an
     /// authorizer gives `None` if they are `optional`, and an error otherwise.
     pub(crate) async fn acls(&mut self, with_subjects: bool, optional: bool) -> Result<Option<Vec<pb::Acl>>> {
         let all = DescribeAclsRequest {

@@ -130,7 +130,7 @@ pub struct Group {
 pub struct Queue {
     /// The settings that are set on it.
     pub settings: Vec<(String, String)>,
-    /// `None` unless both clusters have feature level 5, and the source's client port has answered.
+    /// `None` unless the source is Flowstone, and its client port has answered.
     pub(crate) exact: Option<ExactQueue>,
 }
 

@@ -44,8 +44,6 @@ pub(super) struct State {
     informant: Option<(Arc<str>, Instant)>,
     /// Whether the cluster with this id is Flowstone.
     pub(super) is_flowstone: Option<(Arc<str>, bool)>,
-    /// When a Flowstone source was last found to give no census.
-    pub(super) lacked_census_at: Option<Instant>,
     /// The client of a Flowstone source's client ports, with a hash of the token that it logs in with.
     pub(super) client: Option<(Client, u64)>,
 }

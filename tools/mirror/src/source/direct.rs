@@ -26,7 +26,7 @@ impl Link {
 impl Source {
     /// Returns whether the source has shown that it is Flowstone.
     pub async fn is_flowstone(&self, cluster: &Cluster) -> Result<bool> {
-        Ok(!matches!(self.product(cluster).await?, Product::Kafka))
+        Ok(matches!(self.product(cluster).await?, Product::Flowstone(_)))
     }
 }
 

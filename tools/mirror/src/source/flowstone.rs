@@ -8,25 +8,19 @@ use flowstone_client::{Client, ErrorCode};
 use flowstone_coordination::metadata::lineage::{Chain, Lineage};
 use flowstone_inventory::census::{CHANGES, RESTORING, RUNS, SERVER};
 use futures::future::BoxFuture;
-use tokio::time::Instant;
 
 use super::answers::{Broker, Cluster, ErrorKind, Result, SourceError};
 use super::census::Census;
 use super::client::Source;
 use super::link::Link;
 use super::login::Login;
-
-/// Time after which a release without a census is asked again. It may have been upgraded, but logs each refusal.
-const UPGRADE_INTERVAL: Duration = Duration::from_secs(60);
+use crate::releases::TOO_OLD;
 
 /// The software of a source.
 #[derive(Clone, Debug)]
 pub(crate) enum Product {
     /// Flowstone, with the census of one broker.
     Flowstone(Census),
-    // COMPAT(0.3.0): Its brokers give no census, and would otherwise be taken for Kafka.
-    /// Flowstone up to release 0.3.0, which gives no census.
-    EarlyFlowstone,
     /// Kafka, or a source that has shown nothing else.
     Kafka,
 }
@@ -36,7 +30,7 @@ impl Source {
     /// that the brokers advertise. Returns `None` if there are neither. `timeout` limits each call of the client.
     ///
     /// # Errors
-    /// If the client ports cannot be used, or belong to another cluster.
+    /// If the source is too old, or if the client ports cannot be used or belong to another cluster.
     #[inline(never)]
     pub fn client<'a>(&'a self, cluster: &'a Cluster, timeout: Duration) -> BoxFuture<'a, Result<Option<Client>>> {
         Box::pin(async move {
@@ -46,13 +40,15 @@ impl Source {
             {
                 return Ok(Some(client));
             }
-            let server = match &self.settings.server {
-                Some(server) => server.clone(),
-                None => match self.product(cluster).await? {
+            let server = match (self.product(cluster).await, &self.settings.server) {
+                (Err(error), _) if error.kind == ErrorKind::Unsupported => return Err(error),
+                // A source without a controller gives no census, but its client ports may still answer.
+                (_, Some(server)) => server.clone(),
+                (product, None) => match product? {
                     Product::Flowstone(census) => {
                         Vec::from_iter(census.values(SERVER).filter(|address| is_port(address))).join(",")
                     }
-                    Product::EarlyFlowstone | Product::Kafka => return Ok(None),
+                    Product::Kafka => return Ok(None),
                 },
             };
             let builder = self.settings.client(&server).await?.client_id("flowstone-mirror").request_timeout(timeout);
@@ -76,13 +72,11 @@ impl Source {
         self.state().client = None;
     }
 
+    /// Finds out what the source is. Fails with [`ErrorKind::Unsupported`] if it is a Flowstone that is too old.
     pub(crate) async fn product(&self, cluster: &Cluster) -> Result<Product> {
         let known = self.state().is_flowstone.clone().filter(|(id, _)| *id == cluster.id).map(|(_, is)| is);
-        let is_early = self.state().lacked_census_at.is_some_and(|at| at.elapsed() < UPGRADE_INTERVAL);
-        match known {
-            Some(false) => return Ok(Product::Kafka),
-            Some(true) if is_early => return Ok(Product::EarlyFlowstone),
-            _ => {}
+        if known == Some(false) {
+            return Ok(Product::Kafka);
         }
         let mut link = self.borrow(&self.informant(), Some(&cluster.id)).await?;
         let product = self.product_at(&mut link, cluster, known).await;
@@ -90,7 +84,7 @@ impl Source {
         product
     }
 
-    /// Returns the source's present lineage; `None` unless it is Flowstone at feature level 6 or higher.
+    /// Returns the source's present lineage; `None` unless it is Flowstone.
     pub(crate) async fn lineage(&self, cluster: &Cluster) -> Result<Option<Lineage>> {
         let Product::Flowstone(census) = self.product(cluster).await? else { return Ok(None) };
         if census.has(RESTORING) {
@@ -111,14 +105,12 @@ impl Source {
     async fn product_at(&self, link: &mut Link, cluster: &Cluster, known: Option<bool>) -> Result<Product> {
         let is_flowstone = if known.is_some() { known } else { link.is_flowstone(&cluster.topics).await? };
         let census = if is_flowstone == Some(false) { None } else { link.census().await? };
-        let mut state = self.state();
-        state.is_flowstone = is_flowstone.map(|is| (cluster.id.clone(), is));
-        state.lacked_census_at = census.is_none().then(Instant::now);
-        Ok(match census {
-            Some(census) => Product::Flowstone(census),
-            None if is_flowstone == Some(true) => Product::EarlyFlowstone,
-            None => Product::Kafka,
-        })
+        self.state().is_flowstone = is_flowstone.map(|is| (cluster.id.clone(), is));
+        match census {
+            Some(census) if census.has(RUNS) || census.has(RESTORING) => Ok(Product::Flowstone(census)),
+            None if is_flowstone != Some(true) => Ok(Product::Kafka),
+            _ => Err(SourceError::new(ErrorKind::Unsupported, format!("the source at {} {TOO_OLD}", link.address()))),
+        }
     }
 
     /// Returns a number that changes with the login's token. A client keeps the token that it was built with.

@@ -5,6 +5,7 @@ mod scripted;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_inventory::census::{CHANGES, RUNS, SERVER};
 use flowstone_kafka::{ApiKey, ErrorCode};
 use flowstone_protocol::{LeaderEpoch, Offset, PartitionId, ProducerId};
 use flowstone_test_support::until_within;
@@ -110,6 +111,23 @@ async fn source_without_topic_ids_is_refused() {
     broker.script().newest = vec![(ApiKey::Metadata, 9)];
     let error = broker.source().cluster(ALL).await.unwrap_err();
     assert!(error.kind == ErrorKind::Unsupported && error.message.contains("Kafka 2.8 or later"), "{error}");
+}
+
+#[tokio::test]
+async fn flowstone_without_a_lineage_is_refused_and_never_taken_for_kafka() {
+    let broker = Scripted::start().await;
+    let cluster = broker.source().cluster(ALL).await.unwrap();
+    assert_eq!(broker.source().is_flowstone(&cluster).await, Ok(false));
+
+    let source = broker.source();
+    for census in [vec![], vec![SERVER]] {
+        broker.script().census = Some(census);
+        let error = source.is_flowstone(&cluster).await.unwrap_err();
+        assert!(error.kind == ErrorKind::Unsupported && error.message.contains("before 0.5.0"), "{error}");
+        assert_eq!(source.client(&cluster, Duration::ZERO).await.err(), Some(error));
+    }
+    broker.script().census = Some(vec![SERVER, RUNS, CHANGES]);
+    assert_eq!(source.is_flowstone(&cluster).await, Ok(true));
 }
 
 #[tokio::test]

@@ -182,7 +182,7 @@ async fn end_verdict(
     standby: &Client,
     followed: Option<pb::LineagePoint>,
 ) -> flowstone_client::Result<()> {
-    // Nothing is stored below feature level 6, nor for a mirror whose last topic is gone.
+    // Nothing is stored for a mirror whose last topic is gone.
     let Some(pb::Mirror { topics, history: Some(stored), problems, .. }) = listed(file, standby).await? else {
         return Ok(());
     };

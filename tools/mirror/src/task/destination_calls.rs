@@ -8,7 +8,6 @@ use flowstone_client::{AlterTopic, Client, ClientBuilder, ConfigSource};
 use flowstone_coordination::config::cluster::TOPIC;
 use flowstone_coordination::config::topic::{KEY_INDEX, topic_key};
 use flowstone_inventory::SettingGroup;
-use flowstone_protocol::protection::PROTECTED;
 use flowstone_protocol::{Error, ErrorCode, ErrorKind, pb};
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -162,10 +161,7 @@ impl DestinationCalls {
             admin.alter_topic(if own.remove(KEY_INDEX).is_some() { change.unset(KEY_INDEX) } else { change }).await?;
         }
         settings.retain(|(key, value)| own.get(key) != value.as_ref());
-        // COMPAT(0.4.0): Its brokers refuse this setting, so it has a call of its own, and they take the others.
-        let protection = Vec::from_iter(settings.extract_if(.., |(key, _)| key == PROTECTED));
-        let changed = self.set(topic, described.protected, &settings, &own).await;
-        self.set(topic, described.protected, &protection, &own).await.and(changed)
+        self.set(topic, described.protected, &settings, &own).await
     }
 
     /// Sets or unsets the `different` settings of a mirror topic, whose settings are `own`.

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_client::Client;
-use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicId, TopicPartition, pb};
+use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicPartition, pb};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -32,6 +32,7 @@ use self::topic::{Followed, TopicErasures};
 use super::LOG_TARGET;
 use super::destination_calls::DestinationCalls;
 use crate::file::MirrorFile;
+use crate::releases::check_destination;
 use crate::requests::{Answer, Request};
 use crate::settings::{Mode, Settings};
 use crate::source::Source;
@@ -64,8 +65,8 @@ pub(super) struct Erasures {
 /// The result of a pass. Topics have their names at the destination.
 #[derive(Default)]
 struct Pass {
-    /// Whether the source is not Flowstone, or below feature level 5.
-    is_unsupported: bool,
+    /// Whether the source is not Flowstone, and so has no erasures.
+    is_kafka: bool,
     /// Why a topic's erasures could not be read or repeated.
     failures: BTreeMap<String, String>,
     /// The topics that have yet to copy up to the end of an erasure.
@@ -80,8 +81,6 @@ struct Survey<'a> {
     to: &'a Client,
     /// The destination has read its clock after this moment.
     clock: (Timestamp, Instant),
-    /// The present names of the source's topics.
-    names: BTreeMap<TopicId, String>,
 }
 
 impl Erasures {
@@ -199,7 +198,7 @@ impl Erasures {
         let mirror = &self.file.name;
         loop {
             let (is_futile, problem) = match self.pass().await {
-                Ok(pass) => (pass.is_unsupported, pass.failures.into_values().next()),
+                Ok(pass) => (pass.is_kafka, pass.failures.into_values().next()),
                 Err(why) => {
                     self.source.forget_client();
                     // Such a copier may reach only Kafka's port.
@@ -223,6 +222,7 @@ impl Erasures {
         let asked_at = Instant::now();
         let request = pb::ListMirrorsRequest { name: self.file.name.clone(), with_partitions: false };
         let listed = to.mirrors().copying().list(request).await?;
+        check_destination(&listed)?;
         let clock = (Timestamp::new(listed.clock_ms), asked_at);
         let mirrors = self.reports(to, listed);
 
@@ -234,19 +234,11 @@ impl Erasures {
 
         let cluster = self.source.cluster(&|name| self.file.topics.matches(name)).await?;
         let Some(from) = self.source.client(&cluster, self.timeout).await? else {
-            return Ok(Pass { is_unsupported: true, ..pass });
+            return Ok(Pass { is_kafka: true, ..pass });
         };
-        let names = cluster.topics.iter().map(|topic| (topic.id, topic.name.to_string())).collect();
-        let survey = Survey { from, to, clock, names };
-
+        let survey = Survey { from, to, clock };
         for some in mirrors.chunks(TOPICS_PER_CALL) {
-            match self.exchange(&survey, some, &mut topics, &mut pass).await {
-                // COMPAT(0.3.0): Its brokers register no mirrors.
-                Err(error) if error.code() == flowstone_client::ErrorCode::Unsupported => {
-                    return Ok(Pass { is_unsupported: true, ..pass });
-                }
-                exchanged => exchanged?,
-            }
+            self.exchange(&survey, some, &mut topics, &mut pass).await?;
         }
         Ok(pass)
     }
@@ -290,16 +282,7 @@ impl Erasures {
         let answered_by = read.after(asked_at.elapsed());
 
         let mut reports = Vec::new();
-        for (mirror, mut source) in mirrors.iter().zip(response.topics) {
-            // COMPAT(0.4.0): Its brokers place no orders, and do not name the topic in their answer.
-            if !response.has_orders {
-                // Such a source knows only its living topics. One that was undeleted under another name has its old id.
-                let name = TopicId::from_slice(&mirror.topic_id).and_then(|id| survey.names.get(&id));
-                let Some(name) = name else { continue };
-                source.topic.clone_from(name);
-                source.topic_id = mirror.topic_id.clone();
-            }
-
+        for (mirror, source) in mirrors.iter().zip(response.topics) {
             let sides =
                 Sides { from: &survey.from, to: survey.to, mirror, conditions: &self.conditions, begun: &self.begun };
             let followed = topics.entry(pair(mirror)).or_default().follow(sides, &source, answered_by).await;

@@ -26,7 +26,7 @@ impl WritableTopics {
     /// If the source cannot be reached at its client ports, or refuses.
     pub async fn find(file: &MirrorFile, selected: &Selection, timeout: Duration) -> Result<Option<Self>, Failure> {
         let source = Source::new(file.from.clone());
-        let cluster = source.cluster(&|_| false).await?;
+        let cluster = source.cluster(&|name| file.topics.matches(name)).await?;
         let Some(client) = source.client(&cluster, timeout).await? else { return Ok(None) };
 
         let mut topics = client.admin().list_topics().await?;

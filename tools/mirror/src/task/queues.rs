@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use flowstone_basics::random::mix;
 use flowstone_client::mirror::Copying;
 use flowstone_client::{Client, ErrorCode};
-use flowstone_coordination::config::queue::CONTROL_KEYS;
 use flowstone_protocol::{Offset, PartitionId, pb};
 use futures::{StreamExt, stream};
 
@@ -73,8 +72,6 @@ impl QueueCalls {
     ) {
         let listed = match async { destination?.list_queues(pb::ListQueuesRequest::default()).await }.await {
             Ok(listed) => listed,
-            // COMPAT(0.2.0): Its brokers have no queues.
-            Err(error) if error.code() == ErrorCode::Unsupported => pb::ListQueuesResponse::default(),
             Err(error) => return hold(groups, format!("cannot list the destination's queues: {}", error.message())),
         };
         let copies = self.copies(&listed);
@@ -86,14 +83,7 @@ impl QueueCalls {
         if names.is_empty() {
             return;
         }
-        let connected = match listed.has_progress {
-            true => self.connect(source, cluster, asks_for_workers).await,
-            false => {
-                leave_out_newer_settings(&names, groups);
-                Err(Obstacle::Lasting("the destination is below feature level 5".to_owned()))
-            }
-        };
-        let (copying, working) = match connected {
+        let (copying, working) = match self.connect(source, cluster, asks_for_workers).await {
             Ok(connected) => connected,
             Err(Obstacle::Passing(why)) => return hold(groups, format!("cannot read the source's queues: {why}")),
             Err(Obstacle::Lasting(why)) => return groups.unread.push(inexact(&names, &why)),
@@ -139,17 +129,11 @@ impl QueueCalls {
             true => Obstacle::Passing(why.to_owned()),
             false => Obstacle::Lasting(format!("the source's client ports have failed ({why})")),
         };
-        let too_old = || Obstacle::Lasting("the source is no Flowstone cluster at feature level 5".to_owned());
         let client = self.client(source, cluster).await.map_err(|why| failed(&why))?;
-        let copying = client.ok_or_else(too_old)?.mirrors().copying();
-        let listed = match copying.list_queues(pb::ListQueuesRequest { with_figures }).await {
-            Ok(listed) if listed.has_progress => listed,
-            Err(error) if error.code() != ErrorCode::Unsupported => {
-                source.forget_client();
-                return Err(failed(error.message()));
-            }
-            _ => return Err(too_old()),
-        };
+        let client = client.ok_or_else(|| Obstacle::Lasting("the source is no Flowstone cluster".to_owned()))?;
+        let copying = client.mirrors().copying();
+        let listed = copying.list_queues(pb::ListQueuesRequest { with_figures }).await;
+        let listed = listed.inspect_err(|_| source.forget_client()).map_err(|error| failed(error.message()))?;
         self.needs_client.store(true, Ordering::Relaxed);
         let is_working =
             |figures: &pb::QueueFigures| figures.workers > 0 && (figures.lag > 0 || figures.unknown_partitions > 0);
@@ -296,18 +280,6 @@ fn whole(stored: &pb::StoredProgress) -> pb::CopiedProgress {
     let numbers = numbers.chain(returned.iter().map(|number| number.cast_signed()));
     let checksum = numbers.chain([next]).fold(u64::MAX, |sum, number| mix(sum ^ number.cast_unsigned())).max(1);
     pb::CopiedProgress { topic_id, partition, from: 0, to: next, next, checksum, jobs, returned }
-}
-
-/// Removes the settings for which a destination below feature level 5 would refuse the whole queue, and names them.
-fn leave_out_newer_settings(names: &BTreeSet<String>, groups: &mut Groups) {
-    for Group { name, queue, .. } in groups.read.iter_mut().filter(|group| names.contains(&group.name)) {
-        let Some(Queue { settings, .. }) = queue else { continue };
-        for (key, value) in settings.extract_if(.., |(key, _)| CONTROL_KEYS.contains(&key.as_str())) {
-            let name = name.escape_debug();
-            let text = format!("queue {name} is copied without `{key}={value}`, which needs feature level 5");
-            groups.unread.push(failure(Some(Vec::new()), text));
-        }
-    }
 }
 
 fn deletion_not_followed(queue: &str) -> UnreadGroups {

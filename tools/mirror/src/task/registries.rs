@@ -7,7 +7,7 @@ use flowstone_registry::import::Importer;
 use futures::future::BoxFuture;
 
 use crate::file::MirrorFile;
-use crate::source::{Product, Source};
+use crate::source::Source;
 
 /// Makes and keeps the importer of a copier's file.
 #[derive(Debug)]
@@ -47,10 +47,7 @@ impl Registries {
             }
             let cluster = source.cluster(&|name| file.topics.matches(name)).await.map_err(|error| error.message)?;
             let Some(from) = source.client(&cluster, *timeout).await.map_err(|error| error.message)? else {
-                return match source.product(&cluster).await.map_err(|error| error.message)? {
-                    Product::Kafka => Ok(None),
-                    _ => Err("this release of the source does not tell its client ports; set `from.server`".to_owned()),
-                };
+                return Ok(None);
             };
             if !live.is_empty() && live.iter().all(|topic| *topic.origin.source_cluster_id != *cluster.id) {
                 return Err("another cluster than the mirror's source answers; correct `from`".to_owned());

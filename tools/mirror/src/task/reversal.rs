@@ -32,6 +32,7 @@ use self::logs::{Links, Logs};
 pub use self::orphans::Orphans;
 pub use self::schemas::{SchemaFindings, examine_schemas};
 use crate::file::MirrorFile;
+use crate::releases::check_destination;
 use crate::requests::Refusal;
 use crate::source::{ErrorKind, Setting, Source, SourceError, Topic};
 
@@ -65,13 +66,19 @@ struct NewSource {
 /// had, and those whose names it has for other topics.
 ///
 /// # Errors
-/// If the source's topics or the destination's topics and transactions cannot be read.
+/// If a cluster is too old, or if the source's topics or the destination's topics and transactions cannot be read.
 pub async fn reversals(file: &MirrorFile, destination: &Client) -> Result<Vec<Reversal>, (Refusal, String)> {
+    let listing = pb::ListMirrorsRequest { name: file.name.clone(), with_partitions: false };
+    let listed = destination.mirrors().copying().list(listing).await;
+    let listed = listed.map_err(|error| (Refusal::Unreachable, format!("cannot list mirrors: {error}")))?;
+    check_destination(&listed).map_err(|error| (Refusal::Invalid, error.message))?;
+
     let source = Source::new(file.from.clone());
     let cluster = source.cluster(&|name| file.topics.matches(name)).await.map_err(source_failed)?;
     let settings = source.settings(&cluster, &Vec::from_iter(&cluster.topics)).await.map_err(source_failed)?;
     let client = match source.client(&cluster, CALL_TIMEOUT).await {
         Ok(client) => client.ok_or_else(|| "`from` does not tell its client ports; set `from.server`".to_owned()),
+        Err(error) if error.kind == ErrorKind::Unsupported => return Err(source_failed(error)),
         Err(error) => Err(error.message),
     };
     let new_source = Arc::new(NewSource { file: file.clone(), source, client });
@@ -119,8 +126,7 @@ pub async fn reversals(file: &MirrorFile, destination: &Client) -> Result<Vec<Re
 }
 
 fn source_failed(error: SourceError) -> (Refusal, String) {
-    let refusal = if error.kind == ErrorKind::Denied { Refusal::Denied } else { Refusal::Unreachable };
-    (refusal, error.message)
+    (Refusal::of_source(&error), error.message)
 }
 
 /// Returns the topic of `cluster` that a topic with these settings has copied until its promotion.
@@ -241,13 +247,6 @@ impl Reversal {
         let copying = client.mirrors().copying();
         let listing = pb::ListMirrorsRequest { name: self.request.mirror.clone(), ..Default::default() };
         let listed = copying.list(listing).await.map_err(|error| error.to_string())?;
-
-        // COMPAT(0.2.0): Its brokers would ignore the topic's id.
-        if !listed.stores_passed_at {
-            let text = "that needs feature level 4 at the destination; upgrade all its brokers, then run `flowstone cluster \
-                        upgrade finish`";
-            return Err(text.to_owned());
-        }
         let request = pb::CreateMirrorTopicRequest { validate_only: true, ..self.request.clone() };
         copying.create_topic(request).await.map_err(|error| error.to_string())?;
         Ok(listed.batch_bytes_max as usize)

@@ -93,8 +93,11 @@ impl SourceCalls {
             settings = read.unwrap_or_else(|error| vec![Err(error); cluster.topics.len()]);
             self.nearby.iter().for_each(|nearby| nearby.learn(&cluster, &settings));
         }
-        let lineage = self.source.lineage(&cluster).await;
-        Ok(Listing { cluster, settings, hidden, lineage })
+        match self.source.lineage(&cluster).await {
+            // Nothing is copied from a source that is too old.
+            Err(error) if error.kind == ErrorKind::Unsupported => Err(error),
+            lineage => Ok(Listing { cluster, settings, hidden, lineage }),
+        }
     }
 
     /// Carries out a check or a fetch. Also returns the connection, unless it has failed.

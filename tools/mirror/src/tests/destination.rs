@@ -47,10 +47,9 @@ pub(super) struct Destination {
     pub(super) is_clock_behind: bool,
     pub(super) problems: Vec<String>,
     pub(super) batch_bytes_max: usize,
-    pub(super) stores_passed_at: bool,
+    pub(super) is_too_old: bool,
     pub(super) denies_reads: bool,
     pub(super) lacks_leaders: bool,
-    pub(super) forgets_losses: bool,
     pub(super) created: u128,
     pub(super) history: Option<pb::MirrorHistory>,
 }
@@ -152,9 +151,8 @@ impl Destination {
             mirrors,
             clock_ms,
             batch_bytes_max: self.batch_bytes_max as u64,
-            stores_passed_at: self.stores_passed_at,
-            keeps_guards: self.stores_passed_at,
-            stores_history: self.stores_passed_at,
+            stores_history: !self.is_too_old,
+            ..Default::default()
         };
         requests::Destination { cluster_id: "near".to_owned(), listed }
     }
@@ -206,7 +204,6 @@ impl Destination {
             result.error = Some(Error::new(ErrorCode::NoLeader, "no leader").to_detail());
             return result;
         }
-        result.remembers_losses = !self.forgets_losses;
         let appended = self.with_id(&request.topic_id).and_then(|(_, topic)| {
             let copy = &mut topic.partitions[request.partition as usize];
             (result.end_offset, result.source_epoch) = (copy.end, copy.epoch.unwrap_or(-1));
@@ -217,9 +214,7 @@ impl Destination {
             if (request.expected_offset, request.previous_epoch) != (result.end_offset, result.source_epoch) {
                 return Err(Error::new(ErrorCode::UnexpectedOffset, "another end"));
             }
-            if result.remembers_losses {
-                copy.lost = copy.lost.with(copy.lost.news_in(&request, Offset::new(copy.end), 1.into()));
-            }
+            copy.lost = copy.lost.with(copy.lost.news_in(&request, Offset::new(copy.end), 1.into()));
             for (header, batch) in split_copied(request.batches, Offset::new(copy.end), limits)? {
                 copy.batches.extend((header.record_count > 0).then_some(batch));
                 (copy.end, copy.epoch) = (header.next_offset().get(), Some(request.source_epoch));

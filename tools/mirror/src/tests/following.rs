@@ -86,6 +86,37 @@ fn topic_that_cannot_be_created_is_named_in_a_dry_run_and_a_bad_name_holds_back_
 }
 
 #[test]
+fn cluster_that_is_too_old_is_refused_before_any_change() {
+    for (is_source, cause) in [(true, "Unsupported"), (false, "`to` is a Flowstone cluster of a release before 0.5.0")]
+    {
+        let mut world = World::new(1);
+        (world.source.is_too_old, world.destination.is_too_old) = (is_source, !is_source);
+        let outcome = world.finish(Mode::Run);
+        assert!(
+            matches!(&outcome, Outcome::Refused { cause: Refusal::Invalid, message } if message.contains(cause)),
+            "{outcome:?}"
+        );
+        assert!(world.destination.topics.is_empty());
+    }
+}
+
+#[test]
+fn source_that_turns_out_to_be_too_old_gives_no_record_until_it_is_upgraded() {
+    let mut world = World::new(1);
+    world.start(Mode::Run);
+    world.sync();
+    world.source.is_too_old = true;
+    world.pass(SECOND * 25);
+    world.log().write(1);
+    world.pass(SECOND * 25);
+    assert!(world.copy().end == 0 && world.destination.problems.concat().contains("Unsupported"));
+
+    world.source.is_too_old = false;
+    world.sync();
+    assert_eq!(world.copy().end, 1);
+}
+
+#[test]
 fn start_in_the_future_of_the_destination_is_refused() {
     for (ahead_ms, is_refused) in [(1_000, false), (3_600_000, true)] {
         let mut world = World::new(1);
@@ -210,16 +241,12 @@ fn reports_and_offsets_of_a_large_mirror_are_split() {
 }
 
 #[test]
-fn guard_is_copied_once_it_has_an_effect_at_the_source_and_the_destination_can_keep_it() {
+fn guard_is_copied_once_it_has_an_effect_at_the_source() {
     const GUARD: &str = "message.timestamp.before.max.ms";
     let mut world = World::new(1);
     world.source.topic("t").settings.insert(GUARD, "5".to_owned());
     world.start(Mode::Run);
     world.sync();
-    world.pass(SECOND * 25);
-    assert!(settings(&world).is_empty() && world.has_noted("feature level 6"), "{:?}", world.notes);
-
-    world.destination.stores_passed_at = true;
     world.pass(SECOND * 25);
     assert_eq!(settings(&world), [format!("{GUARD}=5")], "Kafka honours it");
     world.source.topic("t").settings.insert("flowstone.flush", "quorum".to_owned());

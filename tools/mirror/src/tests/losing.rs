@@ -110,7 +110,6 @@ fn recovered_source_is_not_read_until_its_ranges_are() {
     world.pass(SECOND * 20);
     assert!(world.has_noted("tells what it has lost") && world.copy().end == 1);
     lose(&mut world, "1/2/recovery/7/false");
-    world.destination.forgets_losses = true;
     world.sync();
-    assert!(world.has_noted("cannot be remembered"));
+    assert_eq!((world.copy().end, stored(&world).as_str()), (3, "1/2/source/7/false"));
 }

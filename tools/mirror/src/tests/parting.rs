@@ -12,9 +12,8 @@ use crate::history::point_of;
 use crate::{Mode, Outcome};
 
 /// Returns a synced world with a Flowstone source. It has the topics `t` and `u`, and a group that reads `u`.
-fn synced(stores_history: bool) -> World {
+fn synced() -> World {
     let mut world = World::new(1);
-    world.destination.stores_passed_at = stores_history;
     world.source.create("u", 1);
     for topic in world.source.topics.values_mut() {
         topic.settings.insert("flowstone.flush", "quorum".to_owned());
@@ -94,7 +93,7 @@ fn assert_unchanged(world: &mut World) {
 #[test]
 fn source_whose_metadata_went_back_changes_nothing_whatever_the_copiers_do() {
     for seed in 0..6 {
-        let mut world = synced(true);
+        let mut world = synced();
         world.rng = StdRng::seed_from_u64(seed);
         let disk = revoke(&mut world);
         match seed % 3 {
@@ -117,7 +116,7 @@ fn source_whose_metadata_went_back_changes_nothing_whatever_the_copiers_do() {
 
 #[test]
 fn verdict_names_both_sides_and_holds_until_the_source_is_chosen() {
-    let mut world = synced(true);
+    let mut world = synced();
     let disk = revoke(&mut world);
     return_from_disk(&mut world, disk);
     world.source.differences.ends.insert(("u".to_owned(), 0), Offset::new(11));
@@ -141,7 +140,7 @@ fn verdict_names_both_sides_and_holds_until_the_source_is_chosen() {
 
 #[test]
 fn nothing_is_cleared_before_the_destination_knows_how_far_the_history_goes() {
-    let mut world = synced(true);
+    let mut world = synced();
     lineage(&mut world).changed(Offset::new(20));
     let followed = Some(point_of("far", lineage(&mut world)));
     assert!(clearance(&mut world));
@@ -154,7 +153,7 @@ fn nothing_is_cleared_before_the_destination_knows_how_far_the_history_goes() {
 
 #[test]
 fn source_that_went_back_is_followed_if_the_standby_loses_nothing() {
-    let mut world = synced(true);
+    let mut world = synced();
     let disk = revoke(&mut world);
     *lineage(&mut world) = disk;
     lineage(&mut world).broker_started(2);
@@ -165,28 +164,22 @@ fn source_that_went_back_is_followed_if_the_standby_loses_nothing() {
 }
 
 #[test]
-fn lost_records_of_one_topic_hold_the_others_also_without_a_lineage() {
-    for stores_history in [true, false] {
-        let mut world = synced(stores_history);
-        world.copiers.clear();
-        world.log().lose_from(5);
-        go_back(&mut world);
-        for _ in 0..2 {
-            world.restart();
-            assert_unchanged(&mut world);
-        }
-        assert!(world.has_noted("only the standby has: records of t/0 at the offsets 5 to 9"));
-        if stores_history {
-            assert_eq!(verdict(&mut world).topics_ahead, ["t"]);
-        } else {
-            assert!(world.destination.problems.iter().any(|problem| problem.contains("--keep source")));
-        }
+fn lost_records_of_one_topic_hold_the_others_although_the_lineage_is_unchanged() {
+    let mut world = synced();
+    world.copiers.clear();
+    world.log().lose_from(5);
+    go_back(&mut world);
+    for _ in 0..2 {
+        world.restart();
+        assert_unchanged(&mut world);
     }
+    assert!(world.has_noted("only the standby has: records of t/0 at the offsets 5 to 9"));
+    assert_eq!(verdict(&mut world).topics_ahead, ["t"]);
 }
 
 #[test]
 fn restored_cluster_that_is_behind_in_one_topic_is_followed_in_none() {
-    let mut world = synced(true);
+    let mut world = synced();
     world.source.cluster = "restored".to_owned();
     for (name, end) in [("t", 5), ("u", 10)] {
         let old = world.source.topics[name].clone();
@@ -215,7 +208,7 @@ fn topic_that_is_deleted_created_again_or_recovered_stops_only_itself() {
         },
     ];
     for mishap in mishaps {
-        let mut world = synced(true);
+        let mut world = synced();
         mishap(&mut world);
         lineage(&mut world).changed(Offset::new(20));
         assert!(!world.stopped().contains("mirror choose"));
@@ -227,7 +220,7 @@ fn topic_that_is_deleted_created_again_or_recovered_stops_only_itself() {
 
 #[test]
 fn source_that_does_not_tell_its_lineage_gives_only_records_and_only_after_a_while() {
-    let mut world = synced(true);
+    let mut world = synced();
     world.source.lacks_controller = true;
     go_back(&mut world);
     world.pass(SECOND * 5);
@@ -242,7 +235,7 @@ fn source_that_does_not_tell_its_lineage_gives_only_records_and_only_after_a_whi
 
 #[test]
 fn verdict_does_not_wait_for_a_leader_that_lacks_the_mirrors_epoch() {
-    let mut world = synced(true);
+    let mut world = synced();
     let older_log = world.log().clone();
     world.log().elect();
     world.log().write(5);
@@ -256,7 +249,7 @@ fn verdict_does_not_wait_for_a_leader_that_lacks_the_mirrors_epoch() {
 
 #[test]
 fn partitions_that_the_older_disk_lacks_are_ahead() {
-    let mut world = synced(true);
+    let mut world = synced();
     let added = world.log().clone();
     world.source.topic("t").logs.push(added);
     let disk = revoke(&mut world);

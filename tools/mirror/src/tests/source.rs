@@ -183,6 +183,7 @@ pub(super) struct Source {
     pub(super) cluster: String,
     pub(super) lineage: Option<Lineage>,
     pub(super) lacks_controller: bool,
+    pub(super) is_too_old: bool,
     /// The answer to a comparison of the two clusters.
     pub(super) differences: Differences,
     pub(super) topics: BTreeMap<String, SourceTopic>,

@@ -11,10 +11,9 @@ fn offset(world: &World, group: &str, topic: &str) -> Option<i64> {
     world.destination.offsets.get(&(group.to_owned(), topic.to_owned())).copied()
 }
 
-/// Returns a world with the synced topics `t` and `z`, at a destination of feature level 4.
+/// Returns a world with the synced topics `t` and `z`.
 fn synced() -> World {
     let mut world = World::new(1);
-    world.destination.stores_passed_at = true;
     world.log().write(9);
     world.source.create("z", 1).logs[0].write(9);
     world.start(Mode::Run);
@@ -89,7 +88,6 @@ fn refused_group_holds_back_only_the_topics_that_it_reads() {
 #[test]
 fn refused_setting_holds_back_its_topic_and_the_recovery_point_of_the_whole_mirror() {
     let mut world = World::new(1);
-    world.destination.stores_passed_at = true;
     world.source.create("z", 1);
     world.destination.refusals.insert("z".to_owned(), ErrorCode::InvalidConfig);
     world.source.topic("t").settings.insert("max.message.bytes", "20971520".to_owned());

@@ -255,6 +255,7 @@ impl World {
     fn read(&mut self, copier: usize, request: &Request) -> Answer {
         let source = &self.source;
         match request {
+            Request::Topics { .. } if source.is_too_old => Answer::Topics(Err(error(ErrorKind::Unsupported))),
             Request::Topics { .. } => Answer::Topics(Ok(source.list())),
             Request::Compare(_) => Answer::Compared(source.differences.clone()),
             Request::Schemas => {

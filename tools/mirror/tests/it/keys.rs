@@ -8,7 +8,7 @@ use flowstone_mirror::task::Task;
 use flowstone_mirror::{Mode, Settings};
 use tokio::task::JoinSet;
 
-use crate::support::{assert_refused, client, cluster, places, servers};
+use crate::support::{assert_refused, client, cluster, servers};
 use crate::world::{soon, until};
 
 async fn history(keys: &Keys, key: &str) -> flowstone_client::Result<Vec<(i64, String)>> {
@@ -18,14 +18,11 @@ async fn history(keys: &Keys, key: &str) -> flowstone_client::Result<Vec<(i64, S
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn partitioner_and_index_arrive_once_the_destination_has_feature_level_4() {
-    let mut to = places(1, &[]).await;
-    to.install(1, 3);
-    let (from, ()) = tokio::join!(cluster(1, &[]), to.start(1));
+async fn partitioner_and_index_are_copied() {
+    let (from, to) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let (source, destination) = (client(&from).await, client(&to).await);
     let topic = NewTopic::new("accounts").partitions(7).config("retention.ms", "-1");
     let topic = topic.config("flowstone.key.index", "true").config("flowstone.key.partitioner", "fnv1a");
-    assert_refused(destination.admin().create_topic(topic.clone()).await, ErrorCode::InvalidConfig, "feature level 4");
     source.admin().create_topic(topic).await.expect("created");
     source.keys("accounts").append("a", Condition::Any, [Event::new("opened")]).await.expect("stored");
 
@@ -34,17 +31,7 @@ async fn partitioner_and_index_arrive_once_the_destination_has_feature_level_4()
     let file = MirrorFile::parse(&file, Path::new("dr.toml")).expect("a valid file");
     let mut copier = JoinSet::new();
     copier.spawn(Task::new(file, crate::copier::quick(), Mode::Run).run());
-    until("the copier's problem", async || match format!("{:?}", destination.mirrors().list().await) {
-        listed if listed.contains("has feature level 4") => Ok(()),
-        listed => Err(listed),
-    })
-    .await;
     let copy = destination.keys("accounts");
-    assert_refused(copy.get("a").await, ErrorCode::InvalidConfig, "no key index");
-
-    to.stop(1).await;
-    to.install(1, 4);
-    to.start(1).await;
     until("the copied history", async || match history(&copy, "a").await {
         Ok(copied) if copied == [(0, "opened".to_owned())] => Ok(()),
         other => Err(format!("{other:?}")),

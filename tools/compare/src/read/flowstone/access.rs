@@ -1,7 +1,7 @@
 //! Reads users, roles, quotas and spaces. A broker sends these lists whole or refuses them, except for that of spaces.
 
 use flowstone_client::spaces::Limit;
-use flowstone_client::{Admin, ErrorCode, Spaces};
+use flowstone_client::{Admin, Spaces};
 use flowstone_protocol::pb;
 
 use crate::calls::{Known, why};
@@ -14,11 +14,9 @@ pub(super) async fn users(admin: &Admin) -> Known<Facts> {
         if user.disabled {
             facts.set(&[&user.principal, "disabled"], Value::Present);
         }
-        let password = [user.principal.as_str(), "password"];
-        match user.password_mark {
-            _ if user.keys.is_empty() => {}
-            Some(mark) => facts.set(&password, Value::Password(mark)),
-            None => facts.gap(&password, "the broker's release is too old to compare passwords"),
+        if !user.keys.is_empty() {
+            let mark = user.password_mark.ok_or("the broker has sent a user without the mark of its password")?;
+            facts.set(&[&user.principal, "password"], Value::Password(mark));
         }
     }
     Ok(facts)
@@ -44,11 +42,7 @@ pub(super) async fn quotas(admin: &Admin) -> Known<Facts> {
 
 pub(super) async fn spaces(spaces: &Spaces) -> Known<Facts> {
     let mut facts = Facts::default();
-    let listed = match spaces.list_without_use().await {
-        // COMPAT(0.4.0): It has no spaces.
-        Err(error) if error.code() == ErrorCode::Unsupported => return Ok(facts),
-        listed => listed.map_err(why)?,
-    };
+    let listed = spaces.list_without_use().await.map_err(why)?;
     if !listed.is_complete {
         facts.gap(&[], "the login sees only the spaces that it owns; it needs `describe` on the cluster");
     }

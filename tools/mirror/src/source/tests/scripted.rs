@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use flowstone_inventory::census;
 use flowstone_kafka::messages::*;
 use flowstone_kafka::{ApiKey, ErrorCode, RequestBody, RequestHeader, Response, encode_response, parse_request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -44,6 +45,8 @@ pub(super) struct Script {
     pub(super) throttle_ms: i32,
     /// Lifetime of a login, in milliseconds.
     pub(super) lifetime_ms: i64,
+    /// For a Flowstone, the names of its census. It gives none if there are no names.
+    pub(super) census: Option<Vec<&'static str>>,
     pub(super) send: Box<dyn FnMut(ApiKey, Vec<u8>) -> Sending + Send>,
     pub(super) requests: Vec<(ApiKey, i16)>,
     pub(super) connections: usize,
@@ -64,6 +67,7 @@ impl Scripted {
             code: ErrorCode::NONE,
             throttle_ms: 0,
             lifetime_ms: 0,
+            census: None,
             send: Box::new(|_, frame| Sending::Whole(frame)),
             requests: Vec::new(),
             connections: 0,
@@ -129,7 +133,7 @@ impl Script {
             ApiKey::Fetch => frame(header, &self.fetch(&body.decode().unwrap())),
             ApiKey::ListOffsets => frame(header, &self.offsets()),
             ApiKey::OffsetForLeaderEpoch => frame(header, &self.epoch_ends()),
-            ApiKey::DescribeConfigs => frame(header, &settings()),
+            ApiKey::DescribeConfigs => frame(header, &self.settings(&body.decode().unwrap())),
             ApiKey::ListGroups => {
                 let group = |name: &str| ListedGroup { group_id: name.into(), ..Default::default() };
                 frame(header, &ListGroupsResponse { groups: ["b", "a", "c"].map(group).into(), ..Default::default() })
@@ -239,19 +243,24 @@ impl Script {
             throttle_time_ms: 0,
         }
     }
-}
 
-fn settings() -> DescribeConfigsResponse {
-    let setting = |name: &str, config_source, is_sensitive| DescribeConfigsResourceResult {
-        name: name.into(),
-        value: Some("1".into()),
-        config_source,
-        is_sensitive,
-        ..Default::default()
-    };
-    let configs = vec![setting("own", 1, false), setting("default", 5, false), setting("secret", 1, true)];
-    let results = vec![DescribeConfigsResult { resource_name: "t".into(), configs, ..Default::default() }];
-    DescribeConfigsResponse { results, ..Default::default() }
+    fn settings(&self, request: &DescribeConfigsRequest) -> DescribeConfigsResponse {
+        let setting = |name: &str, config_source, is_sensitive| DescribeConfigsResourceResult {
+            name: name.into(),
+            value: Some("1".into()),
+            config_source,
+            is_sensitive,
+            ..Default::default()
+        };
+        let is_census = request.resources.iter().any(|resource| resource.resource_name == census::TOPIC);
+        let configs = match &self.census {
+            Some(names) if is_census => names.iter().map(|name| setting(name, 1, false)).collect(),
+            Some(_) => vec![setting("flowstone.flush", 5, false)],
+            None => vec![setting("own", 1, false), setting("default", 5, false), setting("secret", 1, true)],
+        };
+        let results = vec![DescribeConfigsResult { resource_name: "t".into(), configs, ..Default::default() }];
+        DescribeConfigsResponse { results, ..Default::default() }
+    }
 }
 
 fn frame(header: &RequestHeader, answer: &impl Response) -> Vec<u8> {

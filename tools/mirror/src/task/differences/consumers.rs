@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_client::{Client, ErrorCode};
+use flowstone_client::Client;
 use flowstone_coordination::config::queue::DEAD_LETTER_TOPIC;
 use flowstone_protocol::pb;
 
@@ -40,11 +40,8 @@ impl Comparer {
             existing.map(|group| (format!("{}{}", file.prefix, group.name), group)).collect();
         let sources: Sources<'_> = question.topics.iter().map(|topic| (&*topic.name, &*topic.source)).collect();
 
-        let queues = match copying.list_queues(pb::ListQueuesRequest::default()).await {
-            // COMPAT(0.2.0): Its brokers have no queues.
-            Err(error) if error.code() == ErrorCode::Unsupported => Vec::new(),
-            listed => listed?.queues.into_iter().filter_map(|listed| listed.queue).collect(),
-        };
+        let listed = copying.list_queues(pb::ListQueuesRequest::default()).await?;
+        let queues: Vec<_> = listed.queues.into_iter().filter_map(|listed| listed.queue).collect();
         for queue in &queues {
             let original = theirs.remove(&queue.name);
             if queue.mirror == file.name {

@@ -193,6 +193,6 @@ fn copied_end(promoted: &TopicDescription, partition: i32) -> Result<i64, String
     let stored = promoted.mirror.as_ref().and_then(|origin| *origin.copied_ends.get(partition as usize)?);
     let described = promoted.partitions.get(partition as usize).filter(|described| described.error.is_none());
     let present = described.ok_or_else(|| format!("its partition {partition} does not answer"))?.high_watermark;
-    // COMPAT(0.4.0): Its promotions have not stored that end, so all records may be copies.
+    // STORED(0.4.0): Its promotions have not stored that end, so all records may be copies.
     Ok(stored.unwrap_or(present).min(present))
 }

@@ -173,7 +173,7 @@ async fn hidden_subject_holds_the_recovery_point_and_denials_on_subjects_need_no
     assert_eq!(to.security().list_acls().await.unwrap(), from.security().list_acls().await.unwrap());
     assert_eq!(described(&to, "no lag", |mirror| mirror.lag_offsets == Some(0)).await.synced_at_ms, None);
 
-    // The list of an earlier release has no ACLs on subjects, and must not remove their copies.
+    // A list from Kafka has no ACLs on subjects, and must not remove their copies.
     let lists = Some(pb::AccessLists { acls: Some(Default::default()), ..Default::default() });
     let (mirror, source_cluster_id) = ("m".to_owned(), from.cluster_id());
     let request = pb::CopyAccessRequest { mirror, source_cluster_id, lists, validate_only: true, ..Default::default() };

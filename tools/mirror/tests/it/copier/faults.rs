@@ -8,7 +8,7 @@ use flowstone_mirror::file::MirrorFile;
 use flowstone_mirror::{Mode, Outcome, Refusal};
 
 use super::{described, file, finish, quick, run, sync};
-use crate::support::{client, cluster, places, records, send};
+use crate::support::{client, cluster, records, send};
 use crate::world::until;
 
 async fn create(client: &Client, topic: NewTopic, name: &str, values: &[&str]) {
@@ -126,15 +126,13 @@ async fn each_topic_continues_or_stops_as_its_source_demands() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn job_that_does_not_fit_is_refused_before_any_change() {
-    let mut old = places(1, &[]).await;
-    old.install(1, 2);
-    let (source, destination, ()) = tokio::join!(cluster(1, &[]), cluster(1, &[]), old.start(1));
+    let (source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let (from, to) = (client(&source).await, client(&destination).await);
     for name in ["a", "taken"] {
         create(&from, NewTopic::new(name), name, &["x"]).await;
     }
     create(&to, NewTopic::new("taken"), "taken", &[]).await;
-    for (world, part, topics) in [(&destination, "prefix", 1), (&source, "the same cluster", 2), (&old, "level", 0)] {
+    for (world, part, topics) in [(&destination, "prefix", 1), (&source, "the same cluster", 2)] {
         let outcome = finish(&file(&source, world, ""), quick(), Mode::Run).await;
         assert!(
             matches!(&outcome, Outcome::Refused { cause: Refusal::Invalid, message } if message.contains(part)),

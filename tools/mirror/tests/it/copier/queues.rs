@@ -6,7 +6,6 @@ use flowstone_mirror::task::{queue_warnings, reversals};
 use flowstone_protocol::pb;
 
 use super::*;
-use crate::support::places;
 
 const DEAD_LETTERS: &str = "errors.deadletterqueue.topic.name";
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -308,14 +307,7 @@ async fn copy_of_a_queue_stays_while_a_permission_hides_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn promoted_queue_starts_at_the_lowest_unfinished_offset_with_its_settings() {
-    tokio::join!(promote_below_level_5(0, "the source is no"), promote_below_level_5(1, "the destination is below"));
-}
-
-async fn promote_below_level_5(older_side: usize, cause: &str) {
-    let mut sides = [places(1, &[]).await, places(1, &[]).await];
-    sides[older_side].install(1, 4);
-    let [mut source, mut destination] = sides;
-    tokio::join!(source.start(1), destination.start(1));
+    let (source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let (from, to) = (client(&source).await, client(&destination).await);
     for topic in ["t", "dead"] {
         from.admin().create_topic(NewTopic::new(topic)).await.unwrap();
@@ -323,16 +315,14 @@ async fn promote_below_level_5(older_side: usize, cause: &str) {
     send(&from, "t", 0, &["a", "b", "c", "d"]).await.unwrap();
     let queue = NewQueue::new("q").topic("t").config("flowstone.order", "key");
     from.admin().create_queue(queue.config("errors.deadletterqueue.topic.name", "dead")).await.unwrap();
-    let file = file(&source, &destination, "prefix = 'dc.'");
+    // The copier reaches only Kafka's port, since another cluster answers at `from.server`.
+    let lines = format!("prefix = 'dc.'\nerasures = false\nfrom.server = '{}'", servers(&destination));
+    let (file, cause) = (file(&source, &destination, &lines), "the source's client ports have failed");
     let _copier = run(&file);
     sync(&to).await;
     problem(&to, &format!("queue q: only settings and the lowest unfinished offsets are copied, because {cause}"))
         .await;
     assert!(queue_warnings(&file, &to, PATIENCE).await[0].contains(cause));
-    if older_side == 1 {
-        from.admin().alter_queue(AlterQueue::new("q").set("flowstone.hold.bytes", "1GiB")).await.unwrap();
-        problem(&to, "queue q is copied without `flowstone.hold.bytes=1073741824`").await;
-    }
 
     // The destination has the name of this one already.
     to.admin().create_queue(NewQueue::new("dc.own").topic("dc.t")).await.unwrap();

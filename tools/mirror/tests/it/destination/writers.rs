@@ -8,7 +8,7 @@ use flowstone_protocol::{ErrorCode as Code, pb};
 use flowstone_test_channels::lazy_channel;
 
 use super::{MIRROR, copy_offset, names, report, target};
-use crate::support::{Target, assert_refused, client, cluster, places, records, send};
+use crate::support::{Target, assert_refused, client, cluster, records, send};
 use crate::world::{error_of, soon, until};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -145,17 +145,4 @@ async fn promotion_names_a_partition_without_leader_which_follows_when_it_return
     world.start(host).await;
     until("a write", async || send(&client, "orders", 0, &["own"]).await.map_err(|error| error.to_string())).await;
     assert_eq!(records(&client, "orders", 0).await, [(0, "copied".to_owned()), (1, "own".to_owned())]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn cluster_below_feature_level_3_has_no_mirrors_and_refuses_changes() {
-    let mut world = places(1, &[]).await;
-    world.install(1, 2);
-    world.start(1).await;
-    let client = client(&world).await;
-    client.admin().create_topic(NewTopic::new("plain")).await.expect("created");
-    assert_eq!(client.mirrors().list().await.expect("listed"), []);
-    let created = client.mirrors().copying().create_topic(Target::creation(MIRROR, "orders", 1)).await;
-    assert_refused(created, ErrorCode::Unsupported, "feature level 3");
-    assert_refused(client.mirrors().freeze(&names(&["plain"]), false).await, ErrorCode::Unsupported, "feature level 3");
 }
