@@ -28,7 +28,7 @@ pub(crate) fn describe(app: &Description) -> String {
         row!["members:", app.members.len()],
         row!["outputs:", joined(&app.outputs)],
         row!["late records:", app.late_records],
-        row!["corrections:", if app.corrects { "yes" } else { "no; the app's log says why" }],
+        row!["corrections:", if app.corrects { "yes" } else { "not before its next start" }],
     ]);
     let inputs = table(["INPUT", "KIND", "PARTITIONS", "TIMED"], &app.inputs, |it| {
         let (kind, timed) = (if it.is_shuffle { "shuffle" } else { "source" }, if it.is_timed { "yes" } else { "no" });

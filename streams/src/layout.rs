@@ -65,9 +65,6 @@ pub(crate) struct Layout {
     pub(crate) generation: u64,
     /// The manifest's count of the changes that exclude earlier versions.
     pub(crate) version: u64,
-    /// Whether the app may store what corrections and lookups by time need. If not, the clock moves the firm time, and a
-    /// lookup gets the newest value.
-    pub(crate) corrects: bool,
     /// For how long a quiet partition keeps results open to corrections, in milliseconds.
     pub(crate) corrects_for: i64,
 }
@@ -80,7 +77,6 @@ impl Layout {
             partitioners: vec![KeyPartitioner::default(); plan.inputs.len()],
             compacts_letters: false,
             version: 0,
-            corrects: true,
             corrects_for: millis(plan.settings.correct_for.unwrap_or(USUAL_RETENTION)),
             plan,
             stages: Vec::new(),

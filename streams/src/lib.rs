@@ -52,6 +52,7 @@ mod operators;
 mod origins;
 mod packing;
 mod plan;
+mod processor;
 mod query;
 #[cfg(feature = "registry")]
 mod registry;
@@ -65,14 +66,14 @@ mod topic;
 mod windowed;
 
 pub use api::{
-    Aggregate, App, Context, Everywhere, Groups, InWindow, Number, Pattern, Processor, RecordInfo, Row, Sink, Stream,
-    Table, Window, Within,
+    Aggregate, App, Everywhere, Groups, InWindow, Number, Pattern, RecordInfo, Row, Sink, Stream, Table, Window, Within,
 };
 pub use error::{BoxError, Error, ErrorKind};
 pub use flowstone_client::Client;
 #[cfg(feature = "registry")]
 pub use flowstone_registry::Remote as RemoteRegistry;
 pub use key::Key;
+pub use processor::{Context, Processor};
 pub use query::{Keys, Page};
 #[cfg(feature = "registry")]
 pub use registry::Schema;

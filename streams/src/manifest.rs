@@ -20,11 +20,6 @@ use crate::store::Pair;
 
 /// Version of all that the app stores: this manifest, `APP.tasks`, shuffles and changelogs.
 const FORMAT: u32 = 3;
-/// The version of an app that stores nothing for corrections.
-const FORMAT_WITHOUT_CORRECTIONS: u32 = 2;
-/// The version of such an app that places all keys by murmur2, which programs of release 0.2.0 can continue.
-// COMPAT(0.2.0): Its programs refuse a higher version.
-const FORMAT_WITH_MURMUR2: u32 = 1;
 /// The kind of a lookup's store.
 const LOOKUP: &str = "lookup";
 
@@ -35,7 +30,8 @@ pub(crate) struct Manifest {
     /// Local state of another generation is thrown away.
     pub(crate) generation: u64,
     pub(crate) stores: BTreeMap<String, StoreEntry>,
-    /// By topic. Release 0.2.0 writes neither these nor `sources`.
+    /// By topic.
+    // STORED(0.2.0): Its manifests have neither these nor `sources`.
     pub(crate) shuffles: BTreeMap<String, ShuffleEntry>,
     /// The sources whose time has mattered, by topic.
     pub(crate) sources: BTreeMap<String, SourceEntry>,
@@ -74,7 +70,8 @@ pub(crate) struct StoreEntry {
     /// Name of the partitioner; `None` for murmur2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     partitioner: Option<String>,
-    /// Release 0.2.0 writes none of the following. This one is the key's type, if `key` is or contains `custom`.
+    /// The key's type, if `key` is or contains `custom`.
+    // STORED(0.2.0): Its manifests have none of the following.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key_type: Option<String>,
     /// For a lookup: the type of the records that it keeps.
@@ -190,10 +187,16 @@ impl Manifest {
         self.app.format == FORMAT
     }
 
+    /// Returns whether the app has stored state in an earlier format. Its processes would not follow a change of that.
+    // STORED(0.5.0): The formats 1 and 2 lack only what corrections need, so their state is read as it is.
+    pub(crate) fn has_earlier_format(&self) -> bool {
+        (1..FORMAT).contains(&self.app.format)
+    }
+
     /// Returns whether another version has taken over since `layout` was made, or has read past one of its stores.
     pub(crate) fn outdates(&self, layout: &Layout) -> bool {
         let has_gap = |name: &String| self.stores.get(name).is_some_and(|store| store.has_gap);
-        (self.app.version, self.corrects()) != (layout.version, layout.corrects)
+        (self.app.version, self.app.format) != (layout.version, FORMAT)
             || layout.plan.stores().any(|(_, store)| has_gap(&store.name))
     }
 
@@ -264,11 +267,7 @@ impl Manifest {
             is_timed: input.holds_results,
         });
         next.app = AppEntry {
-            format: match layout.corrects {
-                true => FORMAT,
-                false if next.stores.values().any(|store| store.partitioner.is_some()) => FORMAT_WITHOUT_CORRECTIONS,
-                false => FORMAT_WITH_MURMUR2,
-            },
+            format: FORMAT,
             version: layout.version,
             inputs: inputs.collect(),
             outputs: plan.topics_written().map(str::to_owned).collect(),

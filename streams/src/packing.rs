@@ -23,21 +23,10 @@ use serde::de::DeserializeOwned;
 use crate::error::BoxError;
 use tokens::{Sink, Token, walk};
 
-/// MessagePack never uses this byte, so a program that knows only the plain form refuses it.
+/// MessagePack never uses this byte, so no plain form begins with it.
 const EXACT: u8 = 0xc1;
 /// MessagePack's marker of a list whose length has four bytes.
 const LONG_LIST: u8 = 0xdd;
-
-thread_local! {
-    /// A codec has no context, and a thread runs the tasks of one layout.
-    static IS_EXACT_ALLOWED: Cell<bool> = const { Cell::new(true) };
-}
-
-/// Sets whether this thread may write the exact form, which programs of release 0.2.0 cannot read.
-// COMPAT(0.2.0): An app keeps the older form while such a program may run.
-pub(crate) fn allow_exact(is_allowed: bool) {
-    IS_EXACT_ALLOWED.set(is_allowed);
-}
 
 /// Appends the bytes of a value that is read as an `R`.
 ///
@@ -94,7 +83,7 @@ fn choose_form(value: Walk<'_>, read_back: ReadBack<'_>, into: &mut Vec<u8>, sta
         Ok::<_, BoxError>(writer.bytes)
     };
     let plain = is_equal(&into[start..]);
-    if matches!(plain, Ok(true)) || plain.is_ok() && !IS_EXACT_ALLOWED.get() {
+    if matches!(plain, Ok(true)) {
         return Ok(());
     }
     let mut bytes = exact(false)?;
@@ -111,11 +100,6 @@ fn choose_form(value: Walk<'_>, read_back: ReadBack<'_>, into: &mut Vec<u8>, sta
         (Err(_), Err(error)) => Err(format!(
             "it could not be read back: {error}. Give skipped fields `#[serde(default)]`, and keep numbers of 128 bits out \
              of tagged, untagged and flattened types"
-        )
-        .into()),
-        (Err(error), Ok(_)) if !IS_EXACT_ALLOWED.get() => Err(format!(
-            "it could not be read back: {error}. Its type needs the app's new format, which comes with feature level 4; \
-             see the warning at the app's start"
         )
         .into()),
         (_, Ok(_)) => {

@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::counters::Counters;
-use crate::engine::{Operator, Raw, Scope, State};
+use crate::engine::fetch::Raw;
+use crate::engine::state::State;
 use crate::error::{BoxError, Error, ErrorKind, Result};
-use crate::layout::Layout;
 #[cfg(feature = "registry")]
 use crate::registry::Catalog;
 
@@ -103,15 +103,11 @@ impl Default for Settings {
     }
 }
 
-/// Decodes a record, and passes it to the first steps.
-pub(crate) type Decoder = Box<dyn Fn(&mut Scope, Raw<'_>) -> Result<()> + Send + Sync>;
-
 /// A topic that tasks read: a source or a shuffle.
 pub(crate) struct Input {
     pub(crate) topic: String,
     /// The step that decodes its records.
     pub(crate) step: StepId,
-    pub(crate) decoders: Vec<Decoder>,
     pub(crate) time: TimeSource,
     /// Whether a step depends on this input's time.
     pub(crate) is_timed: bool,
@@ -150,9 +146,6 @@ pub(crate) struct Clock {
     pub(crate) is_assigned: bool,
 }
 
-/// Creates an operator for one task. It gets a [`State`] if its plan has a store.
-pub(crate) type Opener = Box<dyn Fn(Option<State>, &Layout, OperatorId) -> Result<Box<dyn Operator>> + Send + Sync>;
-
 /// A step that remembers something. Each task that reads one of its `feeds` has an instance of it.
 pub(crate) struct OperatorPlan {
     pub(crate) step: StepId,
@@ -166,7 +159,6 @@ pub(crate) struct OperatorPlan {
     /// For the store of a table: the lookups that ask it for earlier values.
     pub(crate) lookups: Vec<OperatorId>,
     pub(crate) store: Option<StorePlan>,
-    pub(crate) open: Opener,
 }
 
 /// Decodes a key's stored value for a query.
@@ -240,18 +232,7 @@ impl Plan {
 
     pub(crate) fn input(&mut self, topic: String, step: StepId, time: TimeSource) -> InputId {
         let (is_timed, holds_results, is_awaited, goes_first, is_table) = Default::default();
-        let decoders = Vec::new();
-        self.inputs.push(Input {
-            topic,
-            step,
-            decoders,
-            time,
-            is_timed,
-            holds_results,
-            is_awaited,
-            goes_first,
-            is_table,
-        });
+        self.inputs.push(Input { topic, step, time, is_timed, holds_results, is_awaited, goes_first, is_table });
         self.inputs.len() - 1
     }
 

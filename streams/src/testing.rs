@@ -7,7 +7,7 @@ mod world;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::engine::{CORRECTION, ERASED, OwnedRecord};
+use crate::engine::{CORRECTION, Code, ERASED, OwnedRecord};
 use crate::error::{Error, Result};
 use crate::key::{self, Key};
 use crate::plan::Plan;
@@ -61,11 +61,11 @@ pub struct TestRecord<K, V> {
 }
 
 impl Test {
-    pub(crate) fn new(plan: Plan, partitions: i32) -> Self {
+    pub(crate) fn new(plan: Plan, code: Code, partitions: i32) -> Self {
         assert!(partitions > 0, "a topic has at least one partition, not {partitions}");
         #[cfg(feature = "registry")]
         schemas::fix_all(&plan);
-        let world = World::new(plan, partitions).unwrap_or_else(|error| panic!("{error}"));
+        let world = World::new(plan, code, partitions).unwrap_or_else(|error| panic!("{error}"));
         Self { world, read: BTreeMap::new(), failure: None, has_stopped: false }
     }
 

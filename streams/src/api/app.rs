@@ -9,7 +9,7 @@ use flowstone_client::Client;
 use super::followers::{Followers, Treatment, refuse};
 use super::lineage::{Lineage, TimeUse};
 use super::{Everywhere, Sink, Stream, Table};
-use crate::engine::{Moment, Notice, Standing, result_id};
+use crate::engine::{Code, Moment, Notice, Standing, result_id};
 use crate::error::Result;
 use crate::key::{self, Key};
 use crate::locked;
@@ -27,13 +27,15 @@ use crate::topic::{Topic, Value};
 #[must_use = "an app does nothing until `run` or `start` is called"]
 pub struct App {
     plan: Arc<Mutex<Plan>>,
+    code: Arc<Mutex<Code>>,
     sinks: Mutex<Vec<SinkRunner>>,
 }
 
 impl App {
     /// Creates an app without steps. The name may have letters, digits, `-` and `_`.
     pub fn new(name: &str) -> Self {
-        Self { plan: Arc::new(Mutex::new(Plan { name: name.to_owned(), ..Plan::default() })), sinks: Mutex::default() }
+        let plan = Arc::new(Mutex::new(Plan { name: name.to_owned(), ..Plan::default() }));
+        Self { plan, code: Arc::default(), sinks: Mutex::default() }
     }
 
     fn set(self, change: impl FnOnce(&mut Settings)) -> Self {
@@ -164,18 +166,18 @@ impl App {
         let mut plan = locked(&self.plan);
         let step = plan.step("stream");
         let input = plan.source(topic.name(), step);
-        let mut stream = Stream::new(Lineage::of(self.plan.clone(), topic.name(), input));
+        let mut stream = Stream::new(Lineage::of(self.plan.clone(), self.code.clone(), topic.name(), input));
         (stream.lineage.source, stream.lineage.is_moved) = (Some(input), key::is_absent::<K>());
         let followers = Arc::new(Followers::default());
         stream.lineage.followers.push(followers.clone());
         #[cfg(feature = "registry")]
         let wire = {
-            let role = Role::Source(input, plan.inputs[input].decoders.len());
+            let role = Role::Source(input, locked(&self.code).decoders_of(input).len());
             stream.lineage.is_moved |= topic.schemas().key.is_some();
             plan.catalog.add(topic.name(), topic.schemas(), role)
         };
         let (out, codec) = (stream.outlet.clone(), topic.codec);
-        plan.inputs[input].decoders.push(Box::new(move |scope, raw| {
+        locked(&self.code).decoders_of(input).push(Box::new(move |scope, raw| {
             scope.step = step;
             let value = raw.value.map(|bytes| codec.of_record(bytes)).transpose().map(&keep);
             match followers.treatment(scope) {
@@ -224,7 +226,7 @@ impl App {
     pub fn table<K: Key, V: Value>(&self, topic: Topic<K, V>) -> Table<K, V> {
         let step = locked(&self.plan).step("table");
         let input = locked(&self.plan).source(topic.name(), step);
-        let (lineage, codec) = (Lineage::of(self.plan.clone(), topic.name(), input), topic.codec);
+        let (lineage, codec) = (Lineage::of(self.plan.clone(), self.code.clone(), topic.name(), input), topic.codec);
         let apply: Apply<V> = Arc::new(move |value, bytes| bytes.map(codec.decode).transpose().map(|new| *value = new));
         let (table, id) = Table::stored(&lineage, ("table", step, TimeUse::Ignores), codec, apply);
         let (mut plan, touched) = (locked(&self.plan), table.touched.clone());
@@ -234,11 +236,11 @@ impl App {
         plan.inputs[input].is_table = true;
         #[cfg(feature = "registry")]
         {
-            let role = Role::Source(input, plan.inputs[input].decoders.len());
+            let role = Role::Source(input, locked(&self.code).decoders_of(input).len());
             plan.catalog.add(topic.name(), topic.schemas(), role);
         }
         let upcoming = table.upcoming[0].clone();
-        plan.inputs[input].decoders.push(Box::new(move |scope, raw| {
+        locked(&self.code).decoders_of(input).push(Box::new(move |scope, raw| {
             scope.step = step;
             let value = raw.value.map(|bytes| codec.of_record(bytes)).transpose();
             let (key, value) = match key::of_record::<K>(raw.key).and_then(|key| Ok((key, value?))) {
@@ -289,13 +291,6 @@ impl App {
         locked(&self.sinks).push(runtime::sink_runner(name, topic, sink));
     }
 
-    fn finish(self) -> Result<(Plan, Vec<SinkRunner>)> {
-        #[cfg(feature = "registry")]
-        super::registered::wrap_decoders(&mut locked(&self.plan));
-        let plan = std::mem::take(&mut *locked(&self.plan));
-        Ok((plan.finish()?, std::mem::take(&mut locked(&self.sinks))))
-    }
-
     /// Runs the app until it fails. To end it on a signal, use [`run_until`](Self::run_until).
     ///
     /// # Errors
@@ -326,8 +321,9 @@ impl App {
     /// The program is wrong, does not fit the cluster, or lacks a permission; the state folder cannot be used; the cluster
     /// does not answer.
     pub async fn start(self, client: &Client) -> Result<Running> {
-        let (plan, sinks) = self.finish()?;
-        runtime::start(client.clone(), plan, sinks).await
+        let sinks = std::mem::take(&mut *locked(&self.sinks));
+        let (plan, code) = self.into_plan()?;
+        runtime::start(client.clone(), plan, code, sinks).await
     }
 
     /// Returns the same app without a broker, with one partition in each topic.
@@ -345,11 +341,15 @@ impl App {
     /// If the program is wrong.
     #[track_caller]
     pub fn test_with(self, partitions: i32) -> Test {
-        Test::new(self.into_plan().unwrap_or_else(|error| panic!("{error}")), partitions)
+        let (plan, code) = self.into_plan().unwrap_or_else(|error| panic!("{error}"));
+        Test::new(plan, code, partitions)
     }
 
-    /// Returns the checked plan, without its sinks.
-    pub(crate) fn into_plan(self) -> Result<Plan> {
-        Ok(self.finish()?.0)
+    /// Returns the checked plan and its code, without the sinks.
+    pub(crate) fn into_plan(self) -> Result<(Plan, Code)> {
+        #[cfg(feature = "registry")]
+        super::registered::wrap_decoders(&locked(&self.plan), &mut locked(&self.code));
+        let (plan, code) = (std::mem::take(&mut *locked(&self.plan)), std::mem::take(&mut *locked(&self.code)));
+        Ok((plan.finish()?, code))
     }
 }

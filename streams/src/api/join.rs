@@ -46,7 +46,7 @@ impl Within {
     pub fn late<K: Key, V: Value>(self, side: &Stream<K, V>) -> Stream<K, V> {
         side.then(side.step("late"), move |scope, key, value, out| {
             let moment = eased(scope, self.patience);
-            let is_late = moment.time + self.span.behind_max(scope.layout.corrects) < moment.seen;
+            let is_late = moment.time + self.span.behind_max() < moment.seen;
             if is_late { out.push(scope, key, value) } else { Ok(()) }
         })
     }
@@ -106,16 +106,14 @@ impl<K: Key, V: Value> Stream<K, V> {
         let sides = [(&self.lineage, short_name::<V>()), (&other.lineage, short_name::<W>())];
         let sides = sides.map(|(of, value)| Side { name: of.name.clone(), feeds: of.feeds.clone(), value });
         lineage.plan().sides.insert(name.to_owned(), sides);
-        let (delay, firm_delay) =
-            if is_left { (span.waits(), span.keeps_left(true)) } else { (span.grace, span.waits()) };
+        let (delay, firm_delay) = if is_left { (span.waits(), span.keeps_left()) } else { (span.grace, span.waits()) };
         let mut results = Stream::new(lineage.after(name).delayed(delay, firm_delay));
         results.lineage.is_correctable = is_left || lineage.is_correctable;
         let (what, out) = (if is_left { "left join" } else { "join" }, results.outlet.clone());
         let kind = format!("{what} from {} ms before to {} ms after", span.before, span.after);
         let store = NewStore { name, kind, step, time: TimeUse::Waits, query: None };
-        let id = lineage.store::<K, _>(store, move |state, layout, _| {
-            Join::open(state, layout, (span, is_left), joiner.clone(), out.clone())
-        });
+        let id = lineage
+            .store::<K, _>(store, move |state, _, _| Join::open(state, (span, is_left), joiner.clone(), out.clone()));
         left.outlet.add(move |scope, key, value| {
             scope.with(id, |join: &mut Join<K, V, W, U>, scope| join.add_left(scope, key, value))
         });

@@ -4,16 +4,17 @@ use std::any::TypeId;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::followers::Followers;
-use crate::engine::{Operator, State};
+use crate::engine::{Code, Opener, Operator, State};
 use crate::error::Result;
 use crate::key::Key;
 use crate::layout::Layout;
 use crate::locked;
-use crate::plan::{Carried, Clock, InputId, Opener, OperatorId, OperatorPlan, Plan, Query, StepId, StorePlan};
+use crate::plan::{Carried, Clock, InputId, OperatorId, OperatorPlan, Plan, Query, StepId, StorePlan};
 
 #[derive(Clone)]
 pub(super) struct Lineage {
     plan: Arc<Mutex<Plan>>,
+    code: Arc<Mutex<Code>>,
     /// The source or the last named step. A shuffle without a name of its own is named after it.
     pub(super) name: String,
     /// The inputs in whose tasks the records appear.
@@ -54,12 +55,24 @@ pub(super) enum TimeUse {
 
 impl Lineage {
     /// Returns the lineage of the records of an input.
-    pub(super) fn of(plan: Arc<Mutex<Plan>>, name: &str, input: InputId) -> Self {
+    pub(super) fn of(plan: Arc<Mutex<Plan>>, code: Arc<Mutex<Code>>, name: &str, input: InputId) -> Self {
         let clocks = vec![Clock { input, delay: 0, firm_delay: 0, lookups: Vec::new(), is_assigned: false }];
         let (is_moved, is_correctable, is_held_back, source) = Default::default();
         let (name, feeds) = (name.to_owned(), vec![input]);
         let (followers, shows_corrections) = (Vec::new(), false);
-        Self { plan, name, feeds, clocks, is_moved, is_correctable, is_held_back, source, followers, shows_corrections }
+        Self {
+            plan,
+            code,
+            name,
+            feeds,
+            clocks,
+            is_moved,
+            is_correctable,
+            is_held_back,
+            source,
+            followers,
+            shows_corrections,
+        }
     }
 
     /// Notes a step that would count both a source's record and its correction.
@@ -81,11 +94,20 @@ impl Lineage {
         locked(&self.plan)
     }
 
+    pub(super) fn code(&self) -> MutexGuard<'_, Code> {
+        locked(&self.code)
+    }
+
     /// Returns the lineage of the same records behind a shuffle.
     pub(super) fn behind(&self, input: InputId) -> Self {
         let Self { is_correctable, is_held_back, .. } = *self;
         let followers = self.followers.clone();
-        Self { is_correctable, is_held_back, followers, ..Self::of(self.plan.clone(), &self.name, input) }
+        Self {
+            is_correctable,
+            is_held_back,
+            followers,
+            ..Self::of(self.plan.clone(), self.code.clone(), &self.name, input)
+        }
     }
 
     /// Returns the lineage of the records of both.
@@ -163,7 +185,8 @@ impl Lineage {
         let (mut plan, feeds) = (self.plan(), self.feeds.clone());
         let clocks = if time == TimeUse::Ignores { Vec::new() } else { self.clocks.clone() };
         let (waits_for_time, awaits, lookups) = (time == TimeUse::Waits, Vec::new(), Vec::new());
-        plan.operators.push(OperatorPlan { step, feeds, clocks, waits_for_time, awaits, lookups, store, open });
+        plan.operators.push(OperatorPlan { step, feeds, clocks, waits_for_time, awaits, lookups, store });
+        self.code().openers.push(open);
         plan.operators.len() - 1
     }
 }

@@ -25,7 +25,6 @@ pub use everywhere::Everywhere;
 pub use info::RecordInfo;
 pub use join::Within;
 pub use pattern::Pattern;
-pub use processor::{Context, Processor};
 pub use sink::{Row, Sink};
 pub use stream::Stream;
 pub use sums::{Aggregate, Number};

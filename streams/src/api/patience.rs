@@ -17,7 +17,6 @@ pub(super) const PATIENCE: i64 = 3_600_000;
 #[inline]
 pub(super) fn eased(scope: &Scope, patience: i64) -> Moment {
     let moment @ Moment { time, seen, .. } = scope.moment;
-    let patience = if scope.layout.corrects { patience } else { 0 };
     Moment { seen: seen.min(time.max(seen - patience)), ..moment }
 }
 

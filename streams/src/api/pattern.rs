@@ -8,18 +8,12 @@ use super::Stream;
 use super::lineage::{NewStore, TimeUse};
 use super::patience::PATIENCE;
 use crate::key::Key;
-use crate::operators::pattern::Detector;
+use crate::operators::pattern::{Detector, Sequence, Step};
 use crate::timestamp::millis;
 use crate::topic::{Data, Value};
 
 /// Most events of a pattern. A key keeps up to half the square of that.
 const STEPS_MAX: usize = 64;
-
-pub(crate) struct Step<V> {
-    pub(crate) accepts: Arc<dyn Fn(&V) -> bool + Send + Sync>,
-    /// Whether no other event of the key may come between the step before and this one.
-    pub(crate) is_adjacent: bool,
-}
 
 /// A sequence of up to 64 events of one key, in the order of their times.
 ///
@@ -34,9 +28,9 @@ pub(crate) struct Step<V> {
 /// ```
 #[must_use = "a pattern does nothing until it is passed to `detect`"]
 pub struct Pattern<V> {
-    pub(crate) steps: Vec<Step<V>>,
-    pub(crate) within: i64,
-    pub(crate) grace: i64,
+    steps: Vec<Step<V>>,
+    within: i64,
+    grace: i64,
     /// [`Self::late`] ends it, and has only a reference.
     patience: AtomicI64,
 }
@@ -118,12 +112,14 @@ impl<K: Key, V: Value> Stream<K, V> {
     where
         V: Data,
     {
-        let (step, pattern) = (self.step(name), Arc::new(pattern));
+        let (step, matters) = (self.step(name), pattern.matters());
+        let Pattern { steps, within, grace, patience } = pattern;
+        let pattern = Arc::new(Sequence { steps, within, grace });
         if !(1..=STEPS_MAX).contains(&pattern.steps.len()) {
             self.lineage.plan().mistakes.push(format!("the pattern of `{name}` must have 1 to {STEPS_MAX} events"));
         }
         self.lineage.add_counter(step);
-        let (matters, whole) = (pattern.matters(), pattern.clone());
+        let whole = pattern.clone();
         let events = self.then(step, move |scope, key, event, out| {
             if scope.is_guarded {
                 // A test that panics does so now, while the event's record is at hand.
@@ -131,8 +127,7 @@ impl<K: Key, V: Value> Stream<K, V> {
             }
             if matters(&event) { out.push(scope, key, event) } else { Ok(()) }
         });
-        let events =
-            events.with_patience(step, pattern.patience.load(Ordering::Relaxed), || false).in_place(name, step);
+        let events = events.with_patience(step, patience.into_inner(), || false).in_place(name, step);
         let matches: Stream<K, Vec<V>> = Stream::new(events.lineage.after(name).delayed(pattern.grace, pattern.grace));
         let (kind, out) = (format!("pattern of {} events", pattern.steps.len()), matches.outlet.clone());
         let store = NewStore { name, kind, step, time: TimeUse::Waits, query: None };

@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use crate::engine::Scope;
-use crate::plan::{Decoder, Plan};
+use crate::engine::{Code, Decoder, Scope};
+use crate::plan::Plan;
 use crate::registry::{Role, Wire};
 
 /// Returns the plain form of the value that the current record corrects.
@@ -19,10 +19,10 @@ pub(super) fn plain_earlier(
 
 /// Makes the decoders of sources with schemas get plain records. It comes last, because `Table::shuffle` moves a
 /// decoder behind a shuffle, where records are plain already.
-pub(super) fn wrap_decoders(plan: &mut Plan) {
+pub(super) fn wrap_decoders(plan: &Plan, code: &mut Code) {
     for wire in &plan.catalog.wires {
         let Role::Source(input, index) = wire.role else { continue };
-        let (wire, decoders) = (wire.clone(), &mut plan.inputs[input].decoders);
+        let (wire, decoders) = (wire.clone(), code.decoders_of(input));
         let plain_decoder = decoders.remove(index);
         let decoder: Decoder = Box::new(move |scope, raw| {
             let headers = scope.headers();

@@ -284,7 +284,7 @@ impl<K: Key, V: Value> Stream<K, V> {
         let input = plan.input(topic, step, TimeSource::Writers(self.lineage.clocks.clone()));
         let next = Self::new(self.lineage.behind(input));
         let out = next.outlet.clone();
-        plan.inputs[input].decoders.push(Box::new(move |scope, raw| shuffle::pass_on(scope, raw, &out)));
+        self.lineage.code().decoders_of(input).push(Box::new(move |scope, raw| shuffle::pass_on(scope, raw, &out)));
         self.outlet.add(move |scope, key, value| {
             scope.step = step;
             shuffle::write(scope, input, &key, &value)

@@ -58,7 +58,7 @@ impl<K: Key, V: Value> Table<K, V> {
         let (upcoming, touched) = (Outlet::new(), Outlet::new());
         let outlets = (upcoming.clone(), touched.clone());
         let id = lineage.store::<K, _>(store, move |state, layout, id| {
-            let is_looked_up = layout.corrects && !layout.plan.operators[id].lookups.is_empty();
+            let is_looked_up = !layout.plan.operators[id].lookups.is_empty();
             let (upcoming, touched) = outlets.clone();
             let expiring = layout.plan.expiries.get(&step).map(|&rule| Expiring { rule, store: id, upcoming, touched });
             TableStore::<K, V>::open(state, codec, apply.clone(), is_looked_up, expiring)

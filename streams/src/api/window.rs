@@ -101,15 +101,14 @@ impl Window {
 
     /// Returns whether each window to which a record would belong by itself has closed in the record's partition.
     #[inline]
-    fn is_late(self, moment @ Moment { time, seen, .. }: Moment, corrects: bool) -> bool {
+    fn is_late(self, moment @ Moment { time, seen, .. }: Moment) -> bool {
         match self.kind {
             _ if time >= seen => false,
             Kind::Sliding { length, every, calendar } => {
                 let shape = Shape { length, every, grace: self.grace, calendar };
-                let slice = shape.slice_of(time);
-                (if corrects { shape.last_window(slice) } else { slice }) <= shape.closed_to(moment)
+                shape.last_window(shape.slice_of(time)) <= shape.closed_to(moment)
             }
-            Kind::Session { gap } => time + self.grace + if corrects { gap } else { 1 } <= seen,
+            Kind::Session { gap } => time + self.grace + gap <= seen,
             Kind::Records(_) | Kind::UnknownZone(_) => false,
         }
     }
@@ -160,10 +159,7 @@ impl<K: Key, V: Value> Stream<K, V> {
         let (aside, within_session) = (late.outlet.clone(), Arc::<OnceLock<Probe<K>>>::default());
         let probe = within_session.clone();
         let on_time = records.then(step, move |scope, key, value, out| {
-            let corrects = scope.layout.corrects;
-            if !window.is_late(scope.moment, corrects)
-                || probe.get().filter(|_| corrects).map_or(Ok(false), |probe| probe(scope, &key))?
-            {
+            if !window.is_late(scope.moment) || probe.get().map_or(Ok(false), |probe| probe(scope, &key))? {
                 return out.push(scope, key, value);
             }
             scope.step = step;

@@ -38,7 +38,7 @@ impl Marks {
             for &input in inputs {
                 let clocks: Vec<_> = clocks.iter().filter(|clock| clock.input == input).cloned().collect();
                 if !clocks.is_empty() {
-                    let (is_awaited, settled, sent) = (plan.is_awaited && layout.corrects, Times::NONE, Times::NONE);
+                    let (is_awaited, settled, sent) = (plan.is_awaited, Times::NONE, Times::NONE);
                     marked.push(Marked { shuffle, input, clocks, is_awaited, settled, sent });
                 }
             }

@@ -12,7 +12,8 @@
 
 mod cache;
 mod changelog;
-mod fetch;
+mod code;
+pub(crate) mod fetch;
 mod guard;
 pub(crate) mod injected_bugs;
 mod input;
@@ -30,7 +31,7 @@ mod queue;
 mod scope;
 pub(crate) mod shuffle;
 mod start;
-mod state;
+pub(crate) mod state;
 mod task;
 mod times;
 
@@ -38,6 +39,7 @@ pub(crate) use cache::{Cache, CacheBudget, value_key};
 #[cfg(feature = "cli")]
 pub(crate) use changelog::StoredPosition;
 pub(crate) use changelog::{Changelog, Followed};
+pub(crate) use code::{Code, Decoder, Opener};
 pub(crate) use fetch::{ERASED, Fetch, Header, OwnedRecord, Raw};
 pub(crate) use guard::catching;
 pub(crate) use journal::{AsOf, Bytes, Journal, Replay};

@@ -91,7 +91,6 @@ impl Drop for Lent<'_> {
 
 impl Scope {
     pub(super) fn new(layout: Arc<Layout>, number: i32, now: i64) -> Self {
-        crate::packing::allow_exact(layout.corrects);
         Self {
             timeline: Timeline::new(&layout),
             is_guarded: layout.plan.settings.is_guarded,

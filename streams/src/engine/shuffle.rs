@@ -145,6 +145,7 @@ impl Mark {
     pub(super) fn decode(raw: Raw<'_>) -> Option<Self> {
         let (MARK, firm, mut rest) = split(raw)? else { return None };
         let (input, partition, partitions): (String, usize, usize) = rmp_serde::from_read(&mut rest).ok()?;
+        // STORED(0.2.0): Its marks end here.
         let (provisional, caught_up) = rmp_serde::from_slice(rest).unwrap_or((firm, NO_TIME));
         let times = Times { firm, provisional: bounded(provisional), caught_up: bounded(caught_up) };
         (partition < partitions && partitions <= PARTITIONS_MAX).then_some(Self { input, partition, partitions, times })

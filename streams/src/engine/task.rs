@@ -11,8 +11,8 @@ use super::input::{self, Input};
 use super::marks::{Marks, Writers};
 use super::shuffle::{self, Mark};
 use super::{
-    CacheBudget, Changelog, Extent, Fetch, InputRecord, Moment, Origin, Outbox, Raw, Scope, Standing, Start, State,
-    StoreRecord, Tick, Times, limit, start,
+    CacheBudget, Changelog, Code, Extent, Fetch, InputRecord, Moment, Origin, Outbox, Raw, Scope, Standing, Start,
+    State, StoreRecord, Tick, Times, limit, start,
 };
 use crate::error::{Error, ErrorKind, Result, panic_message};
 use crate::key;
@@ -55,6 +55,7 @@ pub(crate) enum Urgency {
 /// After an error, a task can only be dropped or turned into its changelogs.
 pub(crate) struct Task {
     id: TaskId,
+    code: Arc<Code>,
     scope: Scope,
     inputs: Vec<Input>,
     changelogs: Vec<Changelog>,
@@ -76,6 +77,7 @@ impl Task {
     /// Starts a task whose changelogs have been read to their ends.
     pub(crate) fn start(
         layout: &Arc<Layout>,
+        code: &Arc<Code>,
         id: TaskId,
         mut changelogs: Vec<Changelog>,
         start: &Start,
@@ -106,12 +108,13 @@ impl Task {
                 State::open(&store.name, changelog.local().clone(), budget.clone())
                     .map(|state| state.guarded(plan.settings.is_guarded))
             });
-            scope.operators[operator] = Some((plan.operators[operator].open)(state.transpose()?, layout, operator)?);
+            scope.operators[operator] = Some(code.openers[operator](state.transpose()?, layout, operator)?);
         }
         let (is_meeting, marks) = (stage.inputs.len() > 1, Marks::new(layout, &stage.inputs));
         let (is_behind, has_changes, has_read_marks, taken_bytes) = (false, false, false, 0);
         Ok(Self {
             id,
+            code: code.clone(),
             scope,
             inputs,
             changelogs,
@@ -230,8 +233,7 @@ impl Task {
         let layout = &self.scope.layout;
         let (mut first, mut second) = (None, (i64::MAX, usize::MAX));
         for (index, input) in self.inputs.iter().enumerate() {
-            let Some(head) = input.head().map(|raw| (time_of(layout, &layout.plan.inputs[input.id], raw), index))
-            else {
+            let Some(head) = input.head().map(|raw| (time_of(&layout.plan.inputs[input.id], raw), index)) else {
                 continue;
             };
             second = second.min(first.map_or(second, |first| head.max(first)));
@@ -255,7 +257,7 @@ impl Task {
             let mut next = first;
             while next < first + LOOK_EVERY
                 && self.scope.calls.full_steps == 0
-                && let Some(raw) = records.raw(next).filter(|raw| (time_of(&layout, input, *raw), index) <= until)
+                && let Some(raw) = records.raw(next).filter(|raw| (time_of(input, *raw), index) <= until)
             {
                 if let Some(origin) = &mut self.scope.origin {
                     origin.index = next;
@@ -303,8 +305,9 @@ impl Task {
                 ));
             }
         }
+        let decoders = &self.code.decoders[input.id];
         let decode = |scope: &mut Scope| {
-            plan.decoders.iter().try_for_each(|decoder| scope.attempt(&(), |scope| decoder(scope, raw)).map(drop))
+            decoders.iter().try_for_each(|decoder| scope.attempt(&(), |scope| decoder(scope, raw)).map(drop))
         };
         if plan.time == TimeSource::RecordTimestamp && plan.is_timed {
             return scope.stamped(input.id, raw.timestamp, decode);
@@ -494,9 +497,9 @@ fn note_misplaced(scope: &mut Scope, input: plan::InputId, raw: Raw<'_>) {
 
 /// Returns the time by which a record takes its turn.
 #[inline]
-fn time_of(layout: &Layout, input: &plan::Input, raw: Raw<'_>) -> i64 {
+fn time_of(input: &plan::Input, raw: Raw<'_>) -> i64 {
     match input {
-        _ if input.goes_first && layout.corrects => i64::MIN,
+        _ if input.goes_first => i64::MIN,
         _ if input.is_shuffle() => shuffle::time(raw),
         _ => raw.timestamp,
     }

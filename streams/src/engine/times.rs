@@ -45,7 +45,6 @@ pub(crate) struct Timeline {
     pub(super) holds: Vec<Times>,
     /// By [`OperatorId`]: the earliest time for which a lookup may still ask its table.
     pub(crate) needs: Vec<i64>,
-    corrects: bool,
     jump_max: i64,
     lookup_history: i64,
 }
@@ -58,7 +57,6 @@ impl Timeline {
             jumps: vec![None; plan.inputs.len()],
             holds: vec![Times::ENDLESS; operators],
             needs: vec![NO_TIME; operators],
-            corrects: layout.corrects,
             jump_max: millis(plan.settings.jump_max),
             lookup_history: millis(plan.settings.lookup_history),
         }
@@ -90,9 +88,9 @@ impl Timeline {
 
     /// Moves the time of a source partition until its next record.
     pub(super) fn presume(&mut self, input: InputId, time: i64) {
-        match self.corrects && !is_injected(Bug::ClockMovesFirmTime) {
-            true => self.inputs[input].provisional = self.inputs[input].provisional.max(time),
-            false => self.pass(input, time),
+        match is_injected(Bug::ClockMovesFirmTime) {
+            true => self.pass(input, time),
+            false => self.inputs[input].provisional = self.inputs[input].provisional.max(time),
         }
     }
 
@@ -115,7 +113,7 @@ impl Timeline {
             let times = clock.lookups.iter().map(|id: &OperatorId| self.holds[*id]).fold(input, Times::min);
             let provisional = times.provisional - clock.delay;
             let firm = times.firm - clock.firm_delay - clock.lookups.len() as i64 * self.lookup_history;
-            Times { firm: if self.corrects { firm } else { provisional }, provisional, ..times }
+            Times { firm, provisional, ..times }
         };
         clocks.iter().map(of_clock).fold(Times::ENDLESS, Times::min)
     }

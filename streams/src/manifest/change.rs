@@ -126,7 +126,7 @@ fn was_fed_by(stored: &Manifest, layout: &Layout, name: &str, (old, source): (&S
     if !old.feeds.is_empty() {
         return old.feeds.contains(source);
     }
-    // COMPAT(0.2.0): It has noted only the inputs of the whole app. A shuffle is named after its step, or else its
+    // STORED(0.2.0): It has noted only the inputs of the whole app. A shuffle is named after its step, or else its
     // source.
     let is_gone = |named: &str| {
         let topic = format!("{}.{named}.shuffle", layout.plan.name);
@@ -153,7 +153,7 @@ pub(crate) fn leftovers(stored: &Manifest, layout: &Layout) -> Vec<Leftover> {
         let reads = plan.carried[&input.topic].reads.filter(|_| is_placed_alike);
         found.push(Leftover { topic: input.topic.clone(), holder: Holder::Shuffle(reads), change, is_gone: false });
     }
-    // Without corrections, no record waits in a lookup.
+    // STORED(0.5.0): In a format without corrections, no record waits in a lookup.
     for (name, old) in stored.stores.iter().filter(|(_, store)| store.kind == LOOKUP && stored.corrects()) {
         let new =
             plan.stores().find(|(_, store)| store.name == *name).map(|(id, store)| StoreEntry::of(layout, id, store));

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use crate::engine::{Entry, Keyed, Moment, Operator, Outlet, Scope, Standing, State, Tick, Timer, catching, result_id};
 use crate::error::Result;
 use crate::key::Key;
-use crate::layout::Layout;
 use crate::topic::{Data, Value};
 
 use side::{Kept, Notes, Pages, Side};
@@ -29,8 +28,8 @@ pub(crate) struct Span {
 impl Span {
     /// Returns how far a record may lie behind its partition: until its window and the grace have passed.
     #[inline]
-    pub(crate) fn behind_max(self, corrects: bool) -> i64 {
-        self.grace + if corrects { self.after } else { 0 }
+    pub(crate) fn behind_max(self) -> i64 {
+        self.grace + self.after
     }
 
     /// Returns how long a left record waits for a partner. After that, a left join gives its result without one.
@@ -38,12 +37,12 @@ impl Span {
         self.after + self.grace + 1
     }
 
-    pub(crate) fn keeps_left(self, corrects: bool) -> i64 {
-        self.after + self.behind_max(corrects) + 1
+    pub(crate) fn keeps_left(self) -> i64 {
+        self.after + self.behind_max() + 1
     }
 
-    fn keeps_right(self, corrects: bool) -> i64 {
-        self.before + self.behind_max(corrects) + 1
+    fn keeps_right(self) -> i64 {
+        self.before + self.behind_max() + 1
     }
 }
 
@@ -67,7 +66,6 @@ struct Rules {
     span: Span,
     /// Whether a left record without a partner gives a result.
     is_left: bool,
-    corrects: bool,
 }
 
 /// Collects the results of one key, each with its time and standing.
@@ -112,16 +110,15 @@ impl Rules {
     /// Sets the key's timer, or removes its value. Right records set no timer while there are left ones: they are
     /// dropped with those, or when the key gets a record. So a pair costs one timer.
     fn settle<L: Data, R: Data>(self, entry: &mut Entry<Sides<L, R>>) {
-        let (span, corrects) = (self.span, self.corrects);
+        let span = self.span;
         let expires = entry.value.as_ref().and_then(|(left, right)| {
-            let left = left.first_to_expire(self.is_left && !corrects).map(|time| time + span.keeps_left(corrects));
-            left.or_else(|| right.first_to_expire(false).map(|time| time + span.keeps_right(corrects)))
+            let left = left.first_to_expire().map(|time| time + span.keeps_left());
+            left.or_else(|| right.first_to_expire().map(|time| time + span.keeps_right()))
         });
         entry.value.take_if(|_| expires.is_none());
         let untold = entry.value.as_ref().filter(|_| self.is_left).and_then(|(left, _)| left.first_untold());
         entry.due = [None; 2];
         match untold {
-            _ if !corrects => entry.due[Timer::Event as usize] = expires,
             Some(time) => entry.due[Timer::Event as usize] = Some(time + span.waits()),
             None => entry.due[FIRM] = expires,
         }
@@ -139,12 +136,11 @@ fn current<T: Data>(side: &mut Side<T>, pages: &mut Pages<'_>, moment: Moment, v
 impl<K: Key, L: Data, R: Data, U: Value> Join<K, L, R, U> {
     pub(crate) fn open(
         state: State,
-        layout: &Layout,
         (span, is_left): (Span, bool),
         joiner: Joiner<L, R, U>,
         out: Arc<Outlet<K, U>>,
     ) -> Result<Self> {
-        let (rules, kept) = (Rules { span, is_left, corrects: layout.corrects }, Keyed::open(state)?);
+        let (rules, kept) = (Rules { span, is_left }, Keyed::open(state)?);
         Ok(Self { rules, joiner, kept, firm: i64::MIN / 2, key_bytes: Vec::new(), out })
     }
 
@@ -197,8 +193,8 @@ impl<K: Key, L: Data, R: Data, U: Value> Join<K, L, R, U> {
         key: K,
         add: impl FnOnce(&mut Sides<L, R>, &mut Pages<'_>, &mut Vec<u8>, &mut Results<'_, L, R, U>) -> Result<bool>,
     ) -> Result<()> {
-        let (Moment { time, seen, .. }, rules @ Rules { span, corrects, .. }) = (scope.moment, self.rules);
-        if time + span.behind_max(corrects) < seen.max(self.firm) {
+        let (Moment { time, seen, .. }, rules @ Rules { span, .. }) = (scope.moment, self.rules);
+        if time + span.behind_max() < seen.max(self.firm) {
             scope.drop_late();
             return Ok(());
         }
@@ -212,7 +208,7 @@ impl<K: Key, L: Data, R: Data, U: Value> Join<K, L, R, U> {
                 entry.value.get_or_insert_with(|| (Side::empty(), Side::empty())),
                 Pages { state, key: &self.key_bytes },
             );
-            sides.1.expire(&mut pages, self.firm - span.keeps_right(corrects), false)?;
+            sides.1.expire(&mut pages, self.firm - span.keeps_right())?;
             let is_done = add(sides, &mut pages, &mut scope.buffer, &mut results)?;
             rules.settle(entry);
             Ok(is_done)
@@ -232,8 +228,8 @@ impl<K: Key, L: Data, R: Data, U: Value> Operator for Join<K, L, R, U> {
     }
 
     fn tick(&mut self, scope: &mut Scope, tick: Tick) -> Result<()> {
-        let (rules @ Rules { span, corrects, is_left }, mut found) = (self.rules, Vec::new());
-        let (told_to, expired_to) = (tick.time - span.waits(), tick.firm - span.keeps_left(corrects));
+        let (rules @ Rules { span, is_left }, mut found) = (self.rules, Vec::new());
+        let (told_to, expired_to) = (tick.time - span.waits(), tick.firm - span.keeps_left());
         self.kept.fire(Tick { now: tick.firm, ..tick }, |key, _, _, entry, state| {
             self.key_bytes.clear();
             key.encode(&mut self.key_bytes);
@@ -252,12 +248,10 @@ impl<K: Key, L: Data, R: Data, U: Value> Operator for Join<K, L, R, U> {
                             kept.3.2 = true;
                         }
                     })?;
-                    if corrects {
-                        left.3 = told_to;
-                    }
+                    left.3 = told_to;
                 }
-                left.expire(&mut pages, expired_to, is_left && !corrects)?;
-                right.expire(&mut pages, tick.firm - span.keeps_right(corrects), false)?;
+                left.expire(&mut pages, expired_to)?;
+                right.expire(&mut pages, tick.firm - span.keeps_right())?;
             }
             rules.settle(entry);
             found.extend(results.found.into_iter().map(|result| (key.clone(), result)));

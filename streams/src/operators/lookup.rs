@@ -119,7 +119,7 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
 
     pub(crate) fn add(&mut self, scope: &mut Scope, key: K, value: V) -> Result<()> {
         let waits = self.waits || self.first_waiting().is_some();
-        if !scope.layout.corrects || (self.wanted == Wanted::Newest && !waits) {
+        if self.wanted == Wanted::Newest && !waits {
             return self.steps.tell(scope, key, value, None);
         }
         let (mut buffer, time) = (std::mem::take(&mut self.buffer), self.asks_for(scope.moment));

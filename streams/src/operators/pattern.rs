@@ -11,7 +11,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::api::pattern::Pattern;
 use crate::engine::{
     Entry, Journal, Keyed, Moment, Operator, Outlet, Queue, Scope, Standing, State, Tick, Timer, limit, result_id, tag,
 };
@@ -32,8 +31,21 @@ type Partials<V> = Vec<(i64, Vec<V>)>;
 /// An event's time, standing and bytes.
 type Event = (i64, Standing, Vec<u8>);
 
+pub(crate) struct Step<V> {
+    pub(crate) accepts: Arc<dyn Fn(&V) -> bool + Send + Sync>,
+    /// Whether no other event of the key may come between the step before and this one.
+    pub(crate) is_adjacent: bool,
+}
+
+/// A finished pattern. Times are milliseconds.
+pub(crate) struct Sequence<V> {
+    pub(crate) steps: Vec<Step<V>>,
+    pub(crate) within: i64,
+    pub(crate) grace: i64,
+}
+
 pub(crate) struct Detector<K, V> {
-    pattern: Arc<Pattern<V>>,
+    pattern: Arc<Sequence<V>>,
     partials: Keyed<K, Partials<V>>,
     waiting: Queue,
     journal: Journal,
@@ -43,7 +55,7 @@ pub(crate) struct Detector<K, V> {
 }
 
 /// Gives an event to a key's partial matches. Returns the events of a complete match, which ends all partial ones.
-fn advance<V: Clone>(pattern: &Pattern<V>, partials: &mut Partials<V>, time: i64, event: &V) -> Option<Vec<V>> {
+fn advance<V: Clone>(pattern: &Sequence<V>, partials: &mut Partials<V>, time: i64, event: &V) -> Option<Vec<V>> {
     let old = std::mem::take(partials).into_iter().filter(|(first, _)| time - first <= pattern.within);
     let mut keep = |partial: (i64, Vec<V>)| match partials.last_mut().filter(|last| last.1.len() == partial.1.len()) {
         Some(last) if last.0 < partial.0 => *last = partial,
@@ -69,7 +81,7 @@ fn advance<V: Clone>(pattern: &Pattern<V>, partials: &mut Partials<V>, time: i64
 }
 
 impl<K: Key, V: Data> Detector<K, V> {
-    pub(crate) fn open(state: State, pattern: Arc<Pattern<V>>, out: Arc<Outlet<K, Vec<V>>>) -> Result<Self> {
+    pub(crate) fn open(state: State, pattern: Arc<Sequence<V>>, out: Arc<Outlet<K, Vec<V>>>) -> Result<Self> {
         let (waiting, journal) = (Queue::open(&state, tag::OWN)?, Journal::open(&state)?);
         Ok(Self { pattern, partials: Keyed::open(state)?, waiting, journal, firm: i64::MIN, out })
     }
@@ -239,7 +251,7 @@ impl<K: Key, V: Data> Detector<K, V> {
     }
 }
 
-fn set_timer<V>(pattern: &Pattern<V>, entry: &mut Entry<Partials<V>>) {
+fn set_timer<V>(pattern: &Sequence<V>, entry: &mut Entry<Partials<V>>) {
     let latest = entry.value.iter().flatten().map(|(first, _)| *first).max();
     entry.due[Timer::Event as usize] = latest.map(|first| first + pattern.within + 1);
     entry.value.take_if(|partials| partials.is_empty());

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::pairs::Paired;
-use crate::api::processor::{Context, Processor};
 use crate::engine::injected_bugs::{Bug, is_injected};
 use crate::engine::{
     Entry, Keyed, Moment, Operator, Outlet, Queue, Scope, Standing, State, Tick, Timer, catching, limit, result_id, tag,
 };
 use crate::error::{BoxError, Result};
 use crate::key;
+use crate::processor::{Context, Processor};
 use crate::timestamp::Timestamp;
 use crate::topic::message_pack;
 

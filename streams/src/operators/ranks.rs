@@ -23,9 +23,6 @@ impl<K: Key> Ranks<K> {
 
     /// Returns whether a change from this partition of the source replaces the key's value.
     pub(crate) fn admits(&mut self, scope: &Scope, key: &K, partition: i32) -> Result<bool> {
-        if !scope.layout.corrects {
-            return Ok(true);
-        }
         let rank = (scope.moment.time, partition);
         self.0.update(key, |entry, _| {
             let (time, winner) = entry.value.map_or(rank, |known| known.max(rank));

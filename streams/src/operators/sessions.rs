@@ -172,7 +172,7 @@ impl<K: Key, V, A: Data> Sessions<K, V, A> {
     pub(crate) fn add(&mut self, scope: &mut Scope, key: K, piece: Piece<V, A>) -> Result<()> {
         let (Moment { time, standing, .. }, rules) = (scope.moment, self.rules);
         let new: Listed<A> = (standing.id(), piece.first(time), time, piece.into_sum(&self.adder));
-        let (lists, is_behind) = (rules.lists && scope.layout.corrects, new.1 - rules.gap < self.held_to);
+        let (lists, is_behind) = (rules.lists, new.1 - rules.gap < self.held_to);
         let bytes = if lists || is_behind { key::bytes_of(&key) } else { Vec::new() };
         let (mut reopened, reach) = (Vec::new(), if standing.is_withdrawal() { 0 } else { rules.gap - 1 });
         let is_done = self.open.update(&key, |entry, state| {
@@ -230,7 +230,6 @@ impl<K: Key, V, A: Data> Sessions<K, V, A> {
     fn close(&mut self, scope: &mut Scope, key: K, session: Session<A>, tick: Tick) -> Result<()> {
         let (state, bytes) = (self.open.state(), key::bytes_of(&key));
         let (id, is_held) = (result_id(state.name(), &bytes, &[session.0]), session.1 > self.rules.firm_to(tick));
-        let is_held = is_held && scope.layout.corrects;
         if is_held {
             let value = state.encoded(message_pack(), &bytes, &session)?;
             state.put(held_key(&bytes, session.1), value, true);

@@ -148,7 +148,7 @@ impl<K: Key, V, A: Data> Slices<K, V, A> {
     /// Adds a sum that counts only for some windows of its slice, that the journal may need, or that is guarded.
     fn add_alone(&mut self, scope: &mut Scope, key: &K, (slice, closed_to): (i64, i64), sum: A) -> Result<()> {
         let windows: Vec<i64> = self.shape.windows(slice, closed_to).collect();
-        if windows.is_empty() || slice <= closed_to && !scope.layout.corrects {
+        if windows.is_empty() {
             scope.drop_late();
             return Ok(());
         }

@@ -56,7 +56,7 @@ fn encoded<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, String
     Ok(bytes.split_off(1))
 }
 
-/// Checks that a value comes back, and whether it has the bytes that release 0.2.0 writes.
+/// Checks that a value comes back, and whether it has the plain form.
 #[track_caller]
 fn check<T: Debug + PartialEq + Serialize + DeserializeOwned>(value: T, is_plain: bool) {
     let bytes = encoded(&value).unwrap();
@@ -107,15 +107,6 @@ fn field_that_its_type_never_reads_is_no_reason_to_refuse() {
     }
     let value = Cached(IP, Holder { held: Forgetful { cache: 1 } });
     assert_eq!(encoded(&value).unwrap(), rmp_serde::to_vec_named(&value).unwrap());
-}
-
-#[test]
-fn old_format_gets_only_plain_bytes() {
-    allow_exact(false);
-    let (nested, tagged) = (encoded(&Some(None::<u8>)), encoded(&mixed()));
-    allow_exact(true);
-    assert_eq!(nested.unwrap(), [0xc0]);
-    assert!(tagged.unwrap_err().contains("feature level 4"));
 }
 
 #[test]

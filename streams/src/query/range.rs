@@ -154,7 +154,7 @@ mod tests {
         let app = App::new("app");
         app.table(Topic::<K, Vec<u8>>::new("t", bytes()));
         let topic = Existing { id: String::new(), partitions: 1, partitioner: KeyPartitioner::Murmur2 };
-        let layout = Layout::new(Arc::new(app.into_plan().unwrap()), [("t".to_owned(), topic)].into(), 0).unwrap();
+        let layout = Layout::new(Arc::new(app.into_plan().unwrap().0), [("t".to_owned(), topic)].into(), 0).unwrap();
         Queried::of_values::<K>(&Arc::new(layout), "t").unwrap()
     }
 

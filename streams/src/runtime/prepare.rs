@@ -1,7 +1,7 @@
 //! Makes a cluster ready for an app: checks its topics and its manifest, and creates its internal topics.
 
-mod format;
 mod leftovers;
+mod retention;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,11 +70,11 @@ async fn attempt(client: &Client, plan: &Arc<Plan>, instance: &str) -> Result<Ar
     });
     let made = futures::future::try_join_all(made).await?;
     topics.extend(wanted.into_iter().map(|(topic, ..)| topic).zip(made));
-    let Layout { partitioners, generation, version, corrects, .. } = layout;
+    let Layout { partitioners, generation, version, .. } = layout;
     let mut layout =
-        Layout { partitioners, version, corrects, compacts_letters, ..Layout::new(plan.clone(), topics, generation)? };
-    if corrects && plan.settings.correct_for.is_none() {
-        layout.corrects_for = format::longest_retention(client, plan).await;
+        Layout { partitioners, version, compacts_letters, ..Layout::new(plan.clone(), topics, generation)? };
+    if plan.settings.correct_for.is_none() {
+        layout.corrects_for = retention::longest_retention(client, plan).await;
     }
     layout.origins = origins(client, &layout).await?;
     for topic in plan.topics_written() {
@@ -202,7 +202,7 @@ fn new_topic(name: &str, purpose: Purpose, partitioner: KeyPartitioner) -> NewTo
         Purpose::Changelog => ("compact", 64 << 20),
         Purpose::Tasks => ("compact", 1 << 20),
     };
-    // COMPAT(0.2.0): Its brokers do not know this setting.
+    // As in a user's topic, the usual partitioner is not a setting.
     let topic = match partitioner {
         KeyPartitioner::Murmur2 => NewTopic::new(name),
         other => NewTopic::new(name).config("flowstone.key.partitioner", other.as_str()),

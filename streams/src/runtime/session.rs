@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_client::{Assignor, Client, ErrorCode, Lease, LeaseHolder, LeaseState};
+use flowstone_client::{Assignor, Client, Lease, LeaseHolder, LeaseState};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::{oneshot, watch};
@@ -16,7 +16,7 @@ use super::orders::{Claim, Claims, Orders};
 use super::prepare::{existing, is_outdated};
 use super::shares::Shares;
 use super::worker::{self, Equipment};
-use crate::engine::{CacheBudget, RECORD_BYTES_MAX};
+use crate::engine::{CacheBudget, Code, RECORD_BYTES_MAX};
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::{Layout, TaskId};
 use crate::locked;
@@ -53,6 +53,7 @@ impl Session {
     pub(super) async fn begin(
         client: &Client,
         layout: Arc<Layout>,
+        code: Arc<Code>,
         stores: Arc<dyn Stores>,
         instance: &str,
     ) -> Result<Self> {
@@ -77,7 +78,8 @@ impl Session {
         let workers = plan.settings.workers.unwrap_or(cores).min(layout.numbers() as usize);
         let shares = Shares::new(plan.settings.memory_bytes, workers);
         let budget = CacheBudget::new(shares.values);
-        let equipment = Equipment { client: client.clone(), board: session.board.clone(), stores, budget, shares };
+        let equipment =
+            Equipment { client: client.clone(), board: session.board.clone(), code, stores, budget, shares };
         // A producer takes no record that is larger than its buffer.
         let largest = layout.record_bytes_max.values().copied().fold(RECORD_BYTES_MAX, usize::max);
         let buffer = shares.buffer.max(2 * largest);
@@ -275,21 +277,11 @@ fn flatten(ended: Result<Result<()>, oneshot::error::RecvError>) -> Result<()> {
     ended.unwrap_or_else(|_| Err(Error::new(ErrorKind::LocalState, "a worker has panicked outside of any step")))
 }
 
-/// Joins the app's group with the assignor `tasks`, or with `range` if the cluster does not have that yet.
+/// Joins the app's group with the assignor `tasks`.
 async fn join(client: &Client, layout: &Layout, instance: &str, readiness: Vec<(i32, u64)>) -> Result<LeaseHolder> {
     let plan = &layout.plan;
     let member = client.group(&plan.name).topics(plan.inputs.iter().map(|input| &input.topic)).instance_id(instance);
     let member = member.session_timeout(plan.settings.session_timeout);
-    let with_tasks = member.clone().assignor(Assignor::Tasks).standbys(plan.settings.standbys).readiness(readiness);
-    match with_tasks.join_for_leases().await {
-        Err(error) if error.code() == ErrorCode::InvalidRequest && error.message().contains("`tasks`") => {
-            tracing::warn!(
-                "app `{}` has no standbys, and its tasks pause when they move, until all brokers are upgraded and the app \
-                 is restarted: {error}",
-                plan.name
-            );
-            Ok(member.assignor(Assignor::Range).join_for_leases().await?)
-        }
-        joined => Ok(joined?),
-    }
+    let member = member.assignor(Assignor::Tasks).standbys(plan.settings.standbys).readiness(readiness);
+    Ok(member.join_for_leases().await?)
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::board::{Post, TaskState, TaskStatus};
 use super::lookups::{extents, newest_records};
 use super::orders::Claims;
-use crate::engine::{CacheBudget, Changelog, Extent, InputStart, Ledger, OwnedRecord, Start, Task};
+use crate::engine::{CacheBudget, Changelog, Code, Extent, InputStart, Ledger, OwnedRecord, Start, Task};
 use crate::error::Result;
 use crate::layout::{Layout, TaskId};
 use crate::locked;
@@ -117,12 +117,18 @@ impl Following {
     }
 
     /// Starts a task that [is restored](Self::is_restored).
-    pub(super) fn start(self, layout: &Arc<Layout>, id: TaskId, budget: &Arc<CacheBudget>) -> Result<Running> {
+    pub(super) fn start(
+        self,
+        layout: &Arc<Layout>,
+        code: &Arc<Code>,
+        id: TaskId,
+        budget: &Arc<CacheBudget>,
+    ) -> Result<Running> {
         let Found { start, at, shortened, .. } = *self.found.expect("a task that is restored");
         if let Some(index) = shortened {
             return Err(self.changelogs[index].lost());
         }
-        let task = Task::start(layout, id, self.changelogs, &start, budget, Timestamp::now().0)?;
+        let task = Task::start(layout, code, id, self.changelogs, &start, budget, Timestamp::now().0)?;
         let trimmed = start.inputs.iter().map(|input| input.extent.start).collect();
         Ok(Running { task, is_paused: vec![false; start.inputs.len()], trimmed, ends_at: at })
     }

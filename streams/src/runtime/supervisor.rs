@@ -15,6 +15,7 @@ use super::session::Session;
 use super::shares::Shares;
 use super::sink::SinkRunner;
 use super::{copies, denial};
+use crate::engine::Code;
 use crate::error::{Error, ErrorKind, Result};
 use crate::plan::Plan;
 use crate::store::{DiskStores, Folder, MemoryStores, Stores};
@@ -26,6 +27,7 @@ const FAILURE_REPEATS_WITHIN: Duration = Duration::from_secs(600);
 struct Supervisor {
     client: Client,
     plan: Arc<Plan>,
+    code: Arc<Code>,
     /// `None` after they were thrown away. They are closed before the folder is unlocked.
     stores: Option<Arc<dyn Stores>>,
     folder: Arc<Folder>,
@@ -36,9 +38,9 @@ struct Supervisor {
     sinks: JoinSet<Result<()>>,
 }
 
-pub(crate) async fn start(client: Client, plan: Plan, sinks: Vec<SinkRunner>) -> Result<Running> {
+pub(crate) async fn start(client: Client, plan: Plan, code: Code, sinks: Vec<SinkRunner>) -> Result<Running> {
     let plan = Arc::new(plan);
-    let (mut supervisor, session) = match Supervisor::begin(&client, &plan).await {
+    let (mut supervisor, session) = match Supervisor::begin(&client, &plan, Arc::new(code)).await {
         Ok(begun) => begun,
         Err(error) => return Err(denial::explained(&client, &plan, error).await),
     };
@@ -81,12 +83,12 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 }
 
 impl Supervisor {
-    async fn begin(client: &Client, plan: &Arc<Plan>) -> Result<(Self, Session)> {
+    async fn begin(client: &Client, plan: &Arc<Plan>, code: Arc<Code>) -> Result<(Self, Session)> {
         let (name, chosen) = (plan.name.clone(), plan.settings.state_dir.clone());
         let folder = Arc::new(blocking(move || Folder::take(&name, chosen.as_deref())).await?);
         let (client, plan, copies, sinks) = (client.clone(), plan.clone(), JoinSet::new(), JoinSet::new());
         let mut supervisor =
-            Self { client, plan, stores: None, folder, discarded_at: None, doubted_at: None, copies, sinks };
+            Self { client, plan, code, stores: None, folder, discarded_at: None, doubted_at: None, copies, sinks };
         // A start that the registry or the manifest refuses must have changed neither.
         #[cfg(feature = "registry")]
         supervisor.plan.catalog.check(&supervisor.client).await?;
@@ -95,7 +97,9 @@ impl Supervisor {
         supervisor.plan.catalog.register(&supervisor.client).await?;
         copies::load(&supervisor.client, &supervisor.plan, &mut supervisor.copies).await?;
         let stores = supervisor.stores().await?;
-        let session = Session::begin(&supervisor.client, layout, stores, &supervisor.folder.instance).await?;
+        let session =
+            Session::begin(&supervisor.client, layout, supervisor.code.clone(), stores, &supervisor.folder.instance)
+                .await?;
         Ok((supervisor, session))
     }
 
@@ -195,7 +199,7 @@ impl Supervisor {
             let begin = async {
                 let layout = prepare(&self.client, &self.plan, &self.folder.instance).await?;
                 let stores = self.stores().await?;
-                Session::begin(&self.client, layout, stores, &self.folder.instance).await
+                Session::begin(&self.client, layout, self.code.clone(), stores, &self.folder.instance).await
             };
             match begin.await {
                 Err(error) if error.is_retriable() => tracing::warn!("app `{}` waits: {error}", self.plan.name),

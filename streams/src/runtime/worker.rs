@@ -23,7 +23,7 @@ use super::commit::Committer;
 use super::orders::{Claims, Orders};
 use super::shares::Shares;
 use super::slot::{Following, Found, Phase, Slot};
-use crate::engine::{CacheBudget, Changelog, Extent};
+use crate::engine::{CacheBudget, Changelog, Code, Extent};
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::{Layout, TaskId};
 use crate::locked;
@@ -38,6 +38,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 pub(super) struct Equipment {
     pub(super) client: Client,
     pub(super) board: Arc<Board>,
+    pub(super) code: Arc<Code>,
     pub(super) stores: Arc<dyn Stores>,
     pub(super) budget: Arc<CacheBudget>,
     pub(super) shares: Shares,
@@ -245,7 +246,7 @@ impl Worker {
         while let Some(id) = self.slots.values().find(is_ready).map(|slot| slot.id)
             && let Some(Slot { claims, phase: Phase::Following(following), .. }) = self.remove(id)
         {
-            let running = following.start(&self.layout, id, &self.equipment.budget)?;
+            let running = following.start(&self.layout, &self.equipment.code, id, &self.equipment.budget)?;
             tracing::info!("task {} of app `{}` runs", self.layout.task_name(id), self.layout.plan.name);
             self.insert(Slot { id, claims, phase: Phase::Running(Box::new(running)) }).await?;
         }

@@ -10,7 +10,7 @@ use super::Fault;
 use super::cluster::Cluster;
 use super::numbers::{LEFT, RIGHT, accepts, key_of, time_of, words};
 use super::outputs::{self, Results, Row, decode, table, table_rows};
-use super::program::{Corrects, Program, Step, Total, late_topic, results_topic};
+use super::program::{Program, Step, Total, late_topic, results_topic};
 use super::tables::Rows;
 use super::tally::Tally;
 use crate::engine::OwnedRecord;
@@ -32,7 +32,6 @@ struct Event {
 struct Judge<'a> {
     program: &'a Program,
     cluster: &'a Cluster,
-    corrects: bool,
     expected: Results,
     /// How many events have been late so far.
     late: u64,
@@ -48,8 +47,7 @@ pub(super) fn judge(
     (results, late): (&Results, u64),
     tally: &mut Tally,
 ) -> Result<(), Fault> {
-    let (corrects, expected) = (program.corrects != Corrects::Never, Results::new());
-    let mut judge = Judge { program, cluster, corrects, expected, late: 0, surely_late: None, tally };
+    let mut judge = Judge { program, cluster, expected: Results::new(), late: 0, surely_late: None, tally };
     let mut events = judge.source(LEFT);
     for index in 0..program.steps.len() {
         judge.note_doubt(index);
@@ -126,9 +124,6 @@ impl<'a> Judge<'a> {
 
     /// Returns the events that count for sessions.
     fn for_sessions(&mut self, index: usize, events: Vec<Event>, gap: i64, grace: i64) -> Vec<Event> {
-        if !self.corrects {
-            return self.on_time(index, events, |it| it.time + grace < it.seen);
-        }
         let is_plain = |step: &Step| matches!(step, Step::Split | Step::Filter | Step::Label | Step::Async { .. });
         let is_on_source = self.program.steps[..index].iter().all(is_plain);
         let mut late_for_sessions = LateForSessions::new(gap, grace, is_on_source);
@@ -145,7 +140,7 @@ impl<'a> Judge<'a> {
 
     /// Expects the results of a step, and returns them.
     fn step(&mut self, index: usize, events: Vec<Event>) -> Vec<Event> {
-        let (topic, corrects) = (results_topic(index), self.corrects);
+        let topic = results_topic(index);
         let results: Vec<Event> = match self.program.steps[index] {
             Step::Split => {
                 events.iter().flat_map(|it| words(it.value).into_iter().map(|value| Event { value, ..*it })).collect()
@@ -157,7 +152,7 @@ impl<'a> Judge<'a> {
             Step::Async { .. } => events.iter().map(|it| Event { value: mix(it.value), ..*it }).collect(),
             Step::Merge => [events, self.source(RIGHT)].concat(),
             Step::Sliding { length, every, grace, counts } => {
-                let deciding_end = |time: i64| time - time % every + if corrects { length } else { every };
+                let deciding_end = |time: i64| time - time % every + length;
                 let events = self.on_time(index, events, |it| deciding_end(it.time) + grace <= it.seen);
                 let in_some = events.iter().filter(|it| it.time - it.time % every + every + grace <= it.seen);
                 self.tally.add("window: records for some of their windows", in_some.count());
@@ -170,7 +165,7 @@ impl<'a> Judge<'a> {
             Step::Join { is_left, is_around, span, grace, rekeys_right } => {
                 let right = self.source(RIGHT);
                 let right = if rekeys_right { self.rekeyed(right) } else { right };
-                let is_late = |it: &Event| it.time + grace + if corrects { span } else { 0 } < it.seen;
+                let is_late = |it: &Event| it.time + grace + span < it.seen;
                 let (left, right) = (self.on_time(index, events, is_late), self.on_time(index, right, is_late));
                 let before = if is_around { span } else { 0 };
                 left.iter().flat_map(|left| join(left, &right, (before, span), is_left)).collect()

@@ -11,7 +11,7 @@ use super::Fault;
 use super::cluster::{Cluster, Lease, LogId, MemberId};
 use super::disk::Disk;
 use crate::engine::{
-    CacheBudget, Changelog, Extent, GroupPosition, InputStart, Ledger, OwnedRecord, Start, Task, Urgency, tag,
+    CacheBudget, Changelog, Code, Extent, GroupPosition, InputStart, Ledger, OwnedRecord, Start, Task, Urgency, tag,
 };
 use crate::error::ErrorKind;
 use crate::layout::{Layout, TaskId};
@@ -24,6 +24,7 @@ use flowstone_basics::random::Random;
 /// What surrounds the members.
 pub(super) struct Around {
     pub(super) layout: Arc<Layout>,
+    pub(super) code: Arc<Code>,
     pub(super) cluster: Cluster,
     pub(super) random: Random,
     pub(super) now: i64,
@@ -312,7 +313,7 @@ impl Member {
     fn start(&mut self, around: &Around, id: TaskId, changelogs: Vec<Changelog>, start: &Start) -> Result<(), Fault> {
         let now = self.now(around);
         let slot = self.slots.get_mut(&id).expect("a task that is restored");
-        match Task::start(&around.layout, id, changelogs, start, &self.budget, now) {
+        match Task::start(&around.layout, &around.code, id, changelogs, start, &self.budget, now) {
             Ok(task) => {
                 let positions: Vec<_> = task.inputs().iter().map(|input| input.position().offset).collect();
                 around.trace(format_args!("member {}: {id:?} starts at {positions:?}", self.id));

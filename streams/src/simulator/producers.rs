@@ -10,7 +10,7 @@ use super::cluster::LogId;
 use super::log::TransactionId;
 use super::member::Around;
 use super::numbers::{LABEL, SERIAL_BITS};
-use super::program::{Corrects, DISORDER_MAX, GRID, Program, SHORT_HISTORY, Step, TABLE};
+use super::program::{DISORDER_MAX, GRID, Program, SHORT_HISTORY, Step, TABLE};
 use crate::engine::OwnedRecord;
 
 /// By how much a clock can be wrong. An output has the time of its result only up to a minute ahead of the clock.
@@ -43,8 +43,6 @@ pub(super) struct Producers<'a> {
     sources: Vec<&'static str>,
     habits: Habits,
     devices: BTreeMap<LogId, Device>,
-    /// No record has an earlier time.
-    earliest: i64,
     /// It may stay open for some turns.
     pub(super) transaction: Option<TransactionId>,
     /// The times of the records, if a pattern needs them to differ.
@@ -69,15 +67,11 @@ impl Habits {
 
 impl<'a> Producers<'a> {
     pub(super) fn new(program: &'a Program, around: &mut Around) -> Self {
-        let habits = match program.corrects {
-            Corrects::Never => Habits::punctual(&mut around.random),
-            // Nothing is late by either rule, so it does not matter under which one a record is processed.
-            Corrects::AfterSwitch => Habits::default(),
-            Corrects::Always => Habits::unruly(&mut around.random),
-        };
+        let habits =
+            if program.is_punctual { Habits::punctual(&mut around.random) } else { Habits::unruly(&mut around.random) };
         let times = program.steps.iter().any(|step| matches!(step, Step::Detect { .. })).then(BTreeSet::new);
         let (sources, devices) = (program.sources(), BTreeMap::new());
-        let mut it = Self { program, sources, habits, devices, earliest: 0, transaction: None, times, last_serial: 0 };
+        let mut it = Self { program, sources, habits, devices, transaction: None, times, last_serial: 0 };
         if program.history == SHORT_HISTORY && it.sources.pop_if(|source| *source == TABLE).is_some() {
             it.fill_table(around);
         }
@@ -99,11 +93,6 @@ impl<'a> Producers<'a> {
         }
         around.cluster.end(transaction, true);
         while around.cluster.deliver_marker(&mut around.random) {}
-    }
-
-    /// Lets the producers be unruly from now on. What the app has forgotten without corrections, no record needs.
-    pub(super) fn switch(&mut self, around: &mut Around) {
-        (self.habits, self.earliest) = (Habits::unruly(&mut around.random), (around.now / GRID + 1) * GRID);
     }
 
     /// Lets the producers go on with the records from `time` on, as after an outage upstream. A few skip those instead.
@@ -129,7 +118,7 @@ impl<'a> Producers<'a> {
     }
 
     fn record(&mut self, around: &mut Around, source: &str, key: [u8; 4], time: i64) -> OwnedRecord {
-        let mut time = (time / GRID * GRID).max(self.earliest);
+        let mut time = (time / GRID * GRID).max(0);
         while self.times.as_mut().is_some_and(|times| source != TABLE && !times.insert(time)) {
             time += 1;
         }

@@ -9,22 +9,13 @@ use super::tables::Tables;
 pub(super) const TABLE: &str = "table";
 /// Times and durations are multiples of this, so that records often lie exactly on a boundary.
 pub(super) const GRID: i64 = 100;
-/// Most milliseconds by which a punctual producer's records lie behind the clock. Without corrections, partitions are
-/// quiet after the same time, so no record lies behind the time of a quiet partition.
+/// Most milliseconds by which a punctual producer's records lie behind the clock.
 pub(super) const DISORDER_MAX: i64 = 2000;
 pub(super) const HOUR: i64 = 3_600_000;
 /// A history that ends within a run. No table may be further behind, so its records are all there at the start.
 pub(super) const SHORT_HISTORY: i64 = 1000;
 /// The length of the windows of [`Feed::Windowed`], and the gap of [`Feed::Sessions`].
 pub(super) const FEED_WINDOW: i64 = 5 * GRID;
-
-/// When the app has [`Layout::corrects`](crate::layout::Layout::corrects) set.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Corrects {
-    Never,
-    AfterSwitch,
-    Always,
-}
 
 /// Durations are milliseconds. A window `counts` its values, or else adds them up without an inverse.
 #[derive(Clone, Copy, Debug)]
@@ -114,7 +105,8 @@ pub(super) enum Feed {
 #[derive(Debug)]
 pub(super) struct Program {
     pub(super) steps: Vec<Step>,
-    pub(super) corrects: Corrects,
+    /// Whether the producers never pause, and have right clocks.
+    pub(super) is_punctual: bool,
     pub(super) partitions: i32,
     pub(super) keys: u32,
     pub(super) has_event_time: bool,
@@ -149,7 +141,7 @@ impl Step {
     fn choose(random: &mut Random, program: &Program) -> Self {
         let (span, grace) = (random.one_of(&[1, 3, 5, 10, 20]) * GRID, random.one_of(&[0, 0, 2, 5, 20]) * GRID);
         let [a, b, c] = [2, 2, 2].map(|count| random.one_in(count));
-        match random.index(if program.corrects == Corrects::Always { 33 } else { 27 }) {
+        match random.index(33) {
             0 => Self::Split,
             1..=4 => Self::Rekey,
             5 => Self::Shuffle,
@@ -232,15 +224,9 @@ impl Step {
                 matches!(changes.clone().next_back(), Some(Self::Sliding { .. } | Self::Session { .. }))
                     || changes.all(|step| matches!(step, Self::Rekey))
             }
-            Self::Latest => {
-                program.corrects == Corrects::Always
-                    && matches!(before.last(), Some(Self::Sliding { .. } | Self::Session { .. }))
-            }
+            Self::Latest => matches!(before.last(), Some(Self::Sliding { .. } | Self::Session { .. })),
             // A correction is a change too.
-            Self::Changes => {
-                program.corrects == Corrects::Never
-                    || !before.iter().any(|step| step.is_timed() || matches!(step, Self::Lookup(_)))
-            }
+            Self::Changes => !before.iter().any(|step| step.is_timed() || matches!(step, Self::Lookup(_))),
             _ => true,
         }
     }
@@ -248,31 +234,25 @@ impl Step {
 
 impl Program {
     pub(super) fn choose(random: &mut Random) -> Self {
-        let corrects = match random.index(10) {
-            0 | 1 => Corrects::Never,
-            2 => Corrects::AfterSwitch,
-            _ => Corrects::Always,
-        };
-        let always = corrects == Corrects::Always;
         let mut program = Self {
             steps: Vec::new(),
-            corrects,
+            is_punctual: random.index(10) < 2,
             partitions: random.one_of(&[1, 2, 2, 3]),
             keys: random.one_of(&[1, 3, 6, 12]),
             has_event_time: random.one_in(3),
             is_early: random.one_in(4),
-            quiet_after: if always { random.one_of(&[GRID, GRID, 5 * GRID, DISORDER_MAX]) } else { DISORDER_MAX },
-            jump_max: if always { random.one_of(&[10 * GRID, 30 * GRID, HOUR]) } else { HOUR },
+            quiet_after: random.one_of(&[GRID, GRID, 5 * GRID, DISORDER_MAX]),
+            jump_max: random.one_of(&[10 * GRID, 30 * GRID, HOUR]),
             history: if random.one_in(3) { SHORT_HISTORY } else { 12 * HOUR },
             time_to_live: {
                 let time_to_live = random.one_of(&[3, 10, 30]) * GRID;
-                (always && random.one_in(4)).then_some(time_to_live)
+                random.one_in(4).then_some(time_to_live)
             },
             is_guarded: random.one_in(8),
             shuffles_table: random.one_in(2),
         };
         match random.index(24) {
-            0..=2 => program.steps.push(Step::Tables(Tables::choose(random, always))),
+            0..=2 => program.steps.push(Step::Tables(Tables::choose(random))),
             3 => {
                 let count = if random.one_in(3) { Step::Changes } else { Step::Total(Total::Count) };
                 program.steps.extend([Step::Split, Step::Rekey, count]);

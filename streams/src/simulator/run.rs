@@ -5,7 +5,7 @@ use flowstone_basics::random::Random;
 use super::app::CORRECT_FOR;
 use super::judge::judge;
 use super::producers::Producers;
-use super::program::{Corrects, Program};
+use super::program::Program;
 use super::tally::Tally;
 use super::world::World;
 use super::{Fault, outputs, stored};
@@ -30,28 +30,18 @@ pub(super) fn run(seed: u64, tally: &mut Tally) -> Result<u64, Fault> {
 
 fn live(program: &Program, world: &mut World<'_>) -> Result<(), Fault> {
     let mut producers = Producers::new(program, &mut world.around);
-    if program.corrects != Corrects::Always {
-        world.storm(&mut producers, &[40, 80, 120])?;
-    }
-    if program.corrects == Corrects::AfterSwitch {
-        stored::check_is_released_format(&world.around.cluster)?;
-        world.switch()?;
-        producers.switch(&mut world.around);
-    }
-    if program.corrects != Corrects::Never {
-        // Under faults, few results are given by the clock. So the input also stops until all are, and then goes on.
-        let stops = world.around.random.one_of(&[0, 1, 2, 3, 3]);
-        let turns = [30, 60, 100].map(|turns| turns / (stops + 1));
+    // Under faults, few results are given by the clock. So the input also stops until all are, and then goes on.
+    let stops = world.around.random.one_of(&[0, 1, 2, 3, 3]);
+    let turns = [30, 60, 100].map(|turns| turns / (stops + 1));
+    world.storm(&mut producers, &turns)?;
+    for _ in 0..stops {
+        let stopped_at = world.around.now;
+        world.calm(producers.transaction.take())?;
+        world.be_quiet(0)?;
+        producers.go_on_from(&mut world.around, stopped_at);
         world.storm(&mut producers, &turns)?;
-        for _ in 0..stops {
-            let stopped_at = world.around.now;
-            world.calm(producers.transaction.take())?;
-            world.be_quiet(0)?;
-            producers.go_on_from(&mut world.around, stopped_at);
-            world.storm(&mut producers, &turns)?;
-        }
-        producers.upload_all(&mut world.around);
     }
+    producers.upload_all(&mut world.around);
     world.calm(producers.transaction.take())?;
     world.be_quiet(ALL_WINDOWS)
 }
@@ -66,21 +56,11 @@ fn verdict(program: &Program, world: &mut World<'_>, tally: &mut Tally) -> Resul
     let replayed = outputs::read(program, &replay.around.cluster).map_err(|fault| format!("in the replay, {fault}"))?;
     outputs::compare(program, &results, &replayed, "the replay's")?;
 
-    if program.corrects == Corrects::Never {
-        stored::check_is_released_format(&world.around.cluster)?;
-    } else {
-        world.be_quiet(ALL_CORRECTIONS)?;
-        outputs::compare(
-            program,
-            &outputs::read(program, &world.around.cluster)?,
-            &results,
-            "that before it was firm",
-        )?;
-    }
+    world.be_quiet(ALL_CORRECTIONS)?;
+    outputs::compare(program, &outputs::read(program, &world.around.cluster)?, &results, "that before it was firm")?;
     for changelog in world.tasks().flat_map(Task::changelogs) {
         stored::check_is_empty(&world.around.layout.plan, changelog)?;
     }
-    tally.add(&format!("corrects: {:?}", program.corrects), 1);
     outputs::count(program, &world.around.cluster, tally);
     Ok(())
 }

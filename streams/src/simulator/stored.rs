@@ -1,9 +1,8 @@
 //! Checks what an app has stored.
 
 use super::Fault;
-use super::cluster::Cluster;
 use super::numbers::Balance;
-use crate::engine::{CORRECTION, Changelog, tag};
+use crate::engine::{Changelog, tag};
 use crate::plan::Plan;
 
 /// Checks that a store has nothing left, once the firm time has passed all records. A table keeps its values, but none
@@ -25,18 +24,4 @@ pub(super) fn check_is_empty(plan: &Plan, changelog: &Changelog) -> Result<(), F
     let Some(key) = left else { return Ok(()) };
     let (kind, topic) = (operator.store.as_ref().map_or("", |store| &store.kind), &changelog.topic);
     Err(format!("a store of {kind} is not empty after all windows: `{topic}` has the key {key:?}").into())
-}
-
-/// Checks that an app without corrections has written none, and none of the entries that they need.
-pub(super) fn check_is_released_format(cluster: &Cluster) -> Result<(), Fault> {
-    for (id, log) in cluster.logs.iter().enumerate() {
-        for record in log.records(0, log.extent().stable_end) {
-            let is_new_entry = log.truth.is_some() && record.key.as_deref() > Some(&[tag::PROGRESS][..]);
-            if is_new_entry || record.headers.iter().any(|(name, _)| name == CORRECTION) {
-                let (log, key) = (cluster.name_of(id), &record.key);
-                return Err(format!("an app without corrections has written for them: key {key:?} in {log}").into());
-            }
-        }
-    }
-    Ok(())
 }

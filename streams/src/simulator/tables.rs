@@ -39,10 +39,7 @@ fn foreign_key(value: u64, keys: u32) -> Option<u32> {
 
 impl Tables {
     /// Without `has_all_steps`, it chooses the inner join alone.
-    pub(super) fn choose(random: &mut Random, has_all_steps: bool) -> Self {
-        if !has_all_steps {
-            return Self { join: Join::Inner, shuffles: [false; 2], filters: false, regroup: None };
-        }
+    pub(super) fn choose(random: &mut Random) -> Self {
         let joins = [Join::Inner, Join::Left, Join::Outer, Join::InnerBy, Join::InnerBy, Join::LeftBy, Join::LeftBy];
         Self {
             join: random.one_of(&joins),

@@ -8,8 +8,6 @@ const WANTED: [(u64, &[&str]); 2] = [
     (
         250,
         &[
-            "corrects: Never",
-            "corrects: AfterSwitch",
             "empty partitions",
             "jumps that count",
             "jumps that do not count",

@@ -11,7 +11,7 @@ use super::cluster::Cluster;
 use super::log::TransactionId;
 use super::member::{Around, Member};
 use super::producers::Producers;
-use super::program::{Corrects, DISORDER_MAX, Program};
+use super::program::{DISORDER_MAX, Program};
 use crate::engine::Task;
 use crate::layout::{Existing, Layout};
 use crate::locked;
@@ -32,44 +32,37 @@ pub(super) struct World<'a> {
     calls: Calls,
 }
 
-fn layout(program: &Program, calls: &Calls, corrects: bool) -> Result<Arc<Layout>, Fault> {
-    let existing = Existing { id: String::new(), partitions: program.partitions, partitioner: KeyPartitioner::Murmur2 };
-    let sources = program.sources().into_iter().map(|topic| (topic.to_owned(), existing.clone()));
-    let mut layout = Layout::new(Arc::new(app::build(program, calls).into_plan()?), sources.collect(), 0)?;
-    layout.corrects = corrects;
-    Ok(Arc::new(layout))
-}
-
-fn choose_skew_max(random: &mut Random) -> u64 {
-    random.one_of(&[0, 500, 5000])
-}
-
 impl<'a> World<'a> {
     pub(super) fn new(program: &'a Program, mut random: Random) -> Result<Self, Fault> {
-        let (members, corrects) = (random.one_of(&[1, 2, 2, 3]), program.corrects == Corrects::Always);
-        Self::with(program, random, members, corrects)
+        let members = random.one_of(&[1, 2, 2, 3]);
+        Self::with(program, random, members)
     }
 
-    fn with(program: &'a Program, mut random: Random, members: usize, corrects: bool) -> Result<Self, Fault> {
+    fn with(program: &'a Program, mut random: Random, members: usize) -> Result<Self, Fault> {
         let calls = Calls::default();
-        let layout = layout(program, &calls, corrects)?;
+        let (plan, code) = app::build(program, &calls).into_plan()?;
+        let existing =
+            Existing { id: String::new(), partitions: program.partitions, partitioner: KeyPartitioner::Murmur2 };
+        let topics = program.sources().into_iter().map(|topic| (topic.to_owned(), existing.clone()));
+        let layout = Arc::new(Layout::new(Arc::new(plan), topics.collect(), 0)?);
         let mut cluster = Cluster::new(&layout);
         let sources = program.sources().into_iter().map(|topic| (topic, program.partitions));
         for (topic, partitions) in sources.chain(layout.plan.topics_written().map(|topic| (topic, 1))) {
             cluster.create(topic, partitions);
         }
-        let skew_max = if corrects { choose_skew_max(&mut random) } else { 0 };
+        let skew_max = random.one_of(&[0, 500, 5000]);
         let members: Vec<_> = (0..members).map(|id| Member::new(id, Arc::default(), skew_max, &mut random)).collect();
         cluster.assignments.iter_mut().for_each(|assignment| assignment.target = random.index(members.len()));
         let is_traced = std::env::var_os("STREAMS_TRACE").is_some();
-        let around = Around { layout, cluster, random, now: BEGINNING, is_calm: false, is_traced };
+        let around =
+            Around { layout, code: Arc::new(code), cluster, random, now: BEGINNING, is_calm: false, is_traced };
         Ok(Self { program, around, wakes_at: Vec::new(), members, skew_max, calls })
     }
 
     /// Returns a world in which the same app has not begun, and its sources have the committed records of this one.
     pub(super) fn replay(&mut self) -> Result<Self, Fault> {
         let random = Random::from_seed(self.around.random.bits());
-        let mut replay = Self::with(self.program, random, 1, self.around.layout.corrects)?;
+        let mut replay = Self::with(self.program, random, 1)?;
         let (cluster, partitions) = (&mut replay.around.cluster, 0..self.program.partitions);
         let transaction = cluster.begin();
         for source in self.program.sources() {
@@ -85,25 +78,13 @@ impl<'a> World<'a> {
         Ok(replay)
     }
 
-    /// Starts all members again, with corrections.
-    pub(super) fn switch(&mut self) -> Result<(), Fault> {
-        self.around.trace(format_args!("all members start again, with corrections"));
-        self.around.layout = layout(self.program, &self.calls, true)?;
-        self.skew_max = choose_skew_max(&mut self.around.random);
-        for (id, member) in self.members.iter_mut().enumerate() {
-            *member = Member::new(id, member.disk.clone(), self.skew_max, &mut self.around.random);
-            self.around.cluster.expel(id, id);
-        }
-        Ok(())
-    }
-
     /// Mixes input, faults and the members' work, for one of these numbers of turns.
     pub(super) fn storm(&mut self, producers: &mut Producers<'_>, turns: &[usize]) -> Result<(), Fault> {
         (self.around.is_calm, self.wakes_at) = (false, vec![0; self.members.len()]);
-        let (random, corrects) = (&mut self.around.random, self.around.layout.corrects);
+        let random = &mut self.around.random;
         // Corrections need partitions that are found quiet, and results that are committed in the meantime.
-        let fault_every = if corrects { random.one_of(&[4, 12, 40]) } else { random.one_of(&[3, 6, 12]) };
-        let leap_every = if corrects { random.one_of(&[20, 60]) } else { 60 };
+        let fault_every = random.one_of(&[4, 12, 40]);
+        let leap_every = random.one_of(&[20, 60]);
         let (markers_late, turn_time_max) = (random.one_of(&[4, 16, 64]), random.one_of(&[50, 200, 200]));
         for turn in 0..random.one_of(turns) {
             let random = &mut self.around.random;

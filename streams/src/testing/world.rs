@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 
 use crate::engine::catching;
 use crate::engine::{
-    CacheBudget, Changelog, Commit, Destination, Extent, Fetch, GroupPosition, InputStart, Ledger, Outgoing,
+    CacheBudget, Changelog, Code, Commit, Destination, Extent, Fetch, GroupPosition, InputStart, Ledger, Outgoing,
     OwnedRecord, Start, Task, Urgency,
 };
 use crate::error::{Error, ErrorKind, Result};
@@ -31,6 +31,7 @@ const CHANGES_BYTES_MAX: usize = 16 << 20;
 
 pub(super) struct World {
     pub(super) layout: Arc<Layout>,
+    code: Arc<Code>,
     partitions: i32,
     pub(super) now: i64,
     /// The records of each topic, in the order in which they were written, each with its partition. An offset is an index
@@ -60,7 +61,7 @@ impl Drop for World {
 }
 
 impl World {
-    pub(super) fn new(plan: Plan, partitions: i32) -> Result<Self> {
+    pub(super) fn new(plan: Plan, code: Code, partitions: i32) -> Result<Self> {
         let sources = plan.inputs.iter().map(|input| {
             (input.topic.clone(), Existing { id: String::new(), partitions, partitioner: KeyPartitioner::Murmur2 })
         });
@@ -69,7 +70,15 @@ impl World {
         let runtime =
             has_calls.then(|| tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build());
         let runtime = runtime.transpose().map_err(|error| Error::new(ErrorKind::Setup, error.to_string()))?;
-        let mut world = Self { layout, partitions, now: 0, topics: BTreeMap::new(), tasks: BTreeMap::new(), runtime };
+        let mut world = Self {
+            layout,
+            code: Arc::new(code),
+            partitions,
+            now: 0,
+            topics: BTreeMap::new(),
+            tasks: BTreeMap::new(),
+            runtime,
+        };
         world.restart()?;
         Ok(world)
     }
@@ -139,7 +148,7 @@ impl World {
                 InputStart { group: GroupPosition { cursor, is_current: true }, extent: self.extent(topic) }
             };
             let start = Start { inputs: self.layout.input_topics(id.stage).map(input).collect(), ledger };
-            let task = Task::start(&self.layout, id, changelogs, &start, &budget, self.now)?;
+            let task = Task::start(&self.layout, &self.code, id, changelogs, &start, &budget, self.now)?;
             let fed = task.inputs().iter().map(|input| input.position().offset).collect();
             self.tasks.insert(id, (task, fed));
         }
@@ -236,8 +245,9 @@ impl World {
 
     /// Goes on with another version of the app, which nothing compares with this one.
     #[cfg(test)]
-    pub(super) fn upgrade(&mut self, plan: Plan) -> Result<()> {
-        self.layout = Self::new(plan, self.partitions)?.layout.clone();
+    pub(super) fn upgrade(&mut self, (plan, code): (Plan, Code)) -> Result<()> {
+        let next = Self::new(plan, code, self.partitions)?;
+        (self.layout, self.code) = (next.layout.clone(), next.code.clone());
         self.tasks.clear();
         self.restart()
     }

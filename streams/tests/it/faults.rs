@@ -4,7 +4,6 @@
 mod access;
 mod brokers;
 mod child;
-mod level;
 mod local_state;
 mod metrics;
 mod pauses;

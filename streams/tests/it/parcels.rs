@@ -28,8 +28,7 @@ async fn app_copies_and_counts_each_record_once() {
     let brokers = Brokers::of(setup, &[("lines", 1), ("copies", 1)]).await;
     let admin = brokers.client.admin();
     for topic in ["lines", "copies"] {
-        let change = || AlterTopic::new(topic).set("flowstone.replication", "bucket");
-        until("the feature level", async || admin.alter_topic(change()).await.map_err(|it| it.to_string())).await;
+        admin.alter_topic(AlterTopic::new(topic).set("flowstone.replication", "bucket")).await.unwrap();
     }
     // No parcel is late, however slow the machine is.
     admin.alter_cluster_config(AlterClusterConfig::new().set("parcels.deadline", "20s")).await.unwrap();

@@ -7,12 +7,12 @@ use serde_bytes::ByteBuf;
 use super::{Row, Table};
 use crate::api::Stream;
 use crate::api::lineage::{Lineage, NewStore, TimeUse};
-use crate::engine::Raw;
+use crate::engine::{Decoder, Raw};
 use crate::key::{self, Key};
 use crate::layout::Layout;
 use crate::operators::follower::{Follow, Note};
 use crate::operators::ranks::{self, Ranks};
-use crate::plan::{Decoder, InputId, StepId};
+use crate::plan::{InputId, StepId};
 use crate::topic::{Codec, Data, Value};
 
 /// Sends the changes of a table through a shuffle with this name before they reach its store. Returns their lineage there.
@@ -88,7 +88,7 @@ impl<K: Key, V: Value> Table<K, V> {
     /// Lets [`shuffle`](Self::shuffle) move the store of a topic's table. The source's last decoder must be the one that
     /// fills the store. Values stay in the topic's codec, or plain if it has a schema.
     pub(in crate::api) fn on_source(self, source: InputId, codec: Codec<V>) -> Self {
-        let index = self.lineage.plan().inputs[source].decoders.len() - 1;
+        let index = self.lineage.code().decoders_of(source).len() - 1;
         let records = Stream::<K, Option<ByteBuf>>::new(self.lineage.clone());
         let reroute: Reroute = Box::new(move |name, step| {
             let (behind, out) = (records.shuffled_changes(name, step), records.outlet.clone());
@@ -101,7 +101,7 @@ impl<K: Key, V: Value> Table<K, V> {
                     Err(reason) => scope.reject(reason),
                 }
             });
-            let store = std::mem::replace(&mut records.lineage.plan().inputs[source].decoders[index], send);
+            let store = std::mem::replace(&mut records.lineage.code().decoders_of(source)[index], send);
             behind.outlet.add(move |scope, key, value| {
                 let (key, value) = (key::bytes_of(&key), value.map(ByteBuf::into_vec));
                 let raw = Raw { offset: -1, timestamp: scope.moment.time, key: Some(&key), value: value.as_deref() };

@@ -49,7 +49,7 @@ fn layout(version: Version) -> Layout {
     let topics = [("orders", Murmur2), ("names", Murmur2), ("python", Crc32)];
     let topics =
         topics.map(|(name, partitioner)| (name.to_owned(), Existing { id: name.into(), partitions: 4, partitioner }));
-    Layout::new(Arc::new(app.into_plan().unwrap()), topics.into(), 0).unwrap()
+    Layout::new(Arc::new(app.into_plan().unwrap().0), topics.into(), 0).unwrap()
 }
 
 /// Returns the manifest after these versions, as it is read from its topic.

@@ -181,21 +181,21 @@ impl<T: Data> Side<T> {
         Ok(taken)
     }
 
-    /// Removes the records up to time `to`. Unless `is_exact` is set, a page stays until all its records can go.
+    /// Removes the records up to time `to`. A page stays until all its records can go.
     #[inline]
-    pub(super) fn expire(&mut self, pages: &mut Pages<'_>, to: i64, is_exact: bool) -> Result<()> {
+    pub(super) fn expire(&mut self, pages: &mut Pages<'_>, to: i64) -> Result<()> {
         if self.2.iter().any(|page| page.2 <= to) {
             self.change_pages(|all| {
                 all.extract_if(.., |page| page.2 <= to).for_each(|page| pages.state.remove(page.entry()))
             });
         }
-        let within = if is_exact { (i64::MIN, to) } else { (i64::MAX, i64::MIN) };
-        self.edit(pages, within, |records| records.extract_if(.., |kept| kept.0 <= to).count() > 0)
+        let no_page = (i64::MAX, i64::MIN);
+        self.edit(pages, no_page, |records| records.extract_if(.., |kept| kept.0 <= to).count() > 0)
     }
 
     /// Returns the earliest time for which [`expire`](Self::expire) removes something.
-    pub(super) fn first_to_expire(&self, is_exact: bool) -> Option<i64> {
-        let pages = self.2.iter().map(|page| if is_exact { page.1 } else { page.2 });
+    pub(super) fn first_to_expire(&self) -> Option<i64> {
+        let pages = self.2.iter().map(|page| page.2);
         self.0.iter().map(|kept| kept.0).chain(pages).min()
     }
 

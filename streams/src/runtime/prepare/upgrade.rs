@@ -5,11 +5,9 @@
 
 use std::time::Duration;
 
-use flowstone_client::placement::KeyPartitioner;
-use flowstone_client::{Client, CommittedOffset, Record};
+use flowstone_client::{Client, Record};
 use tokio::time::Instant;
 
-use super::format::{self, Hindrance};
 use super::{RETRY_AFTER, leftovers};
 use crate::engine::OwnedRecord;
 use crate::error::{Error, ErrorKind, Result};
@@ -26,15 +24,6 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(3);
 /// Longest wait for a look that the app can do without.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The other members of the app's group.
-struct Others {
-    count: usize,
-    /// The group's positions at the first look.
-    positions: Vec<CommittedOffset>,
-    /// Whether those have moved since, which shows that a member runs.
-    are_alive: bool,
-}
-
 async fn read_manifest(client: &Client, app: &str) -> Result<Manifest> {
     Manifest::of(newest_records(client, &manifest_topic(app), 0).await?.iter().map(OwnedRecord::raw))
 }
@@ -45,11 +34,11 @@ pub(in crate::runtime) async fn is_outdated(client: &Client, layout: &Layout) ->
     matches!(stored, Ok(Ok(stored)) if stored.outdates(layout))
 }
 
-/// Compares the app with its manifest, and adds what is new. Sets the layout's partitioners, generation, version and
-/// format. `instance` is this process's name in the group.
+/// Compares the app with its manifest, and adds what is new. Sets the layout's partitioners, generation and version.
+/// `instance` is this process's name in the group.
 pub(super) async fn take_over(client: &Client, layout: &mut Layout, instance: &str) -> Result<()> {
     let plan = layout.plan.clone();
-    let (stored, is_exclusive, hindrance) = wait_for_others(client, layout, instance).await?;
+    let (stored, is_exclusive) = wait_for_others(client, layout, instance).await?;
     let mut fitting = Fitting::new();
     for (name, store) in placement::doubted(&stored, layout) {
         tracing::info!("app `{}` reads `{}` to see where the keys of its state lie", plan.name, store.changelog);
@@ -62,24 +51,7 @@ pub(super) async fn take_over(client: &Client, layout: &mut Layout, instance: &s
             records => return Err(leftover.refusal(layout, records)),
         }
     }
-    if let Some(hindrance @ Hindrance::Level) = hindrance
-        && let Some(other) = layout.partitioners.iter().find(|it| **it != KeyPartitioner::Murmur2)
-    {
-        let message = format!(
-            "the keys of the state of app `{app}` lie where {other} puts them, and its new shuffle cannot follow that yet. {}",
-            hindrance.remedy(&plan.name),
-            app = plan.name
-        );
-        return Err(Error::new(ErrorKind::Setup, message));
-    }
-    if let Some(hindrance) = hindrance.filter(|_| !plan.expiries.is_empty()) {
-        let (app, remedy) = (&plan.name, hindrance.remedy(&plan.name));
-        let message =
-            format!("app `{app}` cannot use `expire_after` before it has the format of feature level 4. {remedy}");
-        return Err(Error::new(ErrorKind::Setup, message));
-    }
     (layout.generation, layout.version) = (stored.generation, stored.app.version + u64::from(is_exclusive));
-    layout.corrects = hindrance.is_none();
     let records = stored.with(layout).records_since(&stored);
     if !records.is_empty() {
         let (topic, producer) = (manifest_topic(&plan.name), client.producer().build().await?);
@@ -88,56 +60,44 @@ pub(super) async fn take_over(client: &Client, layout: &mut Layout, instance: &s
         }
         producer.close(WRITE_TIMEOUT).await?;
     }
-    hindrance.inspect(|hindrance| hindrance.warn(&plan.name));
     warn_of_missing_records(client, &stored, layout).await;
     Ok(())
 }
 
-/// Returns the manifest, whether the app's change excludes the earlier version, and why the app keeps the earlier format.
+/// Returns the manifest, and whether the app's change excludes the earlier version.
 ///
 /// The manifest is read after each look at the group. If a member is a process of this version, its change is seen then.
-async fn wait_for_others(
-    client: &Client,
-    layout: &mut Layout,
-    instance: &str,
-) -> Result<(Manifest, bool, Option<Hindrance>)> {
-    let (plan, began, mut others) = (layout.plan.clone(), Instant::now(), None::<Others>);
-    let patience = plan.settings.session_timeout.saturating_add(EXPIRY_MARGIN);
-    let mut stored = read_manifest(client, &plan.name).await?;
-    let of_cluster = if stored.corrects() { None } else { format::hindrance(client, &plan.name).await? };
+async fn wait_for_others(client: &Client, layout: &mut Layout, instance: &str) -> Result<(Manifest, bool)> {
+    let plan = layout.plan.clone();
+    let (app, patience) = (&plan.name, plan.settings.session_timeout.saturating_add(EXPIRY_MARGIN));
+    // The number of the group's other members at the last look, and the time of the first look.
+    let mut others = None::<(usize, Instant)>;
     loop {
-        let (change, hindrance) = (exclusive_change(&stored, layout)?, of_cluster.filter(|_| !stored.corrects()));
-        let wants_format = !stored.corrects() && hindrance.is_none();
-        if change.is_none() && !wants_format || others.as_ref().is_some_and(|others| others.count == 0) {
-            return Ok((stored, change.is_some(), hindrance));
-        }
-        match (&others, change) {
-            (Some(others), None) if others.are_alive || began.elapsed() >= patience => {
-                return Ok((stored, false, Some(Hindrance::OtherProcesses)));
-            }
-            (Some(Others { count, .. }), Some(change)) if began.elapsed() >= patience => {
+        let stored = read_manifest(client, app).await?;
+        let change = exclusive_change(&stored, layout)?;
+        let is_exclusive = change.is_some();
+        let of_format = || "its state must get the format with corrections".to_owned();
+        let Some(why) = change.or_else(|| stored.has_earlier_format().then(of_format)) else {
+            return Ok((stored, false));
+        };
+        match others {
+            Some((0, _)) => return Ok((stored, is_exclusive)),
+            Some((count, since)) if since.elapsed() >= patience => {
                 let message = format!(
-                    "app `{}` cannot start beside the {count} other process(es) in its group, because {change}. Stop all \
-                     processes of the other version first",
-                    plan.name
+                    "app `{app}` cannot start beside the {count} other process(es) in its group, because {why}. Stop all \
+                     processes of the other version first"
                 );
                 return Err(Error::new(ErrorKind::Setup, message));
             }
-            (Some(_), _) => tokio::time::sleep(RETRY_AFTER).await,
-            (None, _) => {}
+            Some(_) => tokio::time::sleep(RETRY_AFTER).await,
+            None => {}
         }
-        let (members, offsets) =
-            leftovers::group(client, &plan.name).await?.map(|it| (it.members, it.offsets)).unwrap_or_default();
+        let members = leftovers::group(client, app).await?.map(|group| group.members).unwrap_or_default();
         let count = members.iter().filter(|member| member.instance_id != instance).count();
         if count > 0 && others.is_none() {
-            tracing::info!(
-                "app `{}` has changed, and waits up to {patience:?} for its other processes to leave",
-                plan.name
-            );
+            tracing::info!("app `{app}` has changed, and waits up to {patience:?} for its other processes to leave");
         }
-        let positions = others.map_or_else(|| offsets.clone(), |others| others.positions);
-        others = Some(Others { count, are_alive: positions != offsets, positions });
-        stored = read_manifest(client, &plan.name).await?;
+        others = Some((count, others.map_or_else(Instant::now, |(_, since)| since)));
     }
 }
 
@@ -166,7 +126,7 @@ async fn warn_of_missing_records(client: &Client, stored: &Manifest, layout: &La
              `flowstone-streams reset {app}` makes the app read all again"
         );
     }
-    // COMPAT(0.2.0): It leaves shuffles without a look at them.
+    // STORED(0.2.0): Its apps have left shuffles without a look at them.
     let is_left = |topic: &&String| !stored.reads(topic) && plan.inputs.iter().all(|input| input.topic != **topic);
     for topic in stored.topics.iter().filter(|topic| topic.ends_with(".shuffle")).filter(is_left) {
         let counted = leftovers::count(client, app, topic, &Holder::Shuffle(None));

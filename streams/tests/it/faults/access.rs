@@ -16,7 +16,7 @@ async fn ann(scene: &Scene) -> Client {
 }
 
 /// Enforces permissions. The test's own client and its commands keep all of them.
-pub(super) fn enforce(scene: &Scene) {
+fn enforce(scene: &Scene) {
     scene.command("flowstone acl allow ANONYMOUS all --topic * --group * --transactional-id * --cluster");
     scene.command("flowstone user create ops --role admin");
     scene.command("flowstone cluster config set security.access=enforce");

@@ -64,6 +64,32 @@ async fn shuffle_keeps_state_and_records_when_it_is_added_and_renamed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn app_of_an_earlier_format_keeps_its_state_and_gets_the_present_one_once_it_runs_alone() {
+    /// What such an app has stored about itself.
+    const ENTRY: &str = r#"{"format":1,"inputs":[{"topic":"words","is_shuffle":false,"is_timed":false}],
+        "outputs":["counts"],"stores":["seen"],"sinks":[]}"#;
+    let scene = Scene::new(1).await;
+    let corrects = || {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_flowstone-streams"));
+        command.args(["describe", "app", "-o", "json"]).env("FLOWSTONE_SERVER", scene.brokers.cluster.servers());
+        serde_json::from_slice::<serde_json::Value>(&command.output().unwrap().stdout).unwrap()["corrects"].as_bool()
+    };
+    scene.send(numbered_words(5)).await;
+    let running = scene.start(counting(scene.app("state"))).await;
+    scene.expect_of(&running, &scene.recount().await).await;
+    scene.brokers.send([Record::to("app.manifest").key("app").value(ENTRY)]).await;
+
+    let error = scene.failure(counting(scene.app("other").session_timeout(Duration::from_secs(1)))).await;
+    assert_says(&error, ErrorKind::Setup, &["1 other process", "the format with corrections"]);
+    running.stop().await.unwrap();
+    assert_eq!(corrects(), Some(false));
+
+    scene.send(numbered_words(5)).await;
+    scene.run(counting(scene.app("state"))).await;
+    assert_eq!(corrects(), Some(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lookup_is_not_removed_while_records_wait_in_it() {
     const CHANGELOG: &str = "app.words.counts.lookup.changelog";
     let scene = Scene::new(1).await;
