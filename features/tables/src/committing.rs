@@ -69,7 +69,7 @@ impl Table {
             *draft = Draft { basis: basis(table), list };
         }
 
-        let updates = snapshot::updates(change, &base, draft.list.clone(), now_ms, self.may_shorten_summary(&base));
+        let updates = snapshot::updates(change, &base, draft.list.clone(), now_ms);
         let refusal = match self.catalog.propose(table, &updates).await {
             Ok(()) => None,
             Err(error) if error.kind() == ErrorKind::Refused => Some(error),

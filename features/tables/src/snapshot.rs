@@ -32,15 +32,7 @@ pub(crate) fn list_property(change: &Change, base: &Version, now_ms: i64) -> Opt
 
 /// Returns the steps of the commit. There is always a new snapshot, because a catalog server can assert the current
 /// snapshot, but no property. Without one, a commit that was checked against a lower sweep limit could still succeed.
-///
-/// With `may_shorten`, a large progress is left out of the summary.
-pub(crate) fn updates(
-    change: &Change,
-    base: &Version,
-    manifest_list: String,
-    now_ms: i64,
-    may_shorten: bool,
-) -> Vec<Update> {
+pub(crate) fn updates(change: &Change, base: &Version, manifest_list: String, now_ms: i64) -> Vec<Update> {
     let table = &base.metadata;
     let snapshot_id = change.snapshot_id;
     let mut updates = Vec::new();
@@ -55,8 +47,7 @@ pub(crate) fn updates(
     let progress = change.progress_after(base, now_ms);
     let mut summary = change.summary(base);
     let json = progress.to_json();
-    // COMPAT(0.4.0): Its writers read the progress only from the summary, so even a large one may have to be there.
-    let in_summary = if may_shorten && json.len() > SUMMARY_BYTES_MAX { IN_LIST } else { &json };
+    let in_summary = if json.len() > SUMMARY_BYTES_MAX { IN_LIST } else { &json };
     summary.insert(PROGRESS.to_owned(), in_summary.to_owned());
     let new_paths = change.added.iter().map(|file| file.path.as_str()).chain([manifest_list.as_str()]);
     let other_folders = names::other_folders(table, &Vec::from_iter(new_paths));

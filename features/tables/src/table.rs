@@ -1,7 +1,6 @@
 //! An open table: loading it, and reading and writing its files. `committing.rs` and `sweep.rs` have its other procedures.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use flowstone_basics::random::Random;
@@ -22,8 +21,6 @@ pub struct Table {
     pub(crate) places: Places,
     uuid: String,
     pub(crate) location: String,
-    /// Shared by all clones.
-    shortens_summaries: Arc<AtomicBool>,
 }
 
 /// The files of the current snapshot.
@@ -44,7 +41,6 @@ impl Table {
             places: Places::new(files),
             uuid: metadata.table_uuid.clone(),
             location: metadata.location.clone(),
-            shortens_summaries: Arc::default(),
         }
     }
 
@@ -53,16 +49,6 @@ impl Table {
     pub fn with_other_folders(mut self, open: OpenFolder) -> Self {
         self.places.open = Some(open);
         self
-    }
-
-    /// Lets commits keep a large progress out of the metadata file. Release 0.4.0 then cannot read the table. After one
-    /// such commit, all later ones do the same.
-    pub fn shorten_summaries(&self) {
-        self.shortens_summaries.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn may_shorten_summary(&self, base: &Version) -> bool {
-        self.shortens_summaries.load(Ordering::Relaxed) || base.has_short_summaries()
     }
 
     /// Returns whether only the catalog may list and delete the table's files.

@@ -17,11 +17,11 @@ pub(crate) const PROGRESS: &str = "flowstone.progress";
 pub(crate) const SWEEP_LIMIT: &str = "flowstone.sweep-limit";
 pub(crate) const ORIGINS: &str = "flowstone.columns";
 pub(crate) const GENERATION: &str = "flowstone.generation";
-/// Size above which a progress is also in the manifest list. The metadata has the summaries of all snapshots, so such a
-/// progress is left out of those, once release 0.4.0 need not read the table any more.
+/// Size above which a progress is in the manifest list instead of the summary. The metadata has the summaries of all
+/// snapshots.
 pub(crate) const SUMMARY_BYTES_MAX: usize = 1536;
-/// Stands in a snapshot's summary for a progress that its manifest list has. Release 0.4.0 stops with this text. Without
-/// the entry, it would take the positions of an earlier snapshot, and add rows twice.
+/// Stands in a snapshot's summary for a progress that its manifest list has. Tables have this text stored, so it
+/// cannot change.
 pub(crate) const IN_LIST: &str = r#""in the manifest list; use a release after 0.4.0""#;
 
 /// A version of a table that this crate can write to.
@@ -76,6 +76,7 @@ impl Version {
         let progress = match ancestors.iter().find_map(|snapshot| snapshot.summary.get(PROGRESS)) {
             _ if is_injected(Bug::PositionsOnlyInProperty) => parse(property)?,
             Some(summary) if summary == IN_LIST => parse(listed.unwrap_or(property))?,
+            // STORED(0.5.0): Even a large progress may be in the summary.
             Some(summary) => parse(summary)?,
             // The table is new, or another engine has expired our snapshots.
             None => {
@@ -96,17 +97,6 @@ impl Version {
             metadata.properties.get(name).map_or(Ok(0), |text| text.parse().map_err(|why| Error::unreadable(name, why)))
         };
         Ok(Self { progress, sweep_limit: number(SWEEP_LIMIT)?, generation: number(GENERATION)?, metadata })
-    }
-
-    /// Returns whether the table's snapshots would be smaller after [`crate::Table::shorten_summaries`].
-    pub fn has_long_summaries(&self) -> bool {
-        self.metadata.properties[PROGRESS].len() > SUMMARY_BYTES_MAX && !self.has_short_summaries()
-    }
-
-    /// Returns whether an earlier commit has left its progress out of the summary.
-    pub(crate) fn has_short_summaries(&self) -> bool {
-        let ancestors = self.metadata.ancestors(self.metadata.current_snapshot_id);
-        ancestors.iter().find_map(|snapshot| snapshot.summary.get(PROGRESS)).is_some_and(|summary| summary == IN_LIST)
     }
 
     /// Returns the present columns.

@@ -9,7 +9,7 @@ const ARCHIVED: Answer = Partly("a backup has the records of a topic only with `
 const AUDIT: Answer = LeftOut("each cluster has its own; to keep them, read `__audit` into a file or another system");
 const USAGE: Answer = LeftOut("each cluster has its own; `flowstone space usage -o json` prints the figures of a bill");
 const ERASURES: Answer = Partly(
-    "a key that was erased after the backup is back if that was below feature level 5, or with `--without-erasures`",
+    "a key that was erased after the backup is back if the backup has no list of erasures, or with `--without-erasures`",
 );
 const DELETED: Answer = LeftOut(
     "only their own cluster can undelete them; `flowstone topic restore` takes one from a backup before its deletion",

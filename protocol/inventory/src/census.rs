@@ -14,9 +14,9 @@ pub const SERVER: &str = "server";
 pub const COVERS_REGISTRY: &str = "covers_registry";
 /// An entry with the name of a kind, `users` or `acls`, of which the cluster has got some from a mirror.
 pub const COPIED: &str = "copied";
-/// An entry with the chain of runs, one of the two chains of the cluster's lineage. Absent below feature level 6.
+/// An entry with the chain of runs, one of the two chains of the cluster's lineage.
 pub const RUNS: &str = "lineage.runs";
-/// An entry with the chain of changes, the other chain of the lineage. Absent below feature level 6.
+/// An entry with the chain of changes, the other chain of the lineage.
 pub const CHANGES: &str = "lineage.changes";
 /// An entry of a cluster that is being restored, and so has no lineage yet.
 pub const RESTORING: &str = "restoring";

@@ -254,7 +254,7 @@ impl Converter {
     }
 
     async fn load_key(&mut self, id: SchemaId, patience: &Patience) -> Result<()> {
-        // COMPAT(0.4.0): Its writers needed no permission for the keys' schemas, so a refusal stops none.
+        // A row has its whole key in `_key`, so a missing permission for the keys' schemas stops no writer.
         let answer = patience.repeat(|| async { unless_denied(self.keys.ask(id).await) }).await?;
         let answer = answer.unwrap_or_else(|refusal| {
             self.warnings.push(printable(&format!("keys get no columns, and are only in `_key`: {refusal}")));

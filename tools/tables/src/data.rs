@@ -1,7 +1,5 @@
 //! Passes columns and data files between a table and the crate that encodes them.
 
-use flowstone_basics::levels::gates;
-use flowstone_client::Client;
 use flowstone_table_columns::{self as columns, Columns};
 use flowstone_tables::{Bounds, DataFile, Error, ErrorKind, Partition, Result, Schema, Table, Version};
 
@@ -13,16 +11,6 @@ pub(crate) fn columns_of(version: &Version) -> Result<Columns> {
 
 pub(crate) fn schema_of(columns: &Columns) -> Schema {
     Schema { fields: columns.fields(), last_id: columns.last_id(), origins: Some(columns.origins()) }
-}
-
-/// Lets `table` keep its metadata small, if the cluster has left release 0.4.0 for good. Without an answer, the table
-/// stays as it is until the next call.
-// COMPAT(0.4.0): Its writers stop at a table with short summaries.
-pub(crate) async fn follow_feature_level(client: &Client, table: &Table, version: &Version) {
-    let is_upgraded = |level: Option<i32>| level.is_some_and(|level| gates::SHORT_SUMMARIES.is_open_at(level));
-    if version.has_long_summaries() && client.admin().feature_level().await.is_ok_and(is_upgraded) {
-        table.shorten_summaries();
-    }
 }
 
 /// Stores new rows for a later commit, as one file for each of the table's partitions that they are in.

@@ -76,7 +76,7 @@ impl Columns {
     }
 
     /// Learns from the `fields` of the table's earlier schemas where its dropped columns were.
-    // COMPAT(0.4.0): That release did not store which struct a column is in.
+    // STORED(0.4.0): That release did not store which struct a column is in.
     #[must_use]
     pub fn with_history<'a>(mut self, schemas: impl Iterator<Item = &'a Value>) -> Self {
         if self.dropped_ids().is_empty() {
@@ -155,7 +155,7 @@ impl Columns {
     }
 
     /// Returns the highest id that release 0.4.0 gave to a column; 0 if it has filled none.
-    // COMPAT(0.4.0): Its columns have bare numbers for declared types, and its rows have no columns of the key.
+    // STORED(0.4.0): Its columns have bare numbers for declared types, and its rows have no columns of the key.
     pub(crate) fn last_old_id(&self) -> i32 {
         match self.origins.note(self.fixed_id("_key"), Note::LastOldId) {
             Some(id) => id.parse().unwrap_or(0),

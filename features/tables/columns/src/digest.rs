@@ -74,7 +74,7 @@ impl Digest {
 
         let mut likeness = match pair(Group::Raw) {
             (found, wanted) if found == wanted => Likeness::Same,
-            // COMPAT(0.4.0): That release gave `_raw` to fewer rows.
+            // STORED(0.4.0): That release gave `_raw` to fewer rows.
             (0, _) if columns.has_old_rows() => Likeness::Incomplete,
             // What `_raw` has depends on the columns that were dropped when the row was written.
             (1.., _) if !columns.dropped_ids().is_empty() => Likeness::Same,

@@ -163,7 +163,7 @@ impl Change<'_> {
         let Some((declared, shape)) = declared_shape(member) else {
             return first_for(&member.shape, &|_| true).map(|index| Found { index, declared: None });
         };
-        // COMPAT(0.4.0): Its columns keep their meaning. Each goes on taking bare numbers, though only of one unit.
+        // STORED(0.4.0): Its columns keep their meaning. Each goes on taking bare numbers, though only of one unit.
         let is_old =
             |id| id <= self.last_old_id && self.origins.notes(id, Note::Unit).all(|known| known == unit(declared));
         let old = first_for(&member.shape, &is_old).map(|index| Found { index, declared: None });

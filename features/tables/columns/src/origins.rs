@@ -6,8 +6,8 @@
 //! | `number:MESSAGE#N` | It has taken the Protobuf field with this number. |
 //! | [`Note`]s | See there. |
 //!
-//! The marks of a column stay when another engine drops it, so its field gets no new one. Writers of release 0.4.0
-//! keep the marks that they do not know.
+//! The marks of a column stay when another engine drops it, so its field gets no new one. Writers keep the
+//! marks that they do not know.
 
 use std::collections::{BTreeMap, BTreeSet};
 

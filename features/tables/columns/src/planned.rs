@@ -168,7 +168,7 @@ fn bind_type(
 
     if !is_known {
         let added = format!("the new column `{column}` has the name of each record's type; it is null in older rows");
-        // COMPAT(0.4.0): That release noted no type, so its rows may have any.
+        // STORED(0.4.0): That release noted no type, so its rows may have any.
         if columns.has_old_rows() {
             warnings.push(added);
         } else if let Some(first) = first {

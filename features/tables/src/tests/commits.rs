@@ -190,7 +190,6 @@ fn hours_that_get_no_more_rows_end_as_one_file_each() {
 fn a_day_of_snapshots_of_256_partitions_takes_less_than_5_mb_and_a_rollback_is_followed() {
     const START: i64 = 1_000_000_000_000;
     let mut lake = Lake::of(Memory::with_table_of(&[START; 256], None));
-    lake.table.shorten_summaries();
     let mut size_after = |commits| {
         for _ in 0..commits {
             let change = Change { expiry: Expiry::Nothing, ..lake.append(7) };
@@ -212,19 +211,17 @@ fn a_day_of_snapshots_of_256_partitions_takes_less_than_5_mb_and_a_rollback_is_f
 }
 
 #[test]
-fn progress_stays_where_the_last_release_reads_it_until_it_is_large_and_may_leave() {
+fn only_a_small_progress_is_written_into_the_summary_but_a_large_one_is_read_there() {
     let is_in_summary = |table: Metadata| table.current().unwrap().summary[PROGRESS] == table.properties[PROGRESS];
     let mut small = Lake::of(Memory::with_table_of(&[1_000_000; 32], None));
-    small.table.shorten_summaries();
     assert!(is_in_summary(small.fill(1)));
 
     let mut large = Lake::of(Memory::with_table_of(&[0; 256], None));
-    assert!(is_in_summary(large.fill(1)) && large.version().has_long_summaries());
-    large.table.shorten_summaries();
-    assert!(!is_in_summary(large.fill(1)) && !large.version().has_long_summaries());
+    let mut table = large.fill(1);
+    assert!(!is_in_summary(table.clone()));
 
-    // Another command learns from the table that it may.
-    large.table = large.memory.table();
-    assert!(!is_in_summary(large.fill(1)));
-    assert_eq!(large.version().progress.position(0).offset, 3);
+    // The summary decides, and the property is then ignored.
+    let progress = table.properties.insert(PROGRESS.to_owned(), "{}".to_owned()).unwrap();
+    table.snapshots.last_mut().unwrap().summary.insert(PROGRESS.to_owned(), progress);
+    assert_eq!(crate::Version::of(table, None).unwrap().progress.position(0).offset, 1);
 }

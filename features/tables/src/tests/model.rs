@@ -164,7 +164,6 @@ fn run(seed: u64) -> Result<usize> {
     let mut random = Random::for_purpose(seed, 0);
     let faulty = Memory { faults: Some(Arc::new(Mutex::new(Random::for_purpose(seed, 1)))), ..memory.clone() };
     let (table, sound) = (faulty.table(), memory.table());
-    table.shorten_summaries();
     let world = World {
         faulty,
         table,

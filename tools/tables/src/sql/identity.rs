@@ -73,7 +73,7 @@ pub(super) fn doubts(columns: &Columns) -> Vec<String> {
     let keys = columns.keys();
     let has_typed_values = columns.names_and_types().iter().any(|(name, _)| !name.starts_with('_') && name != "value");
     let mut doubts = Vec::new();
-    // COMPAT(0.4.0): The rows of that release have no columns of the key.
+    // STORED(0.4.0): The rows of that release have no columns of the key.
     if keys.is_incomplete {
         doubts.push("a column of the keys was dropped, so the view splits a key whose fields have changed".to_owned());
     } else if keys.are_unread && has_typed_values {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flowstone_client::{Client, ErrorCode};
+use flowstone_client::Client;
 use flowstone_protocol::{TopicId, pb};
 use flowstone_storage::KeyHash;
 use flowstone_tables::{Change, Edit, ErasedTo, ErrorKind, Result, Table};
@@ -130,12 +130,9 @@ impl Erasures {
         let mut request = pb::ReadErasuresRequest { topic_id, partition, from_index, ..Default::default() };
         let (admin, mut erasures, mut first_history) = (self.client.admin(), Vec::new(), None);
         loop {
-            let page = match admin.call_leader(&self.settings.topic, partition, &request).await {
-                // No list can be read below feature level 5. The status of an erasure then names `table erase`.
-                Err(error) if error.code() == ErrorCode::Unsupported => return Ok((erasures, 0)),
-                // The writer itself stops if the topic is gone for good.
-                page => page.map_err(|error| ErrorKind::Unavailable.because(error))?,
-            };
+            let page = admin.call_leader(&self.settings.topic, partition, &request).await;
+            // The writer itself stops if the topic is gone for good.
+            let page = page.map_err(|error| ErrorKind::Unavailable.because(error))?;
             let history = *first_history.get_or_insert(page.latest.map_or(0, |latest| latest.history));
             let next = page.erasures.last().filter(|_| page.has_more).map(|last| (last.index, last.hash.clone()));
             erasures.extend(page.erasures);

@@ -215,7 +215,6 @@ impl Writer<'_> {
         };
         topic.check(&version.progress, is_own)?;
         self.is_compacted = topic.may_be_compacted();
-        data::follow_feature_level(&self.client, &self.table, version).await;
         for loss in topic.losses_ahead(&version.progress, partitions) {
             self.warn_once(loss);
         }
