@@ -1,4 +1,4 @@
-"""Clients read a topic in which each election takes an offset, as in topics created before feature level 2."""
+"""Clients read a topic in which each election takes an offset, as in any topic without dense offsets."""
 
 from harness import expect, numbered
 from harness.clients import check_each_client

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from harness import Context, Skipped, tools, wait_for
+from harness import Context, Skipped, tools
 from harness.cluster import Broker, Cluster
 from systems.support import apache_kafka
 
@@ -18,8 +18,6 @@ Settings = Mapping[str, object]
 
 # Each server's name in options, and in the table.
 NAMES = {"flowstone": "Flowstone", "earlier": "earlier", "relaxed": "`relaxed`", "kafka": "Kafka"}
-# Feature level from which a cluster uses its journals.
-JOURNAL_LEVEL = 3
 
 
 @dataclass
@@ -81,16 +79,11 @@ class Servers:
         return Server.of(cluster, flowstone.RELAXED[1] if name == "relaxed" else "")
 
     def cluster(self, context: Context, name: str, size: int, settings: Settings | None = None) -> Cluster:
-        """Starts brokers of Flowstone, whose program also runs the cluster's commands.
-
-        Those of $FLOWSTONE are ready to use their journals.
-        """
+        """Starts brokers of Flowstone, whose program also runs the cluster's commands."""
         self._expect_chosen(name)
         if name == "earlier":
             return Cluster(context, size, dict(settings or {}), relayed=False, program=self.earlier)
-        cluster = context.cluster(size, {**(settings or {}), **self.settings})
-        wait_for("the journal's level", lambda: cluster.json("cluster", "info")["feature_level"] >= JOURNAL_LEVEL)
-        return cluster
+        return context.cluster(size, {**(settings or {}), **self.settings})
 
     def _expect_chosen(self, name: str) -> None:
         if name not in self.chosen:

@@ -53,12 +53,6 @@ autopilot)
     # After an installation, the cluster and its administrator may not exist yet.
     attempts=1
     until said=$(flowstone cluster config set "autopilot.mode=$AUTOPILOT" 2>&1); do
-        case $said in
-        *"feature level"* | *"unknown cluster config"*)
-            echo "the autopilot's mode is left to the next upgrade: $said"
-            exit 0
-            ;;
-        esac
         [ "$attempts" -lt 60 ] || refuse "cannot set the autopilot's mode: $said"
         attempts=$((attempts + 1))
         sleep 5

@@ -8,6 +8,6 @@ can_stop() {
 }
 
 can_stop
-# 1 means "not now". Waiting does not help a broker that is down, a cluster without a controller, or an older image.
+# 1 means "not now". Waiting does not help a broker that is down, or a cluster without a controller.
 [ $? = 1 ] || exit 0
 can_stop --wait "${STOP_WAIT_SECONDS}s" || echo "stopping without a sign that the other brokers can write"

@@ -19,7 +19,7 @@ fn upgrade(operator: &mut Operator, id: i32) {
 fn earlier_release() -> Option<PathBuf> {
     let program = std::env::var_os("FLOWSTONE_EARLIER").map(PathBuf::from);
     if program.is_none() {
-        eprintln!("skipped, this test needs a release with a lower feature level in $FLOWSTONE_EARLIER");
+        eprintln!("skipped, this test needs the last release's program in $FLOWSTONE_EARLIER");
     }
     program
 }

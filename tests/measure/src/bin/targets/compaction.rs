@@ -84,7 +84,7 @@ fn written(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Log, Failure> {
     let identity = ReplicaIdentity {
         replica: ReplicaId::new(1),
         topic_partition: TopicPartition::new(TopicId::new(1), PartitionId::new(0)),
-        feature_level: 1,
+        feature_level: 6,
         control_format: ControlFormat::WithOffset,
     };
     Log::create(disk, dir, identity, Bytes::from_static(b"alone"))?;
