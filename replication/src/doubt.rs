@@ -1,11 +1,11 @@
 //! [`Doubt`]: whether this broker's data directory may have forgotten entries or votes, and whom its replicas need not
-//! wait for.
+//! wait for. It also has the losses that the shards have found, until the metadata names them.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use flowstone_protocol::{BrokerId, ReplicaId};
+use flowstone_protocol::{BrokerId, Offset, ReplicaId, TopicPartition};
 
 /// What a broker and its shards know about the age of their data directory. By default, nothing is in doubt.
 #[derive(Debug, Default)]
@@ -14,6 +14,19 @@ pub struct Doubt {
     is_outdated: AtomicBool,
     revocations: AtomicU64,
     details: Mutex<Details>,
+    /// Outlasts the doubt. Has no duplicates.
+    losses: Mutex<Vec<FoundLoss>>,
+}
+
+/// Committed records that a replica has found its partition to lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FoundLoss {
+    /// The partition that lacks the records.
+    pub tp: TopicPartition,
+    /// First lost offset.
+    pub first: Offset,
+    /// Offset after the lost ones; `None` if other records have taken their offsets.
+    pub end: Option<Offset>,
 }
 
 #[derive(Debug, Default)]
@@ -119,6 +132,29 @@ impl Doubt {
             self.details().given_up.insert(broker);
         }
         exists
+    }
+
+    /// Returns the brokers that were passed to [`Self::give_up`] during this doubt.
+    pub fn given_up(&self) -> BTreeSet<BrokerId> {
+        self.details().given_up.clone()
+    }
+
+    /// Keeps `loss` until [`Self::forget_loss`].
+    pub(crate) fn note_loss(&self, loss: FoundLoss) {
+        let mut losses = self.losses.lock().unwrap_or_else(PoisonError::into_inner);
+        if !losses.contains(&loss) {
+            losses.push(loss);
+        }
+    }
+
+    /// Returns the losses that the metadata may not name yet.
+    pub fn losses(&self) -> Vec<FoundLoss> {
+        self.losses.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Records that the metadata names `loss`.
+    pub fn forget_loss(&self, loss: FoundLoss) {
+        self.losses.lock().unwrap_or_else(PoisonError::into_inner).retain(|other| *other != loss);
     }
 
     /// Returns the brokers without which partitions cannot elect a leader, although a majority runs.

@@ -160,7 +160,7 @@ impl<M: Machine> ReplicaHandle<M> {
     /// Returns the answer to `request`, if it asks for just the records that have ended [`Self::awaits_records`]. Sends
     /// no request to the replica. After `None`, the caller must [read](Self::read).
     pub fn new_records(&self, request: &ReadRequest) -> Option<ReadAnswer> {
-        self.status.new_records.take(request)
+        self.status.new_records.take(request).filter(|_| self.check_undisputed().is_ok())
     }
 
     /// Waits until `bytes` of the shard thread's memory budget are free, and reserves them. Callers are served in
@@ -267,9 +267,25 @@ impl<M: Machine> ReplicaHandle<M> {
         self.send(Event::Marker { marker, appended: Some(appended), reply });
     }
 
-    /// Asks the replica to read committed record batches from its log. `reply` gets the result.
+    /// Asks the replica to read committed record batches from its log. `reply` gets the result, which is
+    /// `LEADER_NOT_READY` while the replica is [disputed](Compared::disputed).
     pub fn read(&self, request: ReadRequest, reply: Reply<Result<ReadAnswer, Error>>) {
-        self.send(Event::Read { request, reply });
+        match self.check_undisputed() {
+            Ok(()) => self.send(Event::Read { request, reply }),
+            Err(refusal) => reply.send(Err(refusal)),
+        }
+    }
+
+    /// Refuses readers while this replica may be the wrong one. Its later records are not compared either.
+    fn check_undisputed(&self) -> Result<(), Error> {
+        let Compared { disputed: Some(offset), serves_anyway: false, .. } = self.status.compared() else {
+            return Ok(());
+        };
+        let text = format!(
+            "the partition's replicas have different records at offset {offset}, and no majority says which are right; \
+             see `flowstone cluster health`"
+        );
+        Err(Error::new(ErrorCode::LeaderNotReady, text).with_partition(self.tp.partition))
     }
 
     /// Reports that a read found damaged data at `offset`. The shard thread verifies the damage and repairs the log

@@ -54,7 +54,7 @@ mod workers;
 mod writers;
 
 pub use archive::{ArchiveRequest, ArchiveState, ArchiveStatus, Cut, KeptLocal, Offloading};
-pub use doubt::Doubt;
+pub use doubt::{Doubt, FoundLoss};
 pub use effects::{Answer, Effects, Ended, Event};
 pub use flowstone_storage::{Cleanness, LogConfig, ReadBytes, RetentionConfig};
 pub use handle::ReplicaHandle;

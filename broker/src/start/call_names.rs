@@ -23,7 +23,7 @@ const PINNED: &str = "
     queues.progress queues.reopen queues.stalls queues.states
     copies.forget copies.missed copies.order copies.register copies.replicas
     parcels.load
-    AlterOwnUsers SpaceActivity
+    AlterOwnUsers NameLoss SpaceActivity
     usage.append usage.connections usage.recent usage.stored
 ";
 

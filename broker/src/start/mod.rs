@@ -206,6 +206,8 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     starting.spawn(groups::driver::run(Arc::clone(&node)));
     starting.spawn(transactions::driver::run(Arc::clone(&node)));
     starting.spawn(transactions::owed::run(Arc::clone(&node)));
+    starting.spawn(flowstone_broker_node::admin::ended_waits::run(Arc::clone(&node)));
+    starting.spawn(flowstone_broker_node::admin::found_losses::run(Arc::clone(&node)));
     starting.spawn(flowstone_broker_node::admin::give_way::run(Arc::clone(&node)));
     starting.spawn(flowstone_broker_node::admin::spaces::watch::run(Arc::clone(&node)));
     starting.spawn(audit::writer::run(Arc::clone(&node)));

@@ -12,6 +12,7 @@ use super::peers::NEVER;
 use super::state::places::Places;
 use super::state::slot::{ReplicaSlot, State, is_in_doubt};
 use super::{Shard, gone};
+use crate::doubt::FoundLoss;
 use crate::effects::{Ended, Event};
 use crate::new_replicas::Opening;
 use crate::opening::{Lost, OpenJob, Opened, SurveyJob, close_log};
@@ -357,6 +358,7 @@ impl<M: Machine> Shard<M> {
                     "acknowledged records are lost: the replica's files are set aside, and it is copied from the \
                      others; see `flowstone cluster health`"
                 );
+                self.shared.config.doubt.note_loss(FoundLoss { tp, first: *from, end: None });
                 self.slots[index as usize].diverged = Some(message.as_str().into());
                 return self.set_failed(index, replica.into_machine(), message);
             }

@@ -6,6 +6,7 @@ use flowstone_protocol::LeaderEpoch;
 
 use super::Shard;
 use super::state::slot::State;
+use crate::doubt::FoundLoss;
 use crate::opening::Lost;
 use crate::request::{Health, ReplicaStatus, Role};
 use crate::state_machine::Machine;
@@ -32,7 +33,12 @@ impl<M: Machine> Shard<M> {
         }
         let mut now = match &slot.state {
             State::Running(replica) => {
-                slot.status.set_lacks_first_segments(replica.log().lacks_first_segments());
+                let lacks_first_segments = replica.log().lacks_first_segments();
+                if lacks_first_segments && !slot.status.lacks_first_segments() {
+                    let (first, end) = (replica.log().log_start_to_store(), Some(replica.log().log_start()));
+                    self.shared.config.doubt.note_loss(FoundLoss { tp: slot.spec.tp, first, end });
+                }
+                slot.status.set_lacks_first_segments(lacks_first_segments);
                 slot.status.set_reads_erased_to(replica.log().reads_erased_to());
                 replica.status()
             }

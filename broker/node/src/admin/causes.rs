@@ -149,7 +149,9 @@ impl Cause {
                 ),
             ),
             Self::Disputed => (
-                format!("replicas have different records, and no majority says which are right: {detail}"),
+                format!(
+                    "replicas have different records, and serve no reader, as no majority says which are right: {detail}"
+                ),
                 advice!(
                     replicas_without_a_majority_are_kept_until_one_is_chosen,
                     "start the brokers that are down; if that is not enough, copy the folders of the replicas, and \
@@ -400,6 +402,12 @@ impl Causes {
                 && let Some((partitions, _)) = self.found.remove(&Cause::Unanswering(broker))
             {
                 self.found.entry(Cause::DiskFull(broker)).or_default().0 += partitions;
+            }
+        }
+        // An older copy that waits can neither catch up nor be recovered before that wait has ended.
+        for cause in self.found.keys() {
+            if let Cause::Awaited { awaited, waiting, is_alive } = *cause {
+                self.special.insert(Cause::Outdated(waiting), doubt::explain(waiting, awaited, is_alive).1);
             }
         }
         let told = self.found.into_iter().map(|(cause, (partitions, detail))| {

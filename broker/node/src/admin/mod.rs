@@ -19,6 +19,8 @@ pub mod creation;
 pub mod deleted;
 pub mod describe;
 pub mod elections;
+pub mod ended_waits;
+pub mod found_losses;
 pub mod give_way;
 pub mod health;
 mod keeping;

@@ -292,6 +292,8 @@ broker_calls! {
     CancelMove(pb::CancelMoveRequest) -> pb::CancelMoveResponse, Harmful, "CancelMove";
     /// Asks a broker how fast its new replicas receive their logs.
     CopyPaces(()) -> Paces, Harmless, "CopyPaces";
+    /// Has the controller store a loss that a replica has found. Needs feature level 7.
+    NameLoss(LostRangesChanged) -> (), Harmless, "NameLoss";
     Rebalance(pb::RebalanceRequest) -> pb::RebalanceResponse, Harmful, "Rebalance";
     RecoverPartition(pb::RecoverPartitionRequest) -> pb::RecoverPartitionResponse, Harmful, "RecoverPartition";
     AcknowledgeLoss(pb::AcknowledgeLossRequest) -> pb::AcknowledgeLossResponse, Harmless, "AcknowledgeLoss";

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use flowstone_protocol::lost::LostRange;
 use flowstone_protocol::peer::SoftStateFile;
-use flowstone_protocol::{TopicId, pb};
+use flowstone_protocol::{Offset, TopicId, pb};
 use prost::Message;
 
 use crate::cluster::world::{Client, LEADERS_STAY, Topic, World, batch, error_of, free_address, soon, until};
@@ -343,6 +344,64 @@ async fn partition_whose_two_brokers_were_down_together_waits_until_an_operator_
     assert_eq!(world.values(&topic, 0).await, ["first", "second"]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn end_of_the_wait_recovers_a_partition_with_a_dead_and_an_outdated_replica() {
+    let mut world = World::of(3).await;
+    world.add_place(4).await;
+    world.start(4).await;
+    let topic = world.any().create("orders", 1, 3).await.expect("created");
+    move_to(&world, &[2, 3, 4]).await;
+    world.stop(4).await;
+    let old = copy(&world, 4);
+    world.start(4).await;
+    world.produce(&topic, 0, "first").await;
+    for id in [2, 4] {
+        world.copy(id, &topic, 0).await;
+    }
+    world.kill(4).await;
+    world.kill(3).await;
+    put_back(&world, 4, &old);
+    world.start(4).await;
+    let said = until("the causes", async || {
+        let said = format!("{:?}", world.any().health().await.map_err(|error| error.to_string())?.causes);
+        let parts = ["broker 4 waits for broker 3", "of broker 4 is an older copy", "broker 3 is down"];
+        if parts.iter().all(|part| said.contains(part)) { Ok(said) } else { Err(said) }
+    })
+    .await;
+    assert!(said.contains("stop-waiting 3") && !said.contains("partition recover"), "{said}");
+
+    assert_eq!(stop_waiting(&mut world.client(1), 3).await, Ok(vec![4]));
+    assert_eq!(lost_ranges(&world, 1).await, [(1, None)]);
+    world.produce(&topic, 0, "second").await;
+    assert_eq!(world.values(&topic, 0).await, ["first", "second"]);
+}
+
+/// Waits until broker `ask` knows lost ranges of the partition of `orders`, and returns their bounds.
+async fn lost_ranges(world: &World, ask: i32) -> Vec<(i64, Option<i64>)> {
+    until("a lost range", async || {
+        let described = world.client(ask).describe("orders").await.map_err(|error| error.to_string())?;
+        let ranges = described.partitions[0].lost.iter().filter_map(LostRange::from_pb);
+        let bounds = Vec::from_iter(ranges.map(|range| (range.first.get(), range.end.map(Offset::get))));
+        if bounds.is_empty() { Err(format!("{described:?}")) } else { Ok(bounds) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_first_segment_of_an_only_replica_becomes_a_lost_range() {
+    let mut world = World::of(1).await;
+    let topic = world.any().create("orders", 1, 1).await.expect("created");
+    world.produce(&topic, 0, "lost").await;
+    world.stop(1).await;
+    let id = TopicId::from_slice(&topic.id).expect("an id");
+    let files = std::fs::read_dir(world.places[&1].dir.join(format!("topics/{id}/0"))).expect("a folder").flatten();
+    for segment in files.map(|it| it.path()).filter(|it| it.extension().is_some_and(|it| it == "log")) {
+        std::fs::remove_file(segment).expect("removed");
+    }
+    world.start(1).await;
+    assert_eq!(lost_ranges(&world, 1).await, [(0, Some(1))]);
+}
+
 /// Reboots all brokers. Returns the folder in which broker 3 has the partition of `topic`.
 async fn reboot_all(world: &mut World, topic: &Topic) -> PathBuf {
     for id in 1..=3 {
@@ -577,6 +636,7 @@ async fn records_that_an_operator_has_given_up_are_reported_and_kept() {
     world.start(1).await;
     causes(&world, &["acknowledged records are lost: 2 replica(s) of broker 1"]).await;
     assert_eq!(world.copy(1, &topic, 0).await, ["first", "later"]);
+    assert!(matches!(lost_ranges(&world, 2).await[..], [(1 | 2, None)]));
     let aside = world.places[&1].dir.join("set-aside");
     let entries = |folder: &Path| std::fs::read_dir(folder).expect("a folder").map(|it| it.expect("an entry").path());
     let is_kept = entries(&aside)

@@ -50,9 +50,11 @@ pub(super) async fn run(args: &StopWaitingArgs, common: &Common) -> Outcome {
     confirm(&question, args.yes)?;
     // While the metadata waits, no broker may answer any other call.
     let brokers = connect_lazy(common)?.admin().stop_waiting(gone).await?;
-    match brokers.is_empty() {
-        true => say(format_args!("no running broker waits for broker {gone}, so nothing was changed")),
-        false => say(format_args!("these brokers go on without broker {gone}: {}", output::numbers(&brokers))),
+    if brokers.is_empty() {
+        say(format_args!("no running broker waits for broker {gone}, so nothing was changed"));
+    } else {
+        say(format_args!("these brokers go on without broker {gone}: {}", output::numbers(&brokers)));
+        say(format_args!("`flowstone cluster health` will name the topics that are known to have lost records"));
     }
     output::print_done(common.output, &List(brokers.into_iter().map(|broker| Released { broker }).collect()))
 }

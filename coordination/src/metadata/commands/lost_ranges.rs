@@ -20,6 +20,8 @@ use super::{Decided, MetadataReply, unknown_partition};
 pub enum LossCommand {
     /// Adds ranges to a mirror's partition, before its log gets the holes.
     Copied { tp: TopicPartition, ranges: Vec<LostRange> },
+    /// Adds a loss that a replica has found, unless a range names it already. Each start of the replica may find it.
+    Found { tp: TopicPartition, range: LostRange },
     /// Acknowledges the ranges of one partition, or of all. The reply is [`MetadataReply::Topic`], with the topic as it
     /// was before.
     Acknowledge { topic: String, partition: Option<PartitionId>, validate_only: bool },
@@ -27,6 +29,7 @@ pub enum LossCommand {
 
 pub(super) fn decide(table: &MetadataTable, command: LossCommand) -> Result<Decided, Error> {
     match command {
+        LossCommand::Found { tp, range } => Ok((Vec::from_iter(found(table, tp, range)), MetadataReply::Done)),
         LossCommand::Copied { tp, ranges } => {
             let record = changed(table, copy_target(table, tp)?, tp.partition, &table.lost(tp).with(ranges));
             Ok((Vec::from_iter(record), MetadataReply::Done))
@@ -49,6 +52,21 @@ fn changed(_: &MetadataTable, topic: &Topic, partition: PartitionId, lost: &Lost
         let (topic_id, lost) = (show_topic(topic.id), Some(show_lost((&partition, lost))));
         Kind::LostRangesChanged(LostRangesChanged { topic_id, lost })
     })
+}
+
+/// Returns the record of [`LossCommand::Found`].
+fn found(table: &MetadataTable, tp: TopicPartition, new: LostRange) -> Option<Kind> {
+    let topic = table.topic(tp.topic)?;
+    let known = topic.lost(tp.partition);
+    let is_named = match new.end {
+        Some(end) => known.iter().any(|range| range.first <= new.first && range.end >= Some(end)),
+        // A mirror gets a lost end again from its source. A later loss at one place needs its own acknowledgement.
+        None => {
+            topic.live_mirror().is_some()
+                || known.iter().any(|range| (range.first, range.end) == (new.first, None) && !range.is_acknowledged)
+        }
+    };
+    if is_named { None } else { changed(table, topic, tp.partition, &known.with([new])) }
 }
 
 /// Returns the record for a recovery that loses `new`. It must precede the record that lets the new replica open.
