@@ -68,6 +68,8 @@ pub struct Compared {
     pub at: Option<Instant>,
     /// An offset at which another voter has other records, while no majority says which are right.
     pub disputed: Option<Offset>,
+    /// Whether the replica serves readers although it is disputed. The brokers need an internal topic to end the dispute.
+    pub serves_anyway: bool,
 }
 
 /// Counts a reader as waiting for a replica's [new records](NewRecords), until it is woken or dropped.

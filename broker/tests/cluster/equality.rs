@@ -182,6 +182,14 @@ async fn replicas_without_a_majority_are_kept_until_one_is_chosen() {
     })
     .await;
     assert_eq!([in_use(&world, 1, "right").len(), in_use(&world, 2, "wrong").len()], [1, 1]);
+    until("a refused read", async || {
+        let leader = world.leader(1, "orders", 0).await;
+        match world.client(leader).values(&topic, 0).await {
+            Err(refusal) if refusal.message.contains("have different records") => Ok(()),
+            read => Err(format!("{read:?}")),
+        }
+    })
+    .await;
 
     let admin = client(&world).await.admin();
     admin.move_partition("orders", 0, &[1]).await.expect("begun");

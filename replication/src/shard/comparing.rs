@@ -205,8 +205,9 @@ impl<M: Machine> Shard<M> {
             Verdict::Outvoted(offset) => self.give_up_replica(index, offset),
             _ if turn.findings.len() < turn.others.len() => return Some(turn),
             Verdict::Disputed(offset) => {
-                let status = &self.slots[index as usize].status;
-                status.set_compared(Compared { disputed: Some(offset), ..status.compared() });
+                let slot = &self.slots[index as usize];
+                let (disputed, serves_anyway) = (Some(offset), slot.spec.internal);
+                slot.status.set_compared(Compared { disputed, serves_anyway, ..slot.status.compared() });
                 self.comparing.is_again_soon |= !turn.standing.was_disputed;
             }
             Verdict::Unknown => {}
