@@ -122,9 +122,9 @@ pub fn list_backups<'a>(
     request: pb::ListBackupsRequest,
 ) -> BoxFuture<'a, Result<pb::ListBackupsResponse, Error>> {
     Box::pin(async move {
-        if owners::lists_own_topic(caller, &request) {
-            let mut listed =
-                forward(archive, caller, broker_calls::ListBackups(request.clone()), Some(&request.topic)).await?;
+        if let Some(owner) = owners::of_list(&archive.node, caller, &request) {
+            let call = broker_calls::ListBackups(pb::ListBackupsRequest { owner, ..request.clone() });
+            let mut listed = forward(archive, caller, call, Some(&request.topic)).await?;
             owners::hide_others(caller, listed.backups.iter_mut());
             let (holds, clusters, unreadable) = Default::default();
             return Ok(pb::ListBackupsResponse { holds, clusters, unreadable, ..listed });

@@ -15,10 +15,7 @@ pub(crate) fn of_restore(
     caller: &Caller,
     request: &pb::RestoreTopicRequest,
 ) -> Result<Option<String>, Error> {
-    // An older controller would not look at who has owned the topic in the backup.
-    if !caller.is_confined(Operation::Alter)
-        || !node.table.with(|table| gates::OWNERS.is_open_at(table.feature_level()))
-    {
+    if !is_served_as_owner(node, caller, Operation::Alter) {
         return Ok(None);
     }
     let name = new_name(request);
@@ -51,12 +48,19 @@ pub(crate) fn new_name(request: &pb::RestoreTopicRequest) -> &str {
     if request.new_name.is_empty() { &request.topic } else { &request.new_name }
 }
 
-/// Returns whether an owner asks only for the backups that have a topic of its own.
-pub(crate) fn lists_own_topic(caller: &Caller, request: &pb::ListBackupsRequest) -> bool {
-    caller.is_confined(Operation::Describe)
-        && caller.as_owner_of(Resource::Topic(&request.topic)).is_some()
-        && request.cluster_id.is_empty()
-        && request.retention_ms.is_none()
+/// Returns the owner as which the caller asks only for the backups that have a topic of its own; `None` if it is an
+/// administrator, or has to be one.
+pub(crate) fn of_list(node: &Node, caller: &Caller, request: &pb::ListBackupsRequest) -> Option<String> {
+    let asks_for_more = !request.cluster_id.is_empty() || request.retention_ms.is_some();
+    if asks_for_more || !is_served_as_owner(node, caller, Operation::Describe) {
+        return None;
+    }
+    caller.as_owner_of(Resource::Topic(&request.topic))
+}
+
+fn is_served_as_owner(node: &Node, caller: &Caller, operation: Operation) -> bool {
+    // An older controller would not look at who has owned the topic in the backup.
+    caller.is_confined(operation) && node.table.with(|table| gates::OWNERS.is_open_at(table.feature_level()))
 }
 
 /// Removes the names, the number and the size of other teams' topics.

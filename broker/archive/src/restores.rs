@@ -93,7 +93,7 @@ pub(crate) async fn list_backups(
     }
     let mut list = backups::list(Arc::clone(&archive), request.clone(), Arc::clone(&progress)).await?;
     if !request.topic.is_empty() {
-        restorer(&archive)?.keep_with_topic(&mut list, (cluster, &request.topic), &*progress).await?;
+        restorer(&archive)?.keep_with_topic(&mut list, (cluster, &request.topic, &request.owner), &*progress).await?;
     }
     if let Some(retention) = request.retention_ms {
         list.expiry = Some(restorer(&archive)?.expiry(Duration::from_millis(retention), &*progress).await?);

@@ -42,10 +42,18 @@ pub fn sum<'a>(
 ) -> Answer<'a, pb::SumSpaceUsageResponse> {
     Box::pin(async move {
         let node = &*usage.node;
-        let question = question(Detail::Users, request.window_ms, 30)?;
+        let mut question = question(Detail::Users, request.window_ms, 30)?;
         node.control.caught_up_soon().await;
-        let Survey { rows, sizes, coverage, .. } = survey(node, question).await;
         let table = node.table.with(MetadataTable::clone);
+        let sees_all = caller.may(Operation::Describe, Resource::Cluster);
+        // An owner does not see who has used a prefix before it got that.
+        for space in table.spaces().all().filter(|space| !sees_all && caller.may_see_space(&space.name)) {
+            for prefix in space.prefixes() {
+                let since_ms = space.owned_since.get(prefix).copied().unwrap_or_default();
+                question.prefixes_from_ms.insert(prefix.to_owned(), since_ms);
+            }
+        }
+        let Survey { rows, sizes, coverage, .. } = survey(node, question).await;
         let space_of = |topic: &str| {
             let name = table.space_of_topic(topic).map(|space| space.name.to_string()).unwrap_or_default();
             (!table.access().is_internal_topic(topic)).then_some(name)
@@ -69,7 +77,6 @@ pub fn sum<'a>(
             }
         }
 
-        let sees_all = caller.may(Operation::Describe, Resource::Cluster);
         accounts.retain(|space, _| sees_all || (!space.is_empty() && caller.may_see_space(space)));
         let has_all_sizes = coverage.silent_broker_ids.is_empty() && coverage.old_broker_ids.is_empty();
         let spaces = accounts.into_iter().map(|(space, account)| account.show(space, has_all_sizes)).collect();

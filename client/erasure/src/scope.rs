@@ -166,6 +166,22 @@ impl Scope {
         }
     }
 
+    /// Notes that dead letters of `topic` stay in a topic that the user may not describe.
+    fn add_hidden_letters(&mut self, topic: &str) {
+        let message = format!(
+            "a dead-letter topic that this user may not describe may keep records of {topic}; erase as an administrator"
+        );
+        // A circle of queues leads to a topic more than once.
+        if self.warnings.contains(&message) || self.failed_patterns.iter().any(|(_, it)| it.message() == message) {
+            return;
+        }
+        if self.has_dead_letters {
+            self.failed_patterns.push((topic.to_owned(), error(Code::PermissionDenied, message)));
+        } else {
+            self.warnings.push(message);
+        }
+    }
+
     /// Adds the dead-letter topics to the `named` ones, and theirs in turn. Queues may form a circle.
     async fn follow_dead_letters(
         &mut self,
@@ -182,6 +198,10 @@ impl Scope {
             passed_on.insert(topic.clone());
 
             let mut targets = dead_letter_topics(client, &topic, routes).await?;
+            if let Some(hidden) = targets.iter().position(String::is_empty) {
+                targets.remove(hidden);
+                self.add_hidden_letters(&topic);
+            }
             // A queue keeps the name of its dead-letter topic, although that has come back under another one.
             let is_route = |name: &String| routes.iter().any(|route| route.topic == topic && route.letters == *name);
             let copies =

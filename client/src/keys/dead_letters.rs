@@ -17,6 +17,11 @@ pub(super) fn check_none(target: &Target, key: Bytes) -> BoxFuture<'_, Result<()
         let request = pb::DescribeErasuresRequest { topic_id: topic.id.clone(), keys: Vec::new() };
 
         for name in call_leader(target, own, &request).await?.dead_letter_topics {
+            if name.is_empty() {
+                let message = "a dead-letter topic that this user may not describe may keep records of the key; erase \
+                               as an administrator";
+                return Err(Error::new(ErrorCode::PermissionDenied, message.to_owned()));
+            }
             let letters = Target { topic: name.as_str().into(), ..target.clone() };
             let unknown = format!("the dead-letter topic `{name}` may keep records of the key");
             if has_key(&letters, &key).await.map_err(|error| error.adding(&unknown))? {

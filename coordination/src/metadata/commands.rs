@@ -11,6 +11,7 @@ mod copied_access;
 mod deleted;
 mod denials;
 mod empty_recovery;
+mod handovers;
 mod known_mirrors;
 mod lost_ranges;
 mod mirrors;
@@ -459,7 +460,9 @@ fn decide_knowing(
             records.extend(spaces::disown(table, &command.deleted_users()));
             Ok((records, MetadataReply::Done))
         }
-        MetadataCommand::Space(command) => Ok((spaces::decide(table, *command)?, MetadataReply::Done)),
+        MetadataCommand::Space(command) => {
+            Ok((handovers::dated(table, spaces::decide(table, *command)?, now), MetadataReply::Done))
+        }
         MetadataCommand::CreateTopic(create) => topics::create(table, usage, create, None),
         MetadataCommand::CreateAssignedTopic { topic, assigned } => {
             topics::create(table, usage, topic, Some(&assigned))

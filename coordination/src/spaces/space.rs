@@ -1,8 +1,9 @@
 //! One space, and the checks of what a user gives for it.
 
+use std::collections::BTreeMap;
 use std::iter::once;
 
-use flowstone_protocol::internal::SpaceChanged;
+use flowstone_protocol::internal::{OwnedPrefix, SpaceChanged};
 use flowstone_protocol::{Error, ErrorCode, pb};
 
 use super::fill::Fill;
@@ -36,6 +37,8 @@ pub struct Space {
     pub fill: Fill,
     /// The mirror that has copied the space; empty if it is the cluster's own.
     pub mirror: String,
+    /// The time in milliseconds at which the owner got each prefix. Lacks those that it got below feature level 7.
+    pub owned_since: BTreeMap<String, i64>,
 }
 
 impl Space {
@@ -65,6 +68,7 @@ impl Space {
             rules: parse_rules(&space.rules)?,
             fill: Fill::default(),
             mirror: String::new(),
+            owned_since: BTreeMap::new(),
         })
     }
 
@@ -117,10 +121,14 @@ impl Space {
         Ok(altered.succeeding(self))
     }
 
-    /// Takes over from `earlier` what stays full.
+    /// Takes over from `earlier` what stays full, and since when it is owned.
     #[must_use]
     pub fn succeeding(self, earlier: &Self) -> Self {
-        Self { fill: earlier.fill.under(&earlier.limits, &self.limits), ..self }
+        Self {
+            fill: earlier.fill.under(&earlier.limits, &self.limits),
+            owned_since: earlier.owned_since.clone(),
+            ..self
+        }
     }
 
     /// Refuses the space's producers while it has used up its limit on disk space.
@@ -142,12 +150,14 @@ impl Space {
 
     pub(crate) fn to_record(&self) -> SpaceChanged {
         let Fill { disk, groups, transactional_ids } = self.fill;
+        let owned = |(prefix, since_ms): (&String, &i64)| OwnedPrefix { prefix: prefix.clone(), since_ms: *since_ms };
         SpaceChanged {
             space: Some(self.to_pb()),
             mirror: self.mirror.clone(),
             is_disk_full: disk,
             has_all_groups: groups,
             has_all_transactional_ids: transactional_ids,
+            owned_since: self.owned_since.iter().map(owned).collect(),
         }
     }
 
@@ -169,6 +179,7 @@ impl Space {
             rules,
             fill,
             mirror: record.mirror,
+            owned_since: record.owned_since.into_iter().map(|owned| (owned.prefix, owned.since_ms)).collect(),
         })
     }
 }

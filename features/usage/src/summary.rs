@@ -45,9 +45,18 @@ pub struct Question {
     /// ones are left out, in case they were stored meanwhile.
     #[prost(message, repeated, tag = "5")]
     pub summed_from: Vec<Span>,
+    /// For [`Detail::Users`]: a later `from_ms` for the topics with each prefix. The longest prefix decides.
+    #[prost(btree_map = "string, int64", tag = "6")]
+    pub prefixes_from_ms: BTreeMap<String, i64>,
 }
 
 impl Question {
+    fn is_before_its_prefix(&self, row: &Row) -> bool {
+        // Of the prefixes of one name, the longest is the last.
+        let longest = self.prefixes_from_ms.iter().rfind(|(prefix, _)| row.topic.starts_with(prefix.as_str()));
+        longest.is_some_and(|(_, from_ms)| row.last_ms < *from_ms)
+    }
+
     /// Returns whether the period counts for [`Detail::Racks`].
     pub fn includes(&self, span: &Span) -> bool {
         span.to_ms > self.from_ms || span.ending() == Ending::Open
@@ -173,7 +182,7 @@ impl Summary {
                     ..none
                 })
             }
-            Detail::Users if row.bytes == 0 => None,
+            Detail::Users if row.bytes == 0 || self.question.is_before_its_prefix(&row) => None,
             Detail::Users => Some(Row { topic_id: none.topic_id, client_id: none.client_id, queue: none.queue, ..row }),
         }
     }
@@ -207,7 +216,8 @@ mod tests {
 
     fn summary(detail: Detail, summed_from: &[Span]) -> Summary {
         let (topic_ids, summed_from) = (vec![Bytes::from_static(b"new")], summed_from.to_vec());
-        Summary::new(Question { from_ms: NOW - 7 * DAY_MS, now_ms: NOW, detail: detail.into(), topic_ids, summed_from })
+        let question = Question { topic_ids, summed_from, ..Question::default() };
+        Summary::new(Question { from_ms: NOW - 7 * DAY_MS, now_ms: NOW, detail: detail.into(), ..question })
     }
 
     /// Returns a row of a topic with the name `orders`.

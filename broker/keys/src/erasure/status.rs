@@ -68,7 +68,10 @@ pub fn describe_all<'a>(
             pb::ReplicaErasures { is_known: true, erasures: erasures.collect(), ..unknown }
         });
         let replicas = join_all(replicas).await;
-        Ok(pb::DescribeErasuresResponse { replicas, dead_letter_topics: dead_letter_topics(keys, &topic.name, id) })
+        let shown =
+            |name: String| if caller.may(Operation::Describe, Resource::Topic(&name)) { name } else { String::new() };
+        let names: BTreeSet<String> = dead_letter_topics(keys, &topic.name, id).into_iter().map(shown).collect();
+        Ok(pb::DescribeErasuresResponse { replicas, dead_letter_topics: Vec::from_iter(names) })
     })
 }
 

@@ -174,8 +174,38 @@ fn owner_restores_no_backup_from_before_its_time() {
         teams.admin(line).ok();
     }
     teams.user("ads", &format!("topic restore {SECRET} --as pay.copy")).fails(5, &["did not own"]);
+    let listed = || teams.user("ads", &format!("backup list --topic {SECRET} -o json")).json();
+    assert_eq!(listed(), serde_json::json!([]));
     teams.admin("backup create").ok();
+    assert_ne!(listed(), serde_json::json!([]));
     teams.user("ads", &format!("topic restore {SECRET} --as pay.copy")).ok();
+}
+
+#[test]
+fn new_owner_sees_no_usage_from_before_its_time() {
+    let teams = Teams::start();
+    teams.write("records", "one\n");
+    teams.user("pay", &format!("produce {SECRET} records")).ok();
+    let usage = |user| teams.user(user, "space usage -o json").text();
+    teams.admin("space alter pay --in 10MB").ok();
+    assert!(usage("pay").contains("User:pay"));
+
+    teams.admin("space alter pay --owner Role:team-ads").ok();
+    teams.user("ads", &format!("produce {SECRET} records")).ok();
+    let seen = usage("ads");
+    assert!(seen.contains("User:ads") && !seen.contains("User:pay"), "{seen}");
+    assert!(teams.admin("space usage -o json").text().contains("User:pay"));
+}
+
+#[test]
+fn owners_erasure_fails_for_a_foreign_dead_letter_topic_without_naming_it() {
+    let teams = Teams::start();
+    teams.user("ads", "topic create ads.t -p 1").ok();
+    teams.admin(&format!("queue create pay.queue --topic ads.t --dead-letters {SECRET}")).ok();
+    let ended = teams.user("ads", "key erase ads.t a --yes");
+    let said = format!("{}{}", String::from_utf8_lossy(&ended.stdout), ended.stderr);
+    assert!(said.contains("a dead-letter topic that this user may not describe") && !said.contains(SECRET), "{said}");
+    assert!(!ended.status.success(), "{said}");
 }
 
 #[test]

@@ -107,7 +107,8 @@ pub(super) fn decide(table: &MetadataTable, request: &QueueRequest, now: Timesta
         let configs = table.queue_table().configs(name).filter(|_| is_meant);
         let kept =
             configs.map(|configs| if request.keeps_settings { chosen(table, configs) } else { QueueConfigs::new() });
-        let for_undelete = before.filter(|_| is_meant).and_then(|queue| deleted::keep(table, queue, request, now));
+        let for_undelete =
+            before.filter(|_| is_meant).map_or(Ok(None), |queue| deleted::keep(table, queue, request, now))?;
         return Ok(for_undelete.into_iter().chain(kept.map(|configs| only_settings(name, &configs))).collect());
     }
     let queue = planned_queue(table, request, now)?;

@@ -65,17 +65,21 @@ fn unreadable(number: u64, error: &Error) -> String {
 }
 
 impl Restorer {
-    /// Keeps only the backups of `list` that have the topic `name`, and describes that topic in each.
+    /// Keeps only the backups of `list` that have the topic `name`, and describes that topic in each. With an `owner`,
+    /// it keeps only those in which that principal has owned the topic.
     ///
     /// # Errors
     /// Only if the store fails. Backups that cannot be read are added to the list's `unreadable`.
     pub async fn keep_with_topic(
         &self,
         list: &mut pb::ListBackupsResponse,
-        (cluster, name): (ClusterId, &str),
+        (cluster, name, owner): (ClusterId, &str, &str),
         progress: &Report,
     ) -> Result<(), Error> {
         let describe = |manifest: &Manifest, table: &MetadataTable| {
+            if !owner.is_empty() && table.space_of_topic(name).is_none_or(|space| space.owner != owner) {
+                return None;
+            }
             let topic = named(table, name)?;
             let sizes = manifest.parts.iter().flat_map(|part| &part.partitions).filter(|(tp, _)| tp.topic == topic.id);
             Some(pb::BackedUpTopic {
