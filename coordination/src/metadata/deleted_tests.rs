@@ -489,19 +489,28 @@ fn topic_returns_to_the_hold_of_a_deleted_queue_and_not_to_a_queue_that_removed_
 }
 
 #[test]
-fn deleted_queues_give_way_at_the_limit_of_their_topic() {
+fn deleted_queues_stay_and_return_at_the_limit_of_their_topic() {
     let mut cluster = keeping(1);
     cluster.create("jobs", 1, 1);
     for id in 1..=64 {
         cluster.run_queue(QueueAction::Create, "mail", id, &["jobs"]).expect("created");
         cluster.run_queue(QueueAction::Delete, "mail", id, &[]).expect("deleted");
     }
+    for id in 65..=128 {
+        cluster
+            .run_queue(QueueAction::Create, &format!("q{id}"), id, &["jobs"])
+            .expect("deleted queues refuse nothing");
+    }
     assert_eq!(give_way::due_queues(cluster.table(), None), []);
-    cluster.run_queue(QueueAction::Create, "mail", 65, &["jobs"]).expect("deleted queues refuse nothing");
-    assert_eq!(give_way::due_queues(cluster.table(), None), [(QueueId(1), Reason::QueueLimit)]);
-    cluster.run_queue(QueueAction::Purge, "", 1, &[]).expect("purged");
+    let refusal = cluster.run_queue(QueueAction::Delete, "q65", 65, &[]).expect_err("it could not be undone");
+    assert!(refusal.message.contains("`flowstone queue delete q65 --now`"), "{refusal}");
+
+    cluster.run_queue(QueueAction::Undelete, "old", 1, &[]).expect("a return passes the limit");
+    cluster.run_queue(QueueAction::Delete, "q65", 65, &[]).expect("the return has made a place");
+    cluster.run_queue(QueueAction::Create, "new", 129, &["jobs"]).expect_err("64 are living");
+    cluster.run_queue(QueueAction::Purge, "", 2, &[]).expect("purged");
     assert_eq!(
-        cluster.run_queue(QueueAction::Undelete, "old", 1, &[]).expect_err("gone").code,
+        cluster.run_queue(QueueAction::Undelete, "gone", 2, &[]).expect_err("gone").code,
         ErrorCode::UnknownQueue
     );
     assert_eq!(give_way::due_queues(cluster.table(), Some(Timestamp::new(i64::MAX))).len(), 63);

@@ -1,10 +1,10 @@
 //! Decides which deleted topics and queues are removed for good: those whose time is up, and those whose disk needs the
 //! room. Also bounds their number.
 //!
-//! No limit on living topics counts a deleted one, so a deleted topic causes no refusal, and no limit ends its time.
+//! No limit on living topics or queues counts a deleted one. So that causes no refusal, and no limit ends its time.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt;
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use flowstone_deliveries::QueueId;
 use flowstone_protocol::{BrokerId, Timestamp, TopicId};
 
 use super::deletion::Deletion;
-use super::queues::{DeletedQueue, QUEUES_MAX, QUEUES_PER_TOPIC_MAX, STARTS_MAX};
+use super::queues::{QUEUES_MAX, QUEUES_PER_TOPIC_MAX, Queue, STARTS_MAX};
 use super::table::{DeletedTopic, MetadataTable};
 use super::usage::DiskUsage;
 
@@ -28,7 +28,6 @@ const KEPT_PARTITIONS: usize = 20_000;
 pub enum Reason {
     Expired,
     TooMany,
-    QueueLimit,
     Disk(BrokerId),
 }
 
@@ -52,7 +51,6 @@ impl fmt::Display for Reason {
         match self {
             Self::Expired => f.write_str("its time is up"),
             Self::TooMany => f.write_str("Kafka's clients have deleted more topics than the cluster keeps"),
-            Self::QueueLimit => f.write_str("the cluster or one of its topics has reached a limit on queues"),
             Self::Disk(broker) => write!(f, "the disk of broker {broker} runs short"),
         }
     }
@@ -105,37 +103,20 @@ fn partitions_of(deleted: &Arc<DeletedTopic>) -> usize {
     deleted.topic.partitions.len()
 }
 
-/// Returns the deleted queues that must go, as [`due`] does for topics.
-pub fn due_queues(table: &MetadataTable, earliest: Option<Timestamp>) -> Vec<(QueueId, Reason)> {
-    let queues = table.queue_table();
-    let deleted: Vec<&DeletedQueue> = queues.deleted().map(|deleted| &**deleted).collect();
-    let expired = deleted.iter().filter(|deleted| is_expired(&deleted.deletion, earliest));
-    let expired: Vec<_> = expired.map(|deleted| (deleted.queue.id, Reason::Expired)).collect();
-    if !expired.is_empty() {
-        return expired;
-    }
-    let pick = |among: &[&DeletedQueue], size: fn(&DeletedQueue) -> usize, living: usize, limit: usize| {
-        let used = living + among.iter().map(|deleted| size(deleted)).sum::<usize>();
-        let candidates = among.iter().map(|deleted| Candidate {
-            id: deleted.queue.id,
-            deletion: &deleted.deletion,
-            size: size(deleted) as u64,
-        });
-        chosen(candidates, excess(used, limit))
-    };
-    let mut victims = BTreeSet::from_iter(pick(&deleted, |_| 1, queues.name_count(), QUEUES_MAX));
-    victims.extend(pick(&deleted, |deleted| deleted.queue.start_count(), queues.start_count(), STARTS_MAX));
+/// Returns the deleted queues whose time is up. `earliest` is as for [`due`].
+pub fn due_queues(table: &MetadataTable, earliest: Option<Timestamp>) -> Vec<QueueId> {
+    let expired = table.queue_table().deleted().filter(|deleted| is_expired(&deleted.deletion, earliest));
+    expired.map(|deleted| deleted.queue.id).collect()
+}
+
+/// Returns whether the cluster can keep `queue` among the deleted ones. They have the limits of living queues once more.
+pub(super) fn can_keep_queue(table: &MetadataTable, queue: &Queue) -> bool {
+    let kept = || table.queue_table().deleted().map(|deleted| &deleted.queue);
     // Each queue's progress adds to the checkpoints of its topics' partitions.
-    let mut by_topic: BTreeMap<&str, Vec<&DeletedQueue>> = BTreeMap::new();
-    for reader in &deleted {
-        for topic in reader.queue.topics.keys() {
-            by_topic.entry(topic).or_default().push(reader);
-        }
-    }
-    for (topic, readers) in by_topic {
-        victims.extend(pick(&readers, |_| 1, queues.reading(topic).count(), QUEUES_PER_TOPIC_MAX));
-    }
-    victims.into_iter().map(|queue| (queue, Reason::QueueLimit)).collect()
+    let has_place = |topic: &String| kept().filter(|other| other.reads(topic)).count() < QUEUES_PER_TOPIC_MAX;
+    kept().count() < QUEUES_MAX
+        && kept().map(Queue::start_count).sum::<usize>() + queue.start_count() <= STARTS_MAX
+        && queue.topics.keys().all(has_place)
 }
 
 /// Returns the bytes that deleted topics must free on `disk`, so that its producers are not refused soon.

@@ -76,11 +76,11 @@ async fn purge_due(node: &Node) -> Result<(), Error> {
     for same in topics.chunk_by(|one, next| one.reason == next.reason) {
         purge_topics(node, &same.iter().map(|purge| purge.topic).collect::<Vec<_>>(), same[0].reason).await?;
     }
-    for (id, reason) in node.table.with(|table| give_way::due_queues(table, earliest)) {
+    for id in node.table.with(|table| give_way::due_queues(table, earliest)) {
         let Some(deleted) = node.table.with(|table| table.queue_table().deleted_with_id(id).cloned()) else { continue };
         let request = QueueRequest { action: QueueAction::Purge.into(), id: id.0, ..QueueRequest::default() };
         node.control.command(MetadataCommand::Queue(Box::new(request))).await?;
-        report(node, Resource::Group(&deleted.queue.name), &deleted.deletion.by, reason);
+        report(node, Resource::Group(&deleted.queue.name), &deleted.deletion.by, Reason::Expired);
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use flowstone_protocol::{Error, ErrorCode, Timestamp, shell};
 
 use crate::metadata::deletion::Deletion;
 use crate::metadata::queues::in_topics::shared_ends;
-use crate::metadata::queues::{DeletedQueue, QUEUES_PER_TOPIC_MAX, Queue};
+use crate::metadata::queues::{DeletedQueue, Queue};
 use crate::metadata::table::{DeletedTopic, MetadataTable};
 use crate::metadata::upgrade::level_refusal;
 
@@ -32,10 +32,26 @@ pub(super) fn name_is_taken(name: &str) -> Error {
 }
 
 /// Returns the record that keeps `queue`, if the deletion `request` and the cluster's window ask for that.
-pub(super) fn keep(table: &MetadataTable, queue: &Queue, request: &QueueRequest, now: Timestamp) -> Option<Kind> {
-    let mut deletion = Deletion::new(request.kept_for.as_deref()?, now, table.undelete_window())?;
+pub(super) fn keep(
+    table: &MetadataTable,
+    queue: &Queue,
+    request: &QueueRequest,
+    now: Timestamp,
+) -> Result<Option<Kind>, Error> {
+    let deletion = request.kept_for.as_deref().and_then(|by| Deletion::new(by, now, table.undelete_window()));
+    let Some(mut deletion) = deletion else { return Ok(None) };
+    if !crate::metadata::give_way::can_keep_queue(table, queue) {
+        let text = format!(
+            "deleting queue `{}` could not be undone, because the cluster or one of the queue's topics keeps as many \
+             deleted queues as it can; purge some, or delete it for good with `flowstone queue delete {} --now`",
+            queue.name.escape_debug(),
+            shell::quoted(&queue.name)
+        );
+        // Only Kafka's protocol keeps the settings. It promises no undo, and cannot confirm a final deletion.
+        return if request.keeps_settings { Ok(None) } else { Err(Error::new(ErrorCode::InvalidRequest, text)) };
+    }
     deletion.standing = table.standing_of_queue(&queue.name);
-    Some(DeletedQueue { queue: queue.clone(), deletion }.show())
+    Ok(Some(DeletedQueue { queue: queue.clone(), deletion }.show()))
 }
 
 pub(super) fn purge(table: &MetadataTable, id: QueueId) -> Option<Kind> {
@@ -60,11 +76,6 @@ pub(super) fn returning(table: &MetadataTable, id: QueueId, name: &str) -> Resul
             let own = queue.returning_topic(table, topic.id, starts);
             queue.topics.insert(topic.name.clone(), own);
         }
-    }
-    let is_full = |topic: &&String| table.queue_table().reading(topic).count() >= QUEUES_PER_TOPIC_MAX;
-    if let Some(topic) = queue.topics.keys().find(is_full) {
-        let text = format!("topic `{topic}` has {QUEUES_PER_TOPIC_MAX} queues, which is the limit; delete one of them");
-        return Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(topic.as_str()));
     }
     Ok(queue)
 }

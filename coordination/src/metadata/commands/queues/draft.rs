@@ -191,11 +191,16 @@ impl<'a> Draft<'a> {
         let (queue, all) = (self.queue, self.table.queue_table());
         let before = all.named(&queue.name);
         let is_stored = queue.id.0 != 0 || !queue.configs.is_empty();
-        if is_stored && all.configs(&queue.name).is_none() && all.name_count() >= QUEUES_MAX {
+        // A return passes the limits. The same limits on deleted queues keep that finite.
+        let is_limited = all.deleted_with_id(queue.id).is_none();
+        if is_limited && is_stored && all.configs(&queue.name).is_none() && all.name_count() >= QUEUES_MAX {
             return Err(invalid(format!("the cluster has {QUEUES_MAX} queues, which is the limit; delete some")));
         }
         let starts_before = before.map_or(0, |old| old.start_count());
-        if queue.start_count() > starts_before && all.start_count() - starts_before + queue.start_count() > STARTS_MAX {
+        if is_limited
+            && queue.start_count() > starts_before
+            && all.start_count() - starts_before + queue.start_count() > STARTS_MAX
+        {
             return Err(invalid(format!(
                 "the cluster's queues would store more than {STARTS_MAX} start offsets, which is the limit; delete \
                  queues, or let them begin with `{}=earliest`, which stores none",
