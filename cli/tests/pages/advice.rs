@@ -10,7 +10,7 @@ const TABLE_HEAD: &str = "| test | advice |\n|---|---|\n";
 /// Stands for the name of a test if none can make the state.
 const NOT_TESTED: &str = "not_tested";
 /// Number of such pieces of advice. It may only shrink. The page has the reasons.
-const NOT_TESTED_COUNT: usize = 5;
+const NOT_TESTED_COUNT: usize = 4;
 /// Minimum length of the part of an advice that its test quotes.
 const QUOTED_MIN: usize = 12;
 

@@ -1,10 +1,10 @@
 //! Asks another broker for its time.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
+use flowstone_protocol::BrokerId;
 use flowstone_protocol::peer::{ClockReport, HelloRequest, HelloResponse};
 use flowstone_protocol::unary::{self, Encoded, Unary};
-use flowstone_protocol::{BrokerId, Timestamp};
 use futures::future::BoxFuture;
 use http::uri::PathAndQuery;
 use tonic::client::Grpc;
@@ -12,23 +12,14 @@ use tonic::client::Grpc;
 use super::channels::Lane;
 use super::client::PeerClient;
 
-/// Another broker's time.
-#[derive(Clone, Copy, Debug)]
-pub enum PeerClock {
-    Reported(ClockReport),
-    /// HTTP's header `date` of the answer, in whole seconds. Releases up to 0.4.0 tell their time only in this way.
-    // COMPAT(0.4.0): Its brokers send no report.
-    Dated(Timestamp),
-}
-
 impl PeerClient {
     /// Returns the time of broker `to`; `None` if it does not answer within `deadline`.
     #[inline(never)]
-    pub fn clock(&self, to: BrokerId, deadline: Duration) -> BoxFuture<'_, Option<PeerClock>> {
+    pub fn clock(&self, to: BrokerId, deadline: Duration) -> BoxFuture<'_, Option<ClockReport>> {
         Box::pin(async move { tokio::time::timeout(deadline, self.ask_for_clock(to)).await.ok().flatten() })
     }
 
-    async fn ask_for_clock(&self, to: BrokerId) -> Option<PeerClock> {
+    async fn ask_for_clock(&self, to: BrokerId) -> Option<ClockReport> {
         let identity = self.shared.identity();
         let request = HelloRequest { caller: Some(identity.to_caller(Some(to))), is_probe: true, ..Default::default() };
         let (_, channel) = self.to(to, Lane::Probes).ok()?;
@@ -36,16 +27,12 @@ impl PeerClient {
         grpc.ready().await.ok()?;
         let path = PathAndQuery::from_static(HelloRequest::PATH);
         let response = grpc.unary(tonic::Request::new(unary::encode(&request)), path, Encoded).await.ok()?;
-        let answer: HelloResponse = unary::decode(response.get_ref().clone()).ok()?;
+        let answer: HelloResponse = unary::decode(response.into_inner()).ok()?;
         // Any broker answers this call, and the address may have passed to another one.
         let answerer = super::identity::PeerIdentity::from_caller(answer.answerer.as_ref()).ok()?;
         if answerer.broker != to || answerer.cluster != identity.cluster {
             return None;
         }
-        if let Some(report) = answer.clock {
-            return Some(PeerClock::Reported(report));
-        }
-        let date = httpdate::parse_http_date(response.metadata().get("date")?.to_str().ok()?).ok()?;
-        Some(PeerClock::Dated(Timestamp::new(0).after(date.duration_since(UNIX_EPOCH).ok()?)))
+        answer.clock
     }
 }

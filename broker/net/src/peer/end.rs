@@ -12,12 +12,6 @@ pub(crate) enum End {
     /// The other broker closed or reset the connection.
     #[error("{0}")]
     Gone(String),
-    /// The other side has not answered the preface of frames with its own.
-    #[error("{0}")]
-    NoFrames(String),
-    /// The other broker has read a gRPC stream to its end.
-    #[error("the other side ended the stream")]
-    Finished,
     #[error("its address has changed, or it has left the cluster")]
     Moved,
     /// Any other failure.

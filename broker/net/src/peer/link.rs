@@ -23,7 +23,7 @@ pub(crate) struct Link {
     /// 0 for votes. The links for appends count from 1.
     pub(super) number: u8,
     pub(super) queue: Queue,
-    /// The socket, while the link is open with frames. No thread waits for the socket while it holds this lock.
+    /// The socket, while the link is open. No thread waits for the socket while it holds this lock.
     /// The task holds it from taking messages off the queue until they are in the outlet, so none overtakes another.
     pub(super) outlet: Mutex<Option<Outlet>>,
     pub(super) connected: AtomicBool,

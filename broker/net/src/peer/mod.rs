@@ -18,8 +18,8 @@
 //! This module does not depend on what messages mean to Raft, or what calls mean to the controller.
 //!
 //! Reading order: [`PeerNetwork`] (the connections of one broker), `peer_links`, `link` and `sending` (links to other
-//! brokers), `inbound` (links from other brokers), `frames` and `streams` (the two protocols of links), `wire`
-//! (encoding), `references` (batches that come from parcels), `identity` and `tls` (checks of other brokers), `server`
+//! brokers), `inbound` (links from other brokers), `frames` (their protocol), `streams` (links from release 0.5.0),
+//! `wire` (encoding), `references` (batches that come from parcels), `identity` and `tls` (checks of other brokers), `server`
 //! and `client` (calls), `pull` (snapshot transfers), `relay` (connections of HTTP users).
 
 mod absence;
@@ -28,7 +28,7 @@ mod calls;
 mod channels;
 mod chunks;
 mod client;
-pub mod clock;
+mod clock;
 mod config;
 mod counters;
 mod end;

@@ -51,7 +51,6 @@ impl PeerNetwork {
             events: OnceLock::new(),
             shard_of: OnceLock::new(),
             parcels: Parcels::default(),
-            uses_frames: watch::Sender::new(false),
             peers: RwLock::new(BTreeMap::new()),
             accepted: Mutex::new(HashMap::new()),
             lost: watch::Sender::default(),
@@ -86,11 +85,6 @@ impl PeerNetwork {
     /// `memory` for good, so `memory` must not own the network.
     pub fn set_parcels(&self, memory: Arc<dyn ParcelMemory>) {
         self.shared.parcels.set(memory);
-    }
-
-    /// Switches the links from gRPC streams to frames, for good. All brokers of the cluster must support them.
-    pub fn use_frames(&self) {
-        self.shared.uses_frames.send_if_modified(|uses_frames| !std::mem::replace(uses_frames, true));
     }
 
     /// Sets this broker's cluster id, which is then sent with every call and at the start of every Raft stream.

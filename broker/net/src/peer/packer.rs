@@ -9,7 +9,7 @@ use super::link::Link;
 use super::shared::NetworkState;
 use super::wire;
 
-/// Target size of the frames or gRPC messages into which Raft messages are packed. It makes the cost of each negligible.
+/// Target size of the frames into which Raft messages are packed. It makes the cost of each negligible.
 pub(crate) const MESSAGE_BYTES_AIM: usize = 1 << 20;
 /// Maximum number of items (Raft messages, heartbeats and log entries) in one of them. A Raft message that exceeds this
 /// limit by itself is sent alone.
@@ -44,17 +44,13 @@ impl Packer {
     }
 
     /// Passes the next group to `encode`, unless it is empty.
-    pub(crate) fn pack<T>(
-        &mut self,
-        link: &Link,
-        shared: &NetworkState,
-        encode: impl FnOnce(&[GroupMessage]) -> T,
-    ) -> Option<T> {
+    pub(crate) fn pack(&mut self, link: &Link, shared: &NetworkState, encode: impl FnOnce(&[GroupMessage])) {
         link.queue.take(&mut self.group, MESSAGE_ITEMS_MAX, MESSAGE_BYTES_AIM);
         self.group.retain(|message| fits(shared, message));
-        let encoded = (!self.group.is_empty()).then(|| encode(&self.group));
+        if !self.group.is_empty() {
+            encode(&self.group);
+        }
         self.group.clear();
-        encoded
     }
 
     /// Notifies Raft that a full queue has dropped messages, at most once per [`REPORT_EVERY`].

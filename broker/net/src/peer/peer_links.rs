@@ -54,8 +54,8 @@ impl PeerLinks {
         }
     }
 
-    /// Spreads the appends over up to `links` links, also those that are queued. Does nothing while one of them is open
-    /// with frames, because later messages could overtake those that are under way there.
+    /// Spreads the appends over up to `links` links, also those that are queued. Does nothing while one of them is open,
+    /// because later messages could overtake those that are under way there.
     pub(crate) fn spread(&mut self, counters: &Counters, shard_of: &ShardOf, links: usize) {
         let appends = &self.links[1..];
         let links = links.clamp(1, appends.len());

@@ -247,11 +247,7 @@ fn from_pb(from: BrokerId, request: PullRequest, response: pb::PullResponse) -> 
             bytes,
             first_index: RaftIndex::new(response.first_index),
             first_offset: Offset::new(response.first_offset),
-            local_start: match response.local_index {
-                // The broker runs a release without compaction. All of its batches are still log entries.
-                0 => (Offset::new(response.first_offset), RaftIndex::new(response.first_index)),
-                index => (Offset::new(response.local_offset), RaftIndex::new(index)),
-            },
+            local_start: (Offset::new(response.local_offset), RaftIndex::new(response.local_index)),
             aborts_forgotten_to: Offset::new(response.dropped_to),
         },
         PullWhat::Offsets { .. } => PullAnswer::Offsets {

@@ -131,7 +131,7 @@ impl Service<http::Request<Body>> for Dispatch {
         }
         match [StreamKind::Votes, StreamKind::Appends].into_iter().find(|kind| kind.path() == path) {
             Some(kind) => {
-                let response = streams::incoming::serve(Arc::clone(&self.shared), kind, self.drain.clone(), request);
+                let response = streams::serve(Arc::clone(&self.shared), kind, self.drain.clone(), request);
                 Box::pin(ready(Ok(response)))
             }
             None => self.generated.call(request),

@@ -43,8 +43,6 @@ pub struct NetworkState {
     pub(super) events: OnceLock<Arc<dyn PeerEvents>>,
     pub(super) shard_of: OnceLock<Box<ShardOf>>,
     pub(super) parcels: Parcels,
-    /// True once this broker knows that the cluster's feature level allows frames. It accepts them at any time.
-    pub(super) uses_frames: watch::Sender<bool>,
     /// Links to other brokers. They are created when the first message is sent. A sender holds the lock until its
     /// messages are written or queued, so that their links do not change meanwhile.
     pub(super) peers: RwLock<BTreeMap<BrokerId, PeerLinks>>,

@@ -2,7 +2,7 @@
 
 use flowstone_replication::PeerBody;
 
-/// Kind of a link between brokers. With frames, a broker may have several links for appends to each other broker.
+/// Kind of a link between brokers. A broker may have several links for appends to each other broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum StreamKind {
     /// For votes, heartbeats, and other small messages, which must never wait behind a batch.

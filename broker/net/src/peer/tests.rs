@@ -4,6 +4,7 @@ mod calls;
 mod faults;
 mod frames;
 mod hostile;
+mod links;
 mod references;
 mod relays;
 mod streams;
@@ -218,9 +219,6 @@ impl Node {
     ) -> Self {
         let address = listener.local_addr().expect("bound");
         let network = PeerNetwork::start(config, identity, PeerBook::new(), Handle::current());
-        if frames::FROM_THE_START.get() {
-            network.use_frames();
-        }
         let (sender, told) = mpsc::unbounded_channel();
         network.attach(Events { told: sender, range: Arc::new(range) });
         let (drain, drains) = watch::channel(false);

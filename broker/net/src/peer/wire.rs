@@ -152,6 +152,7 @@ pub(crate) fn bytes_of(message: &GroupMessage) -> usize {
 }
 
 /// Encodes the first message of a stream, which contains the sender's identity.
+#[cfg(test)]
 pub(crate) fn encode_hello(caller: pb::Caller) -> Chunks {
     let message = pb::StreamMessage { hello: Some(caller), ..Default::default() };
     let mut chunks = Chunks::default();

@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_net::peer::{PeerBook, PeerEntry, PeerIdentity, PeerNetwork};
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::table::MetadataTable;
@@ -97,8 +96,7 @@ pub async fn discover_addresses<H, A>(
     }
 }
 
-/// Copies the brokers' addresses from the metadata into the address book until aborted. Also tells the network when the
-/// feature level allows frames.
+/// Copies the brokers' addresses from the metadata into the address book until aborted.
 #[inline(never)]
 pub fn follow(
     table: Published<MetadataTable>,
@@ -117,11 +115,6 @@ pub fn follow(
         let mut applied: HashMap<BrokerId, (PeerEntry, u64)> = HashMap::new();
         loop {
             changes.borrow_and_update();
-            if gates::PEER_FRAMES.is_open_at(table.with(MetadataTable::feature_level))
-                && let Some(network) = network.upgrade()
-            {
-                network.use_frames();
-            }
             let changed = table.with(|table| {
                 let at = (table.recovery(), table.brokers_changed_at());
                 if seen == Some(at) || table.bootstrap_record().is_none() {

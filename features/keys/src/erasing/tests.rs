@@ -95,7 +95,7 @@ fn search_counts_sought_and_encoded_keys_but_not_erased_records() {
 #[test]
 fn large_keys_fill_a_batch_of_tombstones_and_an_answer() {
     let keys: Vec<Vec<u8>> = (0..4).map(|more| vec![0; 600_000 + more]).collect();
-    let (batch, count) = tombstones(&Vec::from_iter(keys.iter().map(Vec::as_slice)), true, NOW, 2_000_000).unwrap();
+    let (batch, count) = tombstones(&Vec::from_iter(keys.iter().map(Vec::as_slice)), NOW, 2_000_000).unwrap();
     let mut search = Search::new(Vec::new(), true);
     let next = search.count(&[batch], Offset::ZERO..Offset::new(3), &Erasures::default());
     assert_eq!((count, next, search.found().len()), (3, Ok(Offset::new(2)), 2));

@@ -140,7 +140,7 @@ async fn erase(host: Host, keys: Vec<Bytes>, ErasurePlan { tombstones_kept, .. }
     let plan = Plan::new(&request, partition)?;
     let (found, mut first) = (plan.tombstones(), high_watermark);
     if !found.is_empty() {
-        let (batch, _) = tombstones(&found, true, now, usize::MAX)?;
+        let (batch, _) = tombstones(&found, now, usize::MAX)?;
         let (header, acks, permit) = (BatchHeader::parse(&batch)?, Acks::Quorum, Permit::unbounded());
         let deleted = found.iter().map(|key| Bytes::copy_from_slice(key)).collect();
         note(&host, move |ledger| ledger.add_tombstones(&header, deleted)).await;

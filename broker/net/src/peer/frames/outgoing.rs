@@ -37,8 +37,7 @@ impl FrameLink {
         writer.put_message(&pb::StreamMessage { hello: Some(shared.hello_to(link.to)), ..Default::default() });
         let deadline = Instant::now() + shared.config.hello_timeout;
         let exchanged = timeout_at(deadline, exchange_prefaces(&mut socket, &mut writer)).await;
-        // A proxy may wait for more of a protocol that it knows.
-        let append_links = exchanged.map_err(|_| End::NoFrames(End::unanswered(address).to_string()))??.into();
+        let append_links = exchanged.unwrap_or_else(|_| Err(no_preface("there is no answer")))?.into();
         let answer = timeout_at(deadline, poll_fn(|cx| poll_answer(&mut reader, &mut socket, cx, || {}))).await;
         shared.check_answer(link.to, address, &answer.map_err(|_| End::unanswered(address))??)?;
         writer.set_referrer(shared.parcels.referrer(link.to));
@@ -47,9 +46,15 @@ impl FrameLink {
     }
 
     /// Lends the socket to the shards, and sends what they queue until the connection ends. Returns why it ended.
-    pub(crate) async fn pump(self, link: &Link, shared: &NetworkState, packer: &mut Packer) -> End {
+    pub(crate) async fn pump(self, link: &Link, shared: &NetworkState) -> End {
         *link.outlet.lock() = Some(self.outlet);
-        let mut pump = Pump { link, shared, packer, reader: self.reader, pulse: Pulse::of_sender(&shared.config) };
+        let mut pump = Pump {
+            link,
+            shared,
+            packer: Packer::default(),
+            reader: self.reader,
+            pulse: Pulse::of_sender(&shared.config),
+        };
         poll_fn(|cx| pump.work(cx).err().map_or(Poll::Pending, Poll::Ready)).await
     }
 }
@@ -57,13 +62,21 @@ impl FrameLink {
 /// Sends what `writer` has, and returns the number in the other side's preface.
 async fn exchange_prefaces(socket: &mut ByteStream, writer: &mut Writer) -> Result<u8, End> {
     let ended = |error: io::Error| match End::from(error) {
-        End::Gone(why) => End::NoFrames(why),
+        End::Gone(why) => no_preface(&why),
         end => end,
     };
     poll_fn(|cx| writer.poll_flush(socket, cx)).await.map_err(ended)?;
     let mut preface = [0; PREFACE_BYTES];
     socket.read_exact(&mut preface).await.map_err(ended)?;
-    number_in(preface).ok_or_else(|| End::NoFrames("the other side answers in another protocol".to_owned()))
+    number_in(preface).ok_or_else(|| no_preface("the answer is in another protocol"))
+}
+
+/// A proxy for HTTP/2 or a port for clients may close the connection, answer in its own protocol, or wait for more.
+fn no_preface(why: &str) -> End {
+    End::Broken(format!(
+        "no link was opened ({why}); if the broker runs, check that its `advertise.peer` leads to its `listen.peer`, and \
+         that proxies between the brokers pass plain TCP"
+    ))
 }
 
 /// Reads up to the next answer, and calls `heard` whenever bytes arrive. An answer with an error ends the link.
@@ -96,7 +109,7 @@ fn poll_answer(
 struct Pump<'a> {
     link: &'a Link,
     shared: &'a NetworkState,
-    packer: &'a mut Packer,
+    packer: Packer,
     reader: Reader,
     pulse: Pulse,
 }

@@ -96,7 +96,7 @@ fn is_unreachable(told: &NetworkEvent, broker: i32) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-pub(super) async fn ended_broker_is_reported_and_reached_after_restart() {
+async fn ended_broker_is_reported_and_reached_after_restart() {
     let mut nodes = cluster(3, config()).await;
     let mut third = nodes.pop().expect("three");
     let mut second = nodes.pop().expect("three");
@@ -123,7 +123,7 @@ pub(super) async fn ended_broker_is_reported_and_reached_after_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-pub(super) async fn silent_connection_is_detected_and_replaced() {
+async fn silent_connection_is_detected_and_replaced() {
     for silence in [Way::LostThere, Way::LostBoth] {
         let mut first = Node::start(identity(1), impatient()).await;
         let mut second = Node::start(identity(2), impatient()).await;
@@ -146,7 +146,7 @@ pub(super) async fn silent_connection_is_detected_and_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-pub(super) async fn heartbeat_passes_appends_that_are_held_up() {
+async fn heartbeat_passes_appends_that_are_held_up() {
     let config = PeerConfig { keepalive_timeout: 10 * LONG, ..config() };
     let first = Node::start(identity(1), config.clone()).await;
     let mut second = Node::start(identity(2), config).await;
@@ -164,7 +164,7 @@ pub(super) async fn heartbeat_passes_appends_that_are_held_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-pub(super) async fn slow_broker_does_not_delay_others() {
+async fn slow_broker_does_not_delay_others() {
     const BYTES_MAX: usize = 1 << 20;
     // The keepalive timeout is too long to matter here, so only the full queue reveals the slow broker.
     let config = PeerConfig {
@@ -186,7 +186,7 @@ pub(super) async fn slow_broker_does_not_delay_others() {
     second.delivered(1).await;
 
     proxy.way.send_replace(Way::Held);
-    // Sending never blocks. Messages are dropped once the sockets, the buffers of HTTP/2 and the queue are full.
+    // Sending never blocks. Messages are dropped once the sockets and the queue are full.
     let sent = 3_000;
     for group in 1..=sent {
         first.send(second, vec![append(group, &[100_000])]);
@@ -227,7 +227,7 @@ impl Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-pub(super) async fn broker_with_wrong_identity_is_refused() {
+async fn broker_with_wrong_identity_is_refused() {
     let other_cluster = PeerIdentity { cluster: Some(ClusterId::new(0xbad)), ..identity(2) };
     let other_directory = PeerIdentity { directory: DirectoryId::new(0xbad), ..identity(2) };
     for liar in [other_cluster, other_directory, identity(4), PeerIdentity { cluster: None, ..identity(2) }] {
@@ -243,7 +243,7 @@ pub(super) async fn broker_with_wrong_identity_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-pub(super) async fn only_registered_directory_may_send() {
+async fn only_registered_directory_may_send() {
     let mut nodes = cluster(2, config()).await;
     let [first, second] = &mut nodes[..] else { unreachable!("two") };
     second.network.book().remove(id(1));
@@ -265,7 +265,7 @@ pub(super) async fn only_registered_directory_may_send() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-pub(super) async fn wrong_broker_at_address_gets_no_messages() {
+async fn wrong_broker_at_address_gets_no_messages() {
     let mut first = Node::start(identity(1), config()).await;
     let mut third = Node::start(identity(3), config()).await;
     third.knows(&first);
@@ -330,7 +330,7 @@ async fn call_after_wrong_broker_uses_new_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-pub(super) async fn unreachable_broker_is_reported_each_time() {
+async fn unreachable_broker_is_reported_each_time() {
     let mut first = Node::start(identity(1), config()).await;
     // A port on which nothing listens.
     let nowhere = TcpListener::bind("127.0.0.1:0").await.expect("a port").local_addr().expect("bound");
@@ -345,7 +345,7 @@ pub(super) async fn unreachable_broker_is_reported_each_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-pub(super) async fn returning_broker_is_reached_without_pause() {
+async fn returning_broker_is_reached_without_pause() {
     let patient = PeerConfig { backoff_min: 10 * LONG, backoff_max: 10 * LONG, ..config() };
     let mut first = Node::start(identity(1), patient).await;
     let address = TcpListener::bind("127.0.0.1:0").await.expect("a port").local_addr().expect("bound");

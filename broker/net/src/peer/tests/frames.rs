@@ -1,10 +1,8 @@
 //! Tests of links with frames.
 
 mod invalid;
-mod switching;
 mod tls;
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use bytes::Buf;
@@ -17,48 +15,9 @@ use super::super::shared::Inlet;
 use super::super::wire;
 use super::*;
 
-thread_local! {
-    /// Whether the brokers that this thread starts use frames from the beginning.
-    pub(super) static FROM_THE_START: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Runs tests of the gRPC streams again, with frames.
-macro_rules! also_with_frames {
-    ($($module:ident::$test:ident),* $(,)?) => {$(
-        #[test]
-        fn $test() {
-            FROM_THE_START.set(true);
-            super::$module::$test();
-            FROM_THE_START.set(false);
-        }
-    )*};
-}
-
-also_with_frames! {
-    streams::messages_between_three_brokers_arrive_in_order,
-    streams::waiting_messages_are_sent_together,
-    streams::batch_larger_than_frame_and_window_arrives,
-    streams::newer_stream_of_same_broker_ends_older_one,
-    streams::copied_directory_is_refused_while_original_runs,
-    streams::forgotten_broker_leaves_no_links_and_can_return,
-    streams::draining_ends_streams_and_reports_broker_gone,
-    references::batches_of_a_loaded_parcel_do_not_cross_the_link,
-    references::append_whose_parcel_is_gone_becomes_an_empty_one_behind_it,
-    faults::ended_broker_is_reported_and_reached_after_restart,
-    faults::silent_connection_is_detected_and_replaced,
-    faults::heartbeat_passes_appends_that_are_held_up,
-    faults::slow_broker_does_not_delay_others,
-    faults::broker_with_wrong_identity_is_refused,
-    faults::only_registered_directory_may_send,
-    faults::wrong_broker_at_address_gets_no_messages,
-    faults::unreachable_broker_is_reported_each_time,
-    faults::returning_broker_is_reached_without_pause,
-}
-
-/// Starts broker 1, which sends with frames, and broker 2. They know each other.
+/// Starts brokers 1 and 2, which know each other.
 async fn two_brokers(of_first: PeerConfig, of_second: PeerConfig) -> (Node, Node) {
     let (one, two) = (Node::start(identity(1), of_first).await, Node::start(identity(2), of_second).await);
-    one.network.use_frames();
     one.knows(&two);
     two.knows(&one);
     (one, two)
@@ -75,7 +34,7 @@ async fn until(what: &str, mut is_true: impl FnMut() -> bool) {
 
 impl Node {
     /// Returns the numbers of the open links with frames that lead to this broker, and whether it has a gRPC stream.
-    fn inlets(&self) -> (Vec<u8>, bool) {
+    pub(super) fn inlets(&self) -> (Vec<u8>, bool) {
         let inlets = self.network.shared_for_tests().open_inlets();
         let number = |inlet: &Inlet| if let Inlet::Frames(number) = inlet { Some(*number) } else { None };
         let numbers: BTreeSet<u8> = inlets.iter().filter_map(number).collect();
@@ -259,7 +218,6 @@ async fn idle_link_stays_open_by_signs_of_life() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn receiver_that_falls_silent_is_unreachable_but_not_gone() {
     let mut one = Node::start(identity(1), PeerConfig { hello_timeout: LONG, ..impatient() }).await;
-    one.network.use_frames();
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     one.network.book().set_address(id(2), &listener.local_addr().expect("bound").to_string());
     one.network.send(id(2), vec![heartbeat(1)]);
@@ -295,4 +253,24 @@ async fn hello_tells_a_restored_directory_that_it_is_outdated() {
     until_connected(&one, &mut two).await;
     assert!(two.network.book().generations().is_outdated());
     assert_eq!(two.inlets(), (vec![0], false));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_of_another_protocol_is_unreachable_until_the_address_is_right() {
+    // A server for HTTP/2 sends its settings, only closes the connection, or waits for more.
+    for answer in [Some(&b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"[..]), Some(&b""[..]), None] {
+        let hello_timeout = if answer.is_some() { LONG } else { Duration::from_millis(500) };
+        let (mut one, mut two) = two_brokers(PeerConfig { hello_timeout, ..config() }, config()).await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        one.knows_at(&two, &listener.local_addr().expect("bound").to_string());
+        one.send(&two, vec![heartbeat(1)]);
+        let (mut socket, _) = listener.accept().await.expect("accepted");
+        if let Some(answer) = answer {
+            socket.write_all(answer).await.expect("written");
+            socket.shutdown().await.expect("closed");
+        }
+        assert!(matches!(one.next().await, NetworkEvent::Unreachable(_)), "{answer:?}");
+        one.knows(&two);
+        until_connected(&one, &mut two).await;
+    }
 }

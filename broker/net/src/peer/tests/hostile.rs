@@ -17,7 +17,7 @@ const VOTES: &str = "/flowstone.peer.v1.Peer/Votes";
 
 /// Sends the raw bytes `body` as a gRPC request to the broker at `address`. If `ends` is true, closes the request
 /// stream afterwards. Returns the broker's error, if any.
-async fn call(address: SocketAddr, path: &str, body: Vec<Bytes>, ends: bool) -> Option<Error> {
+pub(super) async fn call(address: SocketAddr, path: &str, body: Vec<Bytes>, ends: bool) -> Option<Error> {
     let socket = TcpStream::connect(address).await.expect("connected");
     let (send, connection) = h2::client::handshake(socket).await.expect("HTTP/2");
     // The task ends together with the call.
@@ -54,11 +54,11 @@ async fn call(address: SocketAddr, path: &str, body: Vec<Bytes>, ends: bool) -> 
     error
 }
 
-fn bytes(mut chunks: impl Buf) -> Bytes {
+pub(super) fn bytes(mut chunks: impl Buf) -> Bytes {
     chunks.copy_to_bytes(chunks.remaining())
 }
 
-fn hello(broker: i32) -> Bytes {
+pub(super) fn hello(broker: i32) -> Bytes {
     bytes(wire::encode_hello(identity(broker).to_caller(Some(id(1)))))
 }
 

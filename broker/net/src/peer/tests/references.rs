@@ -34,7 +34,7 @@ async fn carry(from: &Node, to: &mut Node, messages: &[GroupMessage]) -> (Vec<Gr
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-pub(super) async fn batches_of_a_loaded_parcel_do_not_cross_the_link() {
+async fn batches_of_a_loaded_parcel_do_not_cross_the_link() {
     let [one, two] = &mut cluster(2, config()).await[..] else { unreachable!() };
     // The link is open before the brokers have parcels.
     carry(one, two, &[append(1, &[10])]).await;
@@ -50,7 +50,7 @@ pub(super) async fn batches_of_a_loaded_parcel_do_not_cross_the_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-pub(super) async fn append_whose_parcel_is_gone_becomes_an_empty_one_behind_it() {
+async fn append_whose_parcel_is_gone_becomes_an_empty_one_behind_it() {
     let [one, two] = &mut cluster(2, config()).await[..] else { unreachable!() };
     let [first, _] = load(one);
     let plain = batch(1, 100);

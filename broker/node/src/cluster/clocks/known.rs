@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use flowstone_broker_net::peer::clock::PeerClock;
 use flowstone_coordination::clocks::{Clocks, Report, Standing};
 use flowstone_protocol::peer::ClockReport;
 use flowstone_protocol::{BrokerId, Timestamp};
@@ -67,20 +66,12 @@ impl KnownClocks {
     }
 
     /// Ends the question to `broker`, with its answer if there was one.
-    pub(super) fn answered(&self, broker: BrokerId, answer: Option<PeerClock>) {
+    pub(super) fn answered(&self, broker: BrokerId, answer: Option<ClockReport>) {
         self.step(|clocks| clocks.answered(broker, answer.and_then(parse), Instant::now()));
     }
 }
 
-fn parse(answer: PeerClock) -> Option<Report> {
-    match answer {
-        PeerClock::Dated(wall) => Some(Report { wall, standing: Standing::Unknown }),
-        PeerClock::Reported(ClockReport { now_ms, steady_since_ms, is_doubted }) => {
-            let steady = Standing::SteadySince(Timestamp::new(steady_since_ms));
-            Some(Report {
-                wall: Timestamp::new(now_ms?),
-                standing: if is_doubted { Standing::Doubted } else { steady },
-            })
-        }
-    }
+fn parse(ClockReport { now_ms, steady_since_ms, is_doubted }: ClockReport) -> Option<Report> {
+    let standing = if is_doubted { Standing::Doubted } else { Standing::SteadySince(Timestamp::new(steady_since_ms)) };
+    Some(Report { wall: Timestamp::new(now_ms?), standing })
 }

@@ -71,7 +71,6 @@ async fn only_the_certificate_of_the_named_broker_opens_a_link() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn optional_tls_has_frames_to_and_from_a_broker_without_a_certificate() {
     let (mut one, mut two) = two_brokers(with_tls(&authority(), "127.0.0.1", TlsMode::Optional), config()).await;
-    two.network.use_frames();
     until_connected(&one, &mut two).await;
     until_connected(&two, &mut one).await;
     assert_eq!((one.inlets(), two.inlets()), ((vec![0], false), (vec![0], false)));
