@@ -5,7 +5,6 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::admin::archive_health::{hide_in_backups, hide_in_status};
 use flowstone_broker_node::cluster::broker_calls::{BrokerCall, Payload, Running, Runs};
@@ -16,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::Archive;
 use crate::jobs::{Reporter, Stage};
-use crate::{afresh, backups, broker_calls, owners, restores, status};
+use crate::{afresh, backups, broker_calls, owners, restores};
 
 /// Number of audited requests that are remembered, so that their repetitions are not audited.
 const AUDITED_MAX: usize = 64;
@@ -143,11 +142,7 @@ pub fn describe_archive<'a>(
 ) -> BoxFuture<'a, Result<pb::DescribeArchiveResponse, Error>> {
     Box::pin(async move {
         caller.check(Operation::Describe, Resource::Cluster)?;
-        let mut status = match check_level(archive) {
-            Ok(()) => call_controller(&archive.node, &broker_calls::DescribeArchive(())).await?,
-            // The controller may not know the call, and the archive cannot be enabled.
-            Err(_) => status::of_cluster(archive).await,
-        };
+        let mut status = call_controller(&archive.node, &broker_calls::DescribeArchive(())).await?;
         hide_in_status(caller, &mut status);
         Ok(pb::DescribeArchiveResponse { status: Some(status) })
     })
@@ -176,7 +171,6 @@ async fn forward<C: LongCall>(
         let text = format!("request_id needs {REQUEST_ID_BYTES} bytes, and a request has {REQUEST_BYTES_MAX} at most");
         return Err(Error::new(ErrorCode::InvalidRequest, text));
     }
-    check_level(archive)?;
     if C::NEEDS != Needs::Describe && archive.audited.is_new(caller, C::NAME, &encoded) {
         match own_topic {
             Some(topic) => caller.check_change(Operation::Create, Resource::Topic(topic), call.request())?,
@@ -193,16 +187,6 @@ async fn forward<C: LongCall>(
         }
         return Ok(response);
     }
-}
-
-fn check_level(archive: &Archive) -> Result<(), Error> {
-    let level = archive.node.table.with(|table| table.feature_level());
-    if gates::ARCHIVE.is_open_at(level) {
-        return Ok(());
-    }
-    let text =
-        format!("the archive needs feature level {}, and the cluster has {level}; upgrade all brokers", gates::ARCHIVE);
-    Err(Error::new(ErrorCode::Unsupported, text))
 }
 
 impl<C: LongCall> Runs<C> for Archive {

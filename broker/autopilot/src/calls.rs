@@ -3,7 +3,6 @@
 
 use std::time::{Duration, Instant};
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::admin::describe::well_named;
 use flowstone_broker_node::clock;
@@ -11,8 +10,6 @@ use flowstone_broker_node::cluster::broker_calls::{BrokerCall, Running, Runs};
 use flowstone_broker_node::cluster::feature_calls::call_controller;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::commands::{AutopilotCommand, MetadataCommand};
-use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Timestamp, pb};
 use futures::future::BoxFuture;
 
@@ -42,7 +39,7 @@ pub fn pause<'a>(
 ) -> Answer<'a, pb::PauseAutopilotResponse> {
     Box::pin(async move {
         caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
-        change(node, "the autopilot", &Pause(request)).await
+        change(node, &Pause(request)).await
     })
 }
 
@@ -57,7 +54,7 @@ pub fn maintain<'a>(
         if request.end && request.duration_ms != 0 {
             return Err(Error::new(ErrorCode::InvalidRequest, "give either `duration_ms` or `end`, not both"));
         }
-        change(node, "maintenance", &Maintain(request)).await
+        change(node, &Maintain(request)).await
     })
 }
 
@@ -70,17 +67,12 @@ pub fn unpin<'a>(
     Box::pin(async move {
         caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
         well_named(&request.topic)?;
-        change(node, "unpinning", &Unpin(request)).await
+        change(node, &Unpin(request)).await
     })
 }
 
-/// Forwards a change to the controller. `what` names it in the refusal below feature level 4.
-async fn change<C: BrokerCall>(node: &Node, what: &str, call: &C) -> Result<C::Response, Error> {
-    // COMPAT(0.2.0): Its controller does not know the call, and could not say what is missing.
-    if !node.table.with(MetadataTable::has_autopilot) {
-        node.control.caught_up_soon().await;
-        node.table.with(|table| check_level(table, gates::AUTOPILOT, what))?;
-    }
+/// Forwards a change to the controller.
+async fn change<C: BrokerCall>(node: &Node, call: &C) -> Result<C::Response, Error> {
     let response = call_controller(node, call).await?;
     // So that the client's next call to this broker sees the change.
     node.control.caught_up_soon().await;

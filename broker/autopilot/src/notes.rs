@@ -39,11 +39,9 @@ pub(crate) fn of(table: &MetadataTable, seen: Option<&Status>, now: Timestamp) -
             ));
         }
         (Mode::Advise, Some(advised)) => {
-            let first = if table.has_autopilot() { "" } else { "finish the upgrade, and then " };
             let remedy = advice!(
                 autopilot_gets_a_broker_and_may_act,
-                "see `flowstone autopilot`; to let it act, {first}run `flowstone cluster config set \
-                 autopilot.mode=on`"
+                "see `flowstone autopilot`; to let it act, run `flowstone cluster config set autopilot.mode=on`"
             );
             notes.push(note(KIND, format!("the autopilot {advised}"), remedy));
         }

@@ -14,7 +14,7 @@ use flowstone_broker_node::cluster::feature_calls::call_controller;
 use flowstone_broker_node::cluster::unfit;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::{ErrorCode, TopicPartition};
+use flowstone_protocol::TopicPartition;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -141,8 +141,6 @@ async fn send(node: &Node, report: &Report) -> Heard {
         let pause_max = match call_controller(node, &ReportLoads(part)).await {
             Ok(true) => continue,
             Ok(false) => Duration::ZERO,
-            // COMPAT(0.2.0): Its controller has no autopilot.
-            Err(error) if error.code == ErrorCode::Unsupported => Duration::MAX,
             Err(error) => {
                 tracing::debug!(%error, "cannot report loads to the autopilot; trying again");
                 RETRY_AFTER

@@ -1,5 +1,4 @@
-//! The messages that brokers send to the controller's autopilot. A controller of an earlier release answers them with
-//! `UNSUPPORTED`. Names and field numbers never change.
+//! The messages that brokers send to the controller's autopilot. Names and field numbers never change.
 
 use std::collections::HashMap;
 

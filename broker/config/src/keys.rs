@@ -35,9 +35,8 @@ pub struct Key {
 }
 
 impl Key {
-    /// Returns whether the key was added after release 0.1.0. `flowstone config explain -o name` omits such a key unless
-    /// it is set, so that scripts written for 0.1.0 see the same output.
-    // COMPAT(0.1.0): Its scripts expect a fixed list of keys.
+    /// Returns whether `flowstone config explain -o name` omits the key unless it is set. That list is for scripts, so an
+    /// upgrade does not change it.
     pub fn is_new(&self) -> bool {
         self.since != FIRST_VERSION
     }

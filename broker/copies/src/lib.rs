@@ -29,7 +29,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_basics::levels::gates;
 use flowstone_broker_archive::Archive;
 use flowstone_broker_keys::Keys;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
@@ -37,7 +36,6 @@ use flowstone_broker_node::node::Node;
 use flowstone_broker_node::routing::parse_tp;
 use flowstone_coordination::metadata::commands::{MetadataCommand, MirrorCommand};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
-use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_protocol::{Error, ErrorCode, TopicId};
 use futures::future::BoxFuture;
 
@@ -66,15 +64,9 @@ impl Copies {
         copies
     }
 
-    fn check_level(&self) -> Result<(), Error> {
-        let what = "following erasures into backups and mirrors";
-        self.node.table.with(|table| check_level(table, gates::ERASED_COPIES, what))
-    }
-
     /// Returns the newest metadata. Older metadata could lack a mirror.
     async fn table(&self) -> Result<MetadataTable, Error> {
         self.node.control.caught_up().await?;
-        self.check_level()?;
         Ok(self.node.table.with(MetadataTable::clone))
     }
 

@@ -230,7 +230,6 @@ pub fn read<'a>(
     Box::pin(async move {
         let tp = parse_tp(&request.topic_id, request.partition)?;
         let partition = find(&copies.node, caller, Operation::Read, tp)?;
-        copies.check_level()?;
         confirm_leadership(&copies.node, &partition).await?;
 
         let history = history(partition.replica.status().term);

@@ -30,7 +30,6 @@ use flowstone_broker_node::records::batch_rules::Refused;
 use flowstone_broker_node::records::write::{Write, Writer};
 use flowstone_broker_node::routing::parse_tp;
 use flowstone_coordination::transactions::state::TransactionVersion;
-use flowstone_protocol::partitioner::knows_only_murmur2;
 use flowstone_protocol::{Error, Timestamp, TopicId, pb};
 use flowstone_replication::{Acks, Produced};
 use futures::Stream;
@@ -52,12 +51,10 @@ const MESSAGES_PER_TURN: usize = 64;
 pub(crate) fn serve(node: Arc<Node>, request: http::Request<Body>) -> http::Response<Body> {
     let held = request.extensions().get::<CallReservations>().cloned().unwrap_or_default();
     let caller = caller(request.extensions());
-    let user_agent = request.headers().get(http::header::USER_AGENT).and_then(|value| value.to_str().ok());
-    let is_old_client = user_agent.is_some_and(knows_only_murmur2);
     let timeout = call_timeout(request.headers());
     let tells_pauses = request.headers().contains_key("tell-pauses");
     let requests = ProduceRequests::new(request.into_body(), node.config.limits.request_bytes);
-    let mut session = ProduceSession::new(node, caller, requests, held, is_old_client);
+    let mut session = ProduceSession::new(node, caller, requests, held);
     session.tells_pauses = tells_pauses;
     if let Some(timeout) = timeout {
         session.writer.set_timeout(timeout);
@@ -121,19 +118,12 @@ impl std::fmt::Debug for ProduceSession {
 }
 
 impl ProduceSession {
-    fn new(
-        node: Arc<Node>,
-        caller: Caller,
-        requests: ProduceRequests,
-        held: CallReservations,
-        is_old_client: bool,
-    ) -> Self {
+    fn new(node: Arc<Node>, caller: Caller, requests: ProduceRequests, held: CallReservations) -> Self {
         Self {
             guard: StreamGuard::new(&node, &caller),
             busy_poll: BusyPoll::new(node.poller.clone()),
             writer: Writer::new(Arc::clone(&node), caller, answer)
                 .for_own_client()
-                .knowing_only_murmur2(is_old_client)
                 .warning_by(|sender, warning| sender.warning = warning),
             node,
             requests,

@@ -11,14 +11,12 @@ const TICK_MAX: Tick = i64::MAX / TICK_MS / 4;
 /// Number of shelves in a file without queues.
 const SHELVES_MIN: usize = 3;
 
-/// Encodes the history. Older releases refuse a file `with_queues`.
-// COMPAT(0.3.0): It reads only a file without queues.
-pub(crate) fn encode(store: &Store, with_queues: bool) -> Vec<u8> {
+pub(crate) fn encode(store: &Store) -> Vec<u8> {
     let mut body = Vec::new();
     body.put_i64_le(store.tick);
     body.put_u32_le(store.starts.len() as u32);
     store.starts.iter().for_each(|start| body.put_i64_le(*start));
-    for shelf in &store.shelves[..SHELVES_MIN + usize::from(with_queues)] {
+    for shelf in &store.shelves {
         // An item that has always been idle has nothing that outlasts a restart.
         let stored = || shelf.entries.iter().filter(|(_, entry)| entry.rings.is_some() || entry.dropped_until > 0);
         body.put_u32_le(stored().count() as u32);
@@ -46,6 +44,7 @@ pub(crate) fn decode(mut body: &[u8], bytes_max: usize) -> Option<Store> {
     let starts = body.try_get_u32_le().ok().filter(|count| *count as usize <= STARTS_MAX)?;
     store.starts = (0..starts).map(|_| body.try_get_i64_le().ok()).collect::<Option<_>>()?;
     for (index, shelf) in store.shelves.iter_mut().enumerate() {
+        // STORED(0.3.0): Its file ends before the shelf of queues.
         if index == SHELVES_MIN && body.is_empty() {
             break;
         }
@@ -110,7 +109,7 @@ mod tests {
     #[test]
     fn decoded_history_continues_like_the_original() {
         let mut original = store();
-        let mut decoded = decode(&encode(&original, true), BYTES_MAX).expect("its own body");
+        let mut decoded = decode(&encode(&original), BYTES_MAX).expect("its own body");
         assert!(spans(&decoded).contains("billing") && spans(&decoded).contains("mail"));
         assert_eq!(spans(&decoded), spans(&original));
         for store in [&mut original, &mut decoded] {
@@ -121,13 +120,17 @@ mod tests {
 
     #[test]
     fn file_without_queues_keeps_all_else() {
-        let decoded = decode(&encode(&store(), false), BYTES_MAX).expect("its own body");
+        let mut store = store();
+        store.shelves[SHELVES_MIN].entries.clear();
+        let body = encode(&store);
+        let without_queues = body.strip_suffix(&0_u32.to_le_bytes()).expect("the number of queues");
+        let decoded = decode(without_queues, BYTES_MAX).expect("a valid body");
         assert_eq!(decoded.shelves.each_ref().map(|shelf| shelf.entries.len()), [1, 1, 1, 0]);
     }
 
     #[test]
     fn smaller_budget_applies_from_the_next_sample() {
-        let mut decoded = decode(&encode(&store(), true), 26_000).expect("its own body");
+        let mut decoded = decode(&encode(&store()), 26_000).expect("its own body");
         decoded.record(NOW + 1, &sample(1.0));
         let rings = decoded.shelves.each_ref().map(|it| it.entries.values().filter(|it| it.rings.is_some()).count());
         assert_eq!(rings, [1, 0, 0, 0]);
@@ -135,7 +138,7 @@ mod tests {
 
     #[test]
     fn mutated_body_is_refused_or_usable() {
-        let (body, mut random) = (encode(&store(), true), StdRng::seed_from_u64(1));
+        let (body, mut random) = (encode(&store()), StdRng::seed_from_u64(1));
         // Nearly all bytes are values, which may be anything. The other fields are near the start or a name.
         let fields = [&b"orders"[..], b"billing"].map(|name| body.windows(name.len()).position(|it| it == name));
         let fields = [0, 32, fields[0].expect("a topic") - 8, fields[1].expect("a group") - 8];

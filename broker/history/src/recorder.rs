@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::node::Node;
@@ -113,12 +112,11 @@ impl Recorder {
     }
 
     fn save(&self, data_dir: &DataDir) {
-        let level = self.node.table.with(|table| table.feature_level()).unsigned_abs();
         // Records need the last free space more than charts do.
-        if !gates::HISTORY.is_open_at(level) || self.node.disk_space.is_full() {
+        if self.node.disk_space.is_full() {
             return;
         }
-        let body = file::encode(&self.store.lock(), gates::QUEUE_CONTROL.is_open_at(level));
+        let body = file::encode(&self.store.lock());
         if let Err(error) = data_dir.set_history(&body) {
             tracing::debug!(%error, "cannot write the file `history`; trying again in a minute");
         }

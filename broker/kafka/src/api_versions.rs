@@ -8,7 +8,6 @@ use flowstone_kafka::{ApiKey, ErrorCode};
 
 use super::call::Call;
 use super::dispatch::is_served;
-use super::share_groups;
 
 /// Kafka features that the broker can advertise in `ApiVersions`, as (name, level, required API). The broker advertises
 /// a feature only if it serves the required API.
@@ -34,26 +33,24 @@ pub(super) fn api_versions(call: &Call, request: &ApiVersionsRequest) -> ApiVers
         version = %request.client_software_version,
         "a client asks for the supported APIs"
     );
-    let (level, has_queues) = call.node.table.with(|table| (table.feature_level(), table.allows_queues()));
-    ApiVersionsResponse { finalized_features_epoch: i64::from(level), ..versions(has_queues) }
+    let level = call.node.table.with(MetadataTable::feature_level);
+    ApiVersionsResponse { finalized_features_epoch: i64::from(level), ..versions() }
 }
 
 /// Returns the response to an `ApiVersions` request whose version the broker does not know. The response lists the
 /// supported versions, so that the client can ask again.
-pub(super) fn unknown_version(call: &Call) -> ApiVersionsResponse {
-    let has_queues = call.node.table.with(MetadataTable::allows_queues);
-    ApiVersionsResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, ..versions(has_queues) }
+pub(super) fn unknown_version() -> ApiVersionsResponse {
+    ApiVersionsResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, ..versions() }
 }
 
-fn versions(has_queues: bool) -> ApiVersionsResponse {
-    let is_offered = |api: ApiKey| is_served(api) && (has_queues || !share_groups::serves(api));
-    let api_keys = ApiKey::ALL.iter().copied().filter(|api| is_offered(*api)).map(|api| {
+fn versions() -> ApiVersionsResponse {
+    let api_keys = ApiKey::ALL.iter().copied().filter(|api| is_served(*api)).map(|api| {
         let versions = api.versions();
         // Librdkafka does not compress if a broker lacks version 0 of `Produce`. It never uses that version.
         let first = if api == ApiKey::Produce { 0 } else { *versions.start() };
         ApiVersion { api_key: api.key(), min_version: first, max_version: *versions.end() }
     });
-    let features = || FEATURES.iter().filter(|(_, _, api)| is_offered(*api));
+    let features = || FEATURES.iter().filter(|(_, _, api)| is_served(*api));
     let supported = features().map(|(name, level, _)| SupportedFeatureKey {
         name: (*name).into(),
         min_version: LEVEL_MIN,
@@ -79,7 +76,7 @@ mod tests {
 
     #[test]
     fn old_versions_of_produce_are_told_but_not_served() {
-        let produce = versions(true).api_keys.into_iter().find(|it| it.api_key == 0).expect("listed");
+        let produce = versions().api_keys.into_iter().find(|it| it.api_key == 0).expect("listed");
         assert_eq!((produce.min_version, produce.max_version), (0, 13));
         assert!(!ApiKey::Produce.versions().contains(&2));
     }

@@ -422,7 +422,7 @@ impl Connection {
         };
         let call = self.call(api, version, throttle);
         let handled = match (api, body) {
-            (_, None) => ready(Ok(Some(encode_response(version, id, &unknown_version(&call))?).into())).boxed(),
+            (_, None) => ready(Ok(Some(encode_response(version, id, &unknown_version())?).into())).boxed(),
             (ApiKey::ApiVersions, Some(body)) => {
                 let request: ApiVersionsRequest = body.decode()?;
                 self.series = self.server.metrics.series(&request.client_software_name);

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_net::sockets::connections::{Connections, Handshake, Incoming};
-use flowstone_coordination::metadata::table::MetadataTable;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
@@ -19,29 +17,20 @@ use super::server::Server;
 const HANDSHAKE: Handshake =
     Handshake { bytes: 14, may_be_late: true, missing: "no Kafka request within limits.handshake_timeout" };
 
-/// Waits until the cluster is ready for Kafka clients. All brokers must run a release that supports Kafka clients. This
-/// listener must also be registered in the metadata, so that clients can discover it.
-async fn all_know(server: &Server) {
+/// Waits until this listener is registered in the metadata, so that clients can discover it.
+async fn until_registered(server: &Server) {
     let mut changes = server.node.table.changes();
-    let level = || server.node.table.with(MetadataTable::feature_level).unsigned_abs();
     let is_registered = || {
         server.node.table.with(|table| {
             let broker = table.broker(server.node.id);
             broker.is_some_and(|broker| broker.kafka_listeners.iter().any(|known| known.name == *server.name))
         })
     };
-    if !gates::KAFKA_CLIENTS.is_open_at(level()) {
-        tracing::warn!(
-            listener = &*server.name,
-            "Kafka clients have to wait until all brokers of the cluster run a release that serves them"
-        );
-    }
-    while (!gates::KAFKA_CLIENTS.is_open_at(level()) || !is_registered()) && changes.changed().await.is_ok() {}
+    while !is_registered() && changes.changed().await.is_ok() {}
 }
 
 /// Serves Kafka clients until `drain` becomes true, then waits for their connections to end. When `cut` becomes true,
-/// the connections are closed immediately. Accepts no connection until all brokers run a release that supports Kafka
-/// clients.
+/// the connections are closed immediately.
 #[inline(never)]
 pub fn serve(
     server: Arc<Server>,
@@ -54,7 +43,7 @@ pub fn serve(
         tokio::select! {
             // An error means that the broker has shut down completely.
             _ = drain.wait_for(|drains| *drains) => return,
-            () = all_know(&server) => {}
+            () = until_registered(&server) => {}
         }
         let mut incoming = Incoming::new(listener, connections, HANDSHAKE, cut.clone());
         let mut open = JoinSet::new();

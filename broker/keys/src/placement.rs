@@ -173,12 +173,6 @@ async fn ask_leader(keys: &Keys, leader: Option<BrokerId>, question: Question) -
     let told = |(at, partition): (usize, &PartitionId)| {
         let told = match &answer {
             Some(Ok(Answers(answers))) => answers.get(at).copied().unwrap_or(Told::Silent),
-            // COMPAT(0.2.0): Its leaders cannot tell. To refuse would stop all such calls until the upgrade is
-            // finished.
-            Some(Err(error)) if error.code == ErrorCode::Unsupported => {
-                let here = keys.indexed(TopicPartition { topic: question.topic, partition: *partition });
-                if here.is_some_and(|here| here.index.may_have_strays()) { Told::Building } else { Told::NoStrays }
-            }
             _ => Told::Silent,
         };
         (*partition, told)

@@ -18,7 +18,7 @@ flowstone_broker_node::broker_calls! {
     ListMirrors(pb::ListMirrorsRequest) -> pb::ListMirrorsResponse, Harmless, "ListMirrors";
     /// Has a leader write a promotion or a freeze into the logs of its partitions.
     SettleWriters(Partitions) -> Partitions, Harmless, "SettleWriters";
-    /// Tells the controller where the copied records of promoted partitions end. Needs feature level 6.
+    /// Tells the controller where the copied records of promoted partitions end.
     StoreCopiedEnds(PromotedEnds) -> pb::EndMirrorResponse, Harmless, "StoreCopiedEnds";
     /// Gives copied offsets to the coordinator of their groups.
     CopyOffsets(pb::CopyOffsetsRequest) -> pb::CopyOffsetsResponse, Harmless, "CopyOffsets";

@@ -45,7 +45,7 @@ pub(crate) struct HeardPartition {
 pub(crate) struct HeardCopier {
     pub(crate) at: Timestamp,
     pub(crate) problems: Vec<String>,
-    /// The latest list in any report. Below feature level 5 it is only here.
+    /// The latest list in any report.
     pub(crate) omissions: Option<Vec<CopyOmission>>,
 }
 

@@ -34,7 +34,7 @@ use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::cluster::broker_calls::BrokerCall;
 use flowstone_broker_node::cluster::feature_calls::call_controller;
 use flowstone_broker_node::node::Node;
-use flowstone_coordination::metadata::commands::{MetadataCommand, MetadataReply, MirrorCommand, check_mirror_level};
+use flowstone_coordination::metadata::commands::{MetadataCommand, MetadataReply, MirrorCommand};
 use flowstone_protocol::{Error, ErrorCode, TopicId};
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
@@ -78,7 +78,6 @@ impl Mirrors {
 
     /// Sends `call` to the controller.
     async fn at_controller<C: BrokerCall>(&self, call: &C) -> Result<C::Response, Error> {
-        self.node.table.with(check_mirror_level)?;
         call_controller(&self.node, call).await
     }
 

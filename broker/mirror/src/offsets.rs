@@ -13,7 +13,7 @@ use flowstone_broker_node::node::Node;
 use flowstone_broker_node::routing::parse_tp;
 use flowstone_coordination::groups::commands::NewOffset;
 use flowstone_coordination::internal_topics::InternalTopic;
-use flowstone_coordination::metadata::commands::{check_mirror_level, unknown_topic_id};
+use flowstone_coordination::metadata::commands::unknown_topic_id;
 use flowstone_coordination::metadata::mirror::if_ever;
 use flowstone_protocol::{BrokerId, Error, LeaderEpoch, Offset, PartitionId, Timestamp, pb};
 use futures::future::{BoxFuture, join_all};
@@ -43,7 +43,6 @@ pub fn copy<'a>(
         if read_at_ms <= 0 {
             return Err(invalid("`read_at_ms` is not set; send a time before the offsets were read"));
         }
-        node.table.with(check_mirror_level)?;
         let ids: Vec<_> = groups.iter().flat_map(|group| &group.offsets).map(|offset| &offset.topic_id).collect();
         look_up(node, &mut ids.into_iter()).await;
 

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
-use flowstone_coordination::config::guards;
 use flowstone_coordination::config::protection::is_protected;
-use flowstone_coordination::metadata::commands::{check_mirror_level, has_repairs_level};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, Timestamp, pb};
 use futures::future::BoxFuture;
@@ -22,11 +20,7 @@ pub fn list<'a>(
     request: pb::ListMirrorsRequest,
 ) -> BoxFuture<'a, Result<pb::ListMirrorsResponse, Error>> {
     Box::pin(async move {
-        let mut response = match mirrors.node.table.with(check_mirror_level) {
-            Ok(()) => mirrors.at_controller(&ListMirrors(request)).await?,
-            // COMPAT(level-2): Its controller does not know the call, and there can be no mirror.
-            Err(_) => pb::ListMirrorsResponse { clock_ms: now().get(), ..Default::default() },
-        };
+        let mut response = mirrors.at_controller(&ListMirrors(request)).await?;
         for mirror in &mut response.mirrors {
             let all = mirror.topics.len();
             mirror.topics.retain(|topic| caller.may(Operation::Describe, Resource::Topic(&topic.name)));
@@ -77,9 +71,6 @@ impl Runs<ListMirrors> for Mirrors {
 pub(crate) fn listed(mirrors: &Mirrors, request: &pb::ListMirrorsRequest) -> pb::ListMirrorsResponse {
     let heard = mirrors.heard();
     let clock_ms = now().get();
-    let stores_passed_at = mirrors.node.table.with(has_repairs_level);
-    let keeps_guards = mirrors.node.table.with(|table| guards::are_kept(table.feature_level()));
-    let stores_history = mirrors.node.table.with(MetadataTable::stores_histories);
     let mut topics = BTreeMap::<String, Vec<pb::MirrorTopic>>::new();
     mirrors.node.table.with(|table| {
         for topic in table.topics() {
@@ -107,9 +98,9 @@ pub(crate) fn listed(mirrors: &Mirrors, request: &pb::ListMirrorsRequest) -> pb:
     pb::ListMirrorsResponse {
         mirrors: mirrors.collect(),
         clock_ms,
-        stores_passed_at,
-        keeps_guards,
-        stores_history,
+        stores_passed_at: true,
+        keeps_guards: true,
+        stores_history: true,
         ..Default::default()
     }
 }

@@ -51,8 +51,10 @@ async fn write(node: &Node, topic: &Topic, partition: &OpenPartition) -> Option<
     let known = topic.mirror.as_ref().map_or(Offset::ZERO, |mirror| mirror.progress.source_end(partition.tp.partition));
     // A copier or a group may name any number, and each 2^31 offsets take a segment.
     let source_end = known.min(partition.replica.status().high_watermark.plus(SKIPPED_OFFSETS_MAX));
-    let source_end = node.table.with(MetadataTable::stores_copied_ends).then_some(source_end);
-    timeout(node.control.prolonged(WRITE_MAX), set_writers(partition, writers, version, source_end)).await.ok()?.ok()
+    timeout(node.control.prolonged(WRITE_MAX), set_writers(partition, writers, version, Some(source_end)))
+        .await
+        .ok()?
+        .ok()
 }
 
 /// Writes the change of writers into each log, and stores the ends of promoted partitions in the metadata. Returns the
@@ -64,14 +66,13 @@ async fn write_all(node: &Node, partitions: &[Led]) -> HashSet<TopicPartition> {
     }
     let states = join_all(writes).await;
 
-    let stores_ends = node.table.with(MetadataTable::stores_copied_ends);
     let mut done = HashSet::new();
     let mut ends = Vec::new();
     for ((topic, partition), state) in partitions.iter().zip(states) {
         let Some(state) = state else { continue };
         let tp = partition.tp;
         match state.copied_to {
-            Some(offset) if stores_ends && topic.lacks_copied_end(tp.partition) => {
+            Some(offset) if topic.lacks_copied_end(tp.partition) => {
                 ends.push(PromotedEnd { tp, writers_version: state.version, offset });
             }
             _ => {

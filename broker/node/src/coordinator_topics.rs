@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flowstone_coordination::internal_topics::{AUDIT_TOPIC, InternalTopic, USAGE_TOPIC};
-use flowstone_coordination::metadata::commands::{MetadataCommand, MetadataReply, check_registry};
+use flowstone_coordination::metadata::commands::{MetadataCommand, MetadataReply};
 use flowstone_protocol::{Error, ErrorCode, TopicId, pb};
 use futures::future::BoxFuture;
 
@@ -27,11 +27,6 @@ const FIRST_USE_MAX: Duration = Duration::from_secs(10);
 pub async fn ensured(node: &Arc<Node>, kind: InternalTopic) -> Result<Known, Error> {
     if let Some(known) = known(node, kind) {
         return Ok(known);
-    }
-    // COMPAT(0.2.0): Its controller does not know this topic, and would not name the remedy.
-    if kind == InternalTopic::Schemas && node.table.with(check_registry).is_err() {
-        node.control.caught_up_soon().await;
-        node.table.with(check_registry)?;
     }
     create_internal(node, kind.name()).await?;
     known(node, kind).ok_or_else(|| {

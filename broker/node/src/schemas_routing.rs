@@ -29,7 +29,7 @@ pub struct SchemasCoordinator<'a> {
 /// Returns the registry's coordinator, if it runs on this broker.
 ///
 /// # Errors
-/// - `UNSUPPORTED` below feature level 4, or if a user's topic has the name `__schemas`;
+/// - `UNSUPPORTED` if a user's topic has the name `__schemas`;
 /// - `NOT_COORDINATOR` if another broker is the coordinator, or the topic does not exist yet;
 /// - `LEADER_NOT_READY` if this broker is about to become the coordinator, or the cluster is being restored.
 pub fn coordinator(node: &Node) -> Result<SchemasCoordinator<'_>, Error> {

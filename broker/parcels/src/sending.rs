@@ -9,7 +9,7 @@ use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::config::parcels::uses_parcels;
 use flowstone_parcels::{Answer, Effect, Load, Reason, Released, Settings, Unsealed};
-use flowstone_protocol::{BrokerId, ErrorCode, TopicId};
+use flowstone_protocol::{BrokerId, TopicId};
 use tokio::task::JoinSet;
 
 use crate::broker_calls::LoadParcel;
@@ -113,7 +113,6 @@ impl Sending {
         let (call, limit) = (LoadParcel(Opaque(load.to_bytes())), deadline.saturating_duration_since(Instant::now()));
         let answer = match feature_calls::call(&self.node, loader, &call, limit.max(Duration::from_millis(1))).await {
             Ok(code) => Answer::from_code(code),
-            Err(error) if error.code == ErrorCode::Unsupported => Answer::Unable,
             Err(_) => Answer::Failed,
         };
         self.memory.tell(|sender, now| sender.answered(load.parcel(), loader, answer, now));

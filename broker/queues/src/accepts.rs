@@ -6,14 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::cluster::feature_calls::call;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::transactions::accepts;
 use flowstone_broker_node::transactions::calls::OpenTransaction;
-use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_coordination::transactions::commands::check_id;
 use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, TopicPartition, pb};
@@ -35,12 +33,11 @@ pub struct Accepting {
 
 impl Accepting {
     /// # Errors
-    /// `PERMISSION_DENIED` without `write` on the transactional id, `UNSUPPORTED` below feature level 5.
+    /// `PERMISSION_DENIED` without `write` on the transactional id.
     pub fn check(queues: &Queues, caller: &Caller, named: &pb::TransactionRef) -> Result<Self, Error> {
         let node = Arc::clone(&queues.node);
         let transaction = parse(named)?;
         caller.check(Operation::Write, Resource::TransactionalId(&transaction.id))?;
-        node.table.with(|table| check_level(table, gates::QUEUE_CONTROL, "accepting a job in a transaction"))?;
         Ok(Self { node, transaction })
     }
 

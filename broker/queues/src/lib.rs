@@ -41,7 +41,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use flowstone_broker_node::node::Node;
-use flowstone_coordination::metadata::commands::{check_queue_level, unknown_queue};
+use flowstone_coordination::metadata::commands::unknown_queue;
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_protocol::{Error, ErrorCode, TopicPartition};
 use flowstone_queues::{Handling, OpenBudget, QueueId, Verdict, WorkerId};
@@ -121,14 +121,9 @@ impl Queues {
     /// Returns the queue with this name, which may have been created a moment ago. Checks no permission.
     ///
     /// # Errors
-    /// `UNSUPPORTED` below feature level 4, `UNKNOWN_QUEUE`.
+    /// `UNKNOWN_QUEUE`.
     pub async fn find(&self, name: &str) -> Result<Arc<Queue>, Error> {
-        let find = || {
-            self.node.table.with(|table| {
-                check_queue_level(table)?;
-                table.queue(name).cloned().ok_or_else(|| unknown_queue(name))
-            })
-        };
+        let find = || self.node.table.with(|table| table.queue(name).cloned()).ok_or_else(|| unknown_queue(name));
         if let Ok(queue) = find() {
             return Ok(queue);
         }

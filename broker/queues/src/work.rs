@@ -19,8 +19,7 @@ pub use crate::messages::{Erased, Join, Notice, Request, Sink};
 /// Adds a worker to a queue. It has no credit at first. The caller needs `read` on the queue.
 ///
 /// # Errors
-/// `UNSUPPORTED` below feature level 4, `UNKNOWN_QUEUE`, and `GROUP_FULL` if the queue has `group.members` workers at
-/// this broker.
+/// `UNKNOWN_QUEUE`, and `GROUP_FULL` if the queue has `group.members` workers at this broker.
 pub async fn join(queues: &Arc<Queues>, caller: &Caller, join: Join, sink: Sink) -> Result<WorkerLink, Error> {
     caller.check(Operation::Read, Resource::Group(&join.queue))?;
     let queue = queues.find(&join.queue).await?;

@@ -33,7 +33,7 @@ pub(crate) struct Candidate {
     pub(crate) as_given: SchemaValue,
     pub(crate) normalized: SchemaValue,
     pub(crate) sources: Sources,
-    /// From feature level 5, for Protobuf in which a nested message follows a map.
+    /// For Protobuf in which a nested message follows a map.
     pub(crate) map_forms: Option<MapForms>,
 }
 
@@ -68,7 +68,7 @@ impl Normalizer {
 }
 
 impl Candidate {
-    /// Returns the form with `map<K, V>`, which is the only one below feature level 5.
+    /// Returns the form with `map<K, V>`.
     pub(crate) fn plain(&self, normalizer: Normalizer) -> &SchemaValue {
         if normalizer == Normalizer::Nobody { &self.as_given } else { &self.normalized }
     }
@@ -148,13 +148,12 @@ impl Unparsed {
     }
 
     /// Call it on a thread of the [`Parser`](crate::parser::Parser).
-    /// `has_map_forms` tells whether the feature level allows [`MapForms`].
-    pub(crate) fn parse(mut self, has_map_forms: bool) -> Result<Candidate, Error> {
+    pub(crate) fn parse(mut self) -> Result<Candidate, Error> {
         let schema = self.sources.parse_as(self.strictness)?;
         self.metadata = sorted_object("metadata", &self.metadata)?;
         self.rule_set = sorted_object("ruleSet", &self.rule_set)?;
         let mut as_given = self.stored(schema.text(Form::Canonical))?;
-        let spelling = schema.message_behind_map().filter(|_| has_map_forms).map(|(_, spelling)| spelling);
+        let spelling = schema.message_behind_map().map(|(_, spelling)| spelling);
         // The entries can take a text above the size limit. Only a sender that needs them is refused for that.
         let with_entries = match spelling.map(|_| self.stored(schema.text(Form::WithEntries))).transpose() {
             Err(_) if spelling != Some(MapSpelling::Entries) => None,

@@ -91,7 +91,7 @@ impl Search<'_> {
         let any = |form: &SchemaValue| find_form(form, |_| true);
         match (forms.spelling, self.normalizer) {
             (MapSpelling::Entries, Normalizer::Client) => any(&forms.maps_last).or_else(|| any(plain)),
-            // COMPAT(0.3.0): It stored this spelling as `map<K, V>`, and its producers must still find that.
+            // STORED(0.3.0): It stored this spelling as `map<K, V>`, and its producers must still find that.
             (MapSpelling::Entries, _) => any(&forms.with_entries)
                 .or_else(|| find_form(plain, |it| !it.has_maps_as_sent).filter(|_| self.is_lookup)),
             (MapSpelling::Short, _) if !self.counts_entries => any(plain),

@@ -67,10 +67,6 @@ impl Sources {
         self.reached.extend(supplied.iter().map(|it| Reached { name: it.name.clone(), text: it.text.clone() }));
     }
 
-    pub(crate) fn reached_count(&self) -> usize {
-        self.reached.len()
-    }
-
     pub(crate) fn referenced(&self) -> Vec<Referenced> {
         self.reached.iter().map(|it| Referenced { name: it.name.clone(), text: it.text.clone() }).collect()
     }

@@ -60,16 +60,11 @@ async fn store_that_cannot_delete_is_refused_and_a_dry_run_enables_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_without_an_archive_or_below_level_3_says_so() {
-    for (release, code, says) in [(3, ErrorCode::InvalidConfig, "archive.url"), (2, ErrorCode::Unsupported, "level 3")]
-    {
-        let mut world = World::places(1).await;
-        world.install(1, release);
-        world.start(1).await;
-        let listed = calls(&world).list_backups(pb::ListBackupsRequest::default()).await.map_err(error_of);
-        for refused in [enable(&world).await.expect_err("refused"), listed.expect_err("refused")] {
-            assert!(refused.code == code && refused.message.contains(says), "{refused}");
-        }
-        assert!(!status(&world).await.enabled);
+async fn cluster_without_an_archive_says_so() {
+    let world = World::of(1).await;
+    let listed = calls(&world).list_backups(pb::ListBackupsRequest::default()).await.map_err(error_of);
+    for refused in [enable(&world).await.expect_err("refused"), listed.expect_err("refused")] {
+        assert!(refused.code == ErrorCode::InvalidConfig && refused.message.contains("archive.url"), "{refused}");
     }
+    assert!(!status(&world).await.enabled);
 }

@@ -180,18 +180,6 @@ async fn maintenance_takes_leaderships_and_holds_healing_back_until_it_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn autopilot_only_advises_below_feature_level_4() {
-    let mut world = World::places(1).await;
-    world.install(1, 3);
-    world.start(1).await;
-    let described = described_once(&world, "a plan", |it| it.planned_at_ms.is_some()).await;
-    assert_eq!(described.mode, "advise");
-    assert_eq!(maintain(&world, 1, 60_000).await, Err(ErrorCode::Unsupported));
-    let request = pb::RebalanceRequest { validate_only: false, leaders_only: false };
-    soon("rebalance", world.any().admin.rebalance(request)).await.expect("planned");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn broker_with_a_failed_disk_loses_its_leaderships_and_is_healed_while_it_runs() {
     let mut world = World::with(3, &[NOBODY_DIES]).await;
     set(&world, &[("autopilot.window", "3s"), ("autopilot.dead_after", "1s"), ("autopilot.disk_max", "95%")]).await;

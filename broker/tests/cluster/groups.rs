@@ -401,18 +401,3 @@ async fn offsets_topic_gets_three_replicas_when_cluster_grows() {
     world.healthy().await;
     assert_eq!(committed(&seen).await, [(0, 42)].into());
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn assignor_tasks_is_refused_below_level_3() {
-    let mut world = World::places(1).await;
-    world.install(1, 2);
-    world.start_all(&[1]).await;
-    let (group, member_id, assignor) = (GROUP.to_owned(), "a".to_owned(), "tasks".to_owned());
-    let join = Ask::Join(pb::JoinGroup { group, member_id, assignor, ..Default::default() });
-    let mut client = GroupsClient::new(lazy_channel(world.running[&1].client_addr));
-    let session = client.session(tokio_stream::once(pb::SessionRequest { request: Some(join) }));
-    let mut answers = soon("a stream", session).await.expect("opened").into_inner();
-    let status = soon("an answer", answers.message()).await.expect_err("refused");
-    let error = Error::from_status(&status).expect("an error of the broker");
-    assert!(error.code == ErrorCode::InvalidRequest && error.message.contains("`tasks` needs feature level 3"));
-}

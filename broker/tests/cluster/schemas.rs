@@ -1,10 +1,10 @@
-//! Tests of the schema registry's log: its coordinator dies, its majority is lost, or its brokers are too old.
+//! Tests of the schema registry's log: its coordinator dies, its majority is lost, or it has an old form of a schema.
 
 use std::collections::BTreeSet;
 
-use flowstone_client::schemas::{AlterSettings, Format, LookUpSchema, Mode, Policy, RegisterSchema, Source};
+use flowstone_client::schemas::{AlterSettings, Format, LookUpSchema, Mode, RegisterSchema, Source};
 use flowstone_protocol::{ErrorCode, pb};
-use flowstone_test_worlds::registry::{coordinator, name_of, register};
+use flowstone_test_worlds::registry::{name_of, register};
 use futures::future::{join, join_all};
 
 use super::world::{World, error_of, soon, until};
@@ -50,42 +50,21 @@ async fn id_keeps_its_schema_when_the_coordinator_dies_and_the_majority_is_lost(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn feature_level_3_refuses_the_registry_and_stores_nothing() {
-    let mut world = World::places(1).await;
-    world.install(1, 3);
-    world.start(1).await;
-    let error = coordinator(world.running[&1].client_addr).await.expect_err("refused");
-    assert!(error.code == ErrorCode::Unsupported && error.message.contains("needs feature level 4"), "{error:?}");
-    assert_eq!(world.any().describe("__schemas").await.expect_err("missing").code, ErrorCode::UnknownTopic);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn javas_spelling_of_maps_gets_its_own_id_from_level_5_and_still_finds_its_old_one() {
+async fn javas_spelling_of_maps_gets_its_own_id_and_still_finds_a_stored_short_form() {
     let text = "syntax = 'proto3'; message A { repeated TagsEntry tags = 1;
         message TagsEntry { option map_entry = true; string key = 1; string value = 2; } message B {} }";
     let java = || Source::new(Format::Protobuf, text);
     let (registration, settings) = (|| RegisterSchema::new("a", java()), || AlterSettings::new(Some("a")));
-    let connect = async |world: &World| {
-        flowstone_client::Client::connect(&world.running[&1].client_addr.to_string()).await.expect("connected")
-    };
-    let mut world = World::places(1).await;
-    world.install(1, 4);
-    world.start(1).await;
-    let schemas = connect(&world).await.schemas();
-    let old = schemas.register(registration()).await.expect("registered");
+    let world = World::of(1).await;
+    let client = flowstone_client::Client::connect(&world.running[&1].client_addr.to_string()).await;
+    let schemas = client.expect("connected").schemas();
+    // An import stores what release 0.3.0 made of Java's spelling: `map<K, V>`, not known to be the text that was sent.
+    let short =
+        Source::new(Format::Protobuf, "syntax = 'proto3'; message A { map<string, string> tags = 1; message B {} }");
+    let old = schemas.register(RegisterSchema::new("a", short).id(1).import(true)).await.expect("imported");
     assert!(old.source.text.contains("map<") && old.warnings.len() == 1, "{old:?}");
-    for relaxed in [settings().policy(Some(Policy::Lenient)), settings().validate_new(Some(false))] {
-        assert!(schemas.alter_settings(relaxed).await.expect_err("refused").to_string().contains("feature level 5"));
-    }
-    let altered = schemas.alter_settings(settings().validate_new(Some(true)).mode(Some(Mode::ReadOnly))).await;
-    assert_eq!(altered.expect("altered").own.validate_new, None);
+    schemas.alter_settings(settings().mode(Some(Mode::ReadOnly))).await.expect("altered");
 
-    world.stop(1).await;
-    world.install(1, 5);
-    world.start(1).await;
-    let schemas = connect(&world).await.schemas();
-    let lenient = || AlterSettings::new(None).policy(Some(Policy::Lenient));
-    until("level 5", async || schemas.alter_settings(lenient()).await.map_err(|error| error.to_string())).await;
     assert_eq!(schemas.look_up(LookUpSchema::new("a", java())).await.expect("found").version, old.version);
     for repeated in [registration(), registration().id(old.version.id).import(true)] {
         assert_eq!(schemas.register(repeated).await.expect("known").version, old.version);

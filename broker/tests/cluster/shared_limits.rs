@@ -41,23 +41,3 @@ async fn limit_of_another_broker_than_the_controller_is_noted_and_raised() {
     })
     .await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn limit_is_raised_only_after_the_upgrade() {
-    let mut world = World::places(1).await;
-    world.install(1, 5);
-    world.set(1, "limits.partitions", "2");
-    world.start(1).await;
-    world.any().create("orders", 2, 1).await.expect("created");
-    let refusal = raise_as_advised(&world, "limits.partitions", "orders (2)").await.expect_err("too early");
-    assert!(refusal.message().contains("feature level 6"), "{refusal}");
-    let notes = world.any().health().await.expect("answered").notes;
-    assert!(notes.iter().any(|note| note.remedy.contains("once the upgrade is finished")), "{notes:?}");
-    world.stop(1).await;
-    world.install(1, 6);
-    world.start(1).await;
-    let raise = async || raise_as_advised(&world, "limits.partitions", "").await.map_err(|error| error.to_string());
-    until("the new feature level", raise).await;
-    world.any().create("invoices", 1, 1).await.expect("created");
-    assert_eq!(world.any().health().await.expect("answered").notes, []);
-}

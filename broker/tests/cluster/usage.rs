@@ -110,16 +110,6 @@ async fn bytes_of_a_space_stay_in_the_metrics_after_its_topic_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn figures_stay_in_memory_below_level_6() {
-    let mut world = single::World::of_release(5).await;
-    let (topic, written) = (world.create("orders", 1).await, batch(&["x"]));
-    world.produce(&topic, 0, written.clone()).await.expect("stored");
-    assert_eq!(world.broker.store_usage().await.map_err(|error| error.code), Err(ErrorCode::Unsupported));
-    assert_eq!(bytes_of(&world.broker, "orders").await, written.len() as u64);
-    world.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn client_id_of_a_copier_alone_hides_no_reader() {
     let secured = Secured::start(&[]).await;
     let topic = Topic { name: "orders".into(), id: secured.create_topic("orders").await };

@@ -6,8 +6,6 @@ use flowstone_kafka::messages::{
 };
 use flowstone_kafka::{ApiKey, ErrorCode};
 use flowstone_protocol::pb;
-use futures::FutureExt;
-use tokio::io::AsyncReadExt;
 
 use crate::kafka::client::{Client, prepare_cluster, start, start_cluster};
 use crate::kafka::world::{World, batch, until};
@@ -125,22 +123,6 @@ async fn leader_without_the_listener_is_reported_with_the_code_that_the_version_
         })
         .await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn clients_are_served_once_the_last_broker_is_upgraded() {
-    let mut world = prepare_cluster(3).await;
-    world.install(3, 1);
-    world.start_all(&[1, 2, 3]).await;
-    let mut client = Client::of_broker(&world, 1).await;
-    client.send(12, &about(&[])).await;
-    world.healthy().await;
-    world.stop(3).await;
-    assert!(client.socket.read_u8().now_or_never().is_none(), "a response at feature level 1");
-    world.install(3, 2);
-    world.start(3).await;
-    client.receive::<MetadataResponse>(12).await;
-    until("all brokers", async || (client.call(12, &about(&[])).await.brokers.len() == 3).then_some(())).await;
 }
 
 #[tokio::test]

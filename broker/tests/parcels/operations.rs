@@ -1,8 +1,8 @@
-//! Backups, moves, repairs, security and upgrades, for a topic with parcels.
+//! Backups, moves, repairs and security, for a topic with parcels.
 
 use flowstone_client::archive::RestoreCluster;
 use flowstone_client::security::{Acl, Operation, QuotaKind, Resource};
-use flowstone_client::{AlterTopic, Client, ErrorCode, Login, NewTopic, Secret, StartAt};
+use flowstone_client::{AlterTopic, Client, Login, NewTopic, Secret, StartAt};
 use flowstone_test_channels::lazy_channel;
 use flowstone_test_support::until_within;
 use flowstone_test_worlds::secured::{PASSWORD, login};
@@ -163,29 +163,4 @@ async fn topic_with_one_replica_or_without_racks_has_no_loader() {
     let topic = Topic { name: "single".to_owned(), id: racks.world.described(1, "single").await.topic_id };
     racks.world.produce(&topic, 0, "alone").await;
     assert_eq!(traffic(&client, "single").await.direct[0].reason, "no_loader");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn setting_is_refused_until_the_last_broker_is_upgraded() {
-    let mut racks = Racks::places().await;
-    racks.world.install(3, 5);
-    racks.world.start_all(&ALL).await;
-    let topic = racks.world.any().create("load", 1, 3).await.expect("created");
-    let set = async |racks: &Racks| {
-        racks.client().await.admin().alter_topic(AlterTopic::new("load").set(BUCKET.0, BUCKET.1)).await
-    };
-    let error = set(&racks).await.expect_err("refused");
-    assert!(error.code() != ErrorCode::TimedOut && error.to_string().contains("level 6"), "{error}");
-
-    racks.world.stop(3).await;
-    racks.world.install(3, 6);
-    racks.world.start(3).await;
-    let admin = racks.client().await.admin();
-    until("the upgrade's end", async || admin.finish_upgrade(false).await.map_err(|error| error.to_string())).await;
-    until("the new level", async || set(&racks).await.map_err(|error| error.to_string())).await;
-    racks.set_deadline(LONG).await;
-    racks.world.hand_over("load", 0, 1).await;
-    let pump = Pump::start(&racks.world, topic, None);
-    racks.carries("load").await;
-    pump.finish(&racks.world, &ALL).await;
 }

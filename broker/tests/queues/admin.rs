@@ -247,22 +247,3 @@ async fn name_is_a_queue_or_a_consumer_group() {
     delete_queue(&world, "mail").await;
     client.admin().reset_offsets("mail", &positions, false).await.expect("the name is free");
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn level_3_refuses_every_call() {
-    let mut world = World::places(1).await;
-    world.install(1, 3);
-    world.start(1).await;
-    create_topic(&world, "jobs", 1, &[]).await;
-    for result in [
-        create_queue(&world, "mail", &["jobs"], &[]).await.map(drop),
-        alter(&world, change("mail", &[])).await.map(drop),
-        delete(&world, "mail").await,
-        describe(&world, "mail").await.map(drop),
-        list(&world, true).await.map(drop),
-        seeking::seek(&world, seeking::to_offset(0)).await.map(drop),
-        copying::copy(&world, "mail", &[], &[]).await.map(drop),
-    ] {
-        assert_refused(result, ErrorCode::Unsupported, "feature level 4");
-    }
-}

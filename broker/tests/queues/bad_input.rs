@@ -2,7 +2,6 @@
 
 use flowstone_protocol::pb::JobOutcome;
 use flowstone_protocol::{ErrorCode, pb};
-use flowstone_test_worlds::single;
 
 use crate::queues::support::*;
 
@@ -26,16 +25,6 @@ async fn wrong_first_or_later_request_ends_the_stream() {
     worker.send(request("mail", "", false, 0));
     assert_refused(worker.ended().await, ErrorCode::InvalidRequest, "`join`");
     assert_eq!(described(&world, "mail", |_| true).await.workers, []);
-}
-
-#[tokio::test]
-async fn stream_is_unsupported_below_feature_level_4() {
-    let world = single::World::of_release(3).await;
-    assert_refused(
-        Worker::join_on(single::channel(&world.broker).await, "mail").await,
-        ErrorCode::Unsupported,
-        "level 4",
-    );
 }
 
 #[tokio::test]

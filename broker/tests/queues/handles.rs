@@ -7,9 +7,8 @@ use flowstone_protocol::pb::{JobOutcome, LetterOutcome, OpenJobState};
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_test_worlds::single::{batch_at, now};
 
-use crate::cluster::transactor::Transactor;
 use crate::queues::support::*;
-use crate::queues::world::{Topic, World, error_of, soon, until};
+use crate::queues::world::{Topic, World, error_of, soon};
 
 async fn change(world: &World, offset: i64, change: pb::JobChange) -> Result<OpenJobState, Error> {
     let request = pb::ChangeJobRequest { name: "mail".into(), offset, change: change.into(), ..Default::default() };
@@ -179,38 +178,4 @@ async fn job_with_a_timestamp_in_the_future_is_retried() {
     put_batch(&world, &jobs, 0, batch_at(&["early"], now() + 600_000)).await;
     work(&world, &["early"], JobOutcome::Reject).await;
     assert_eq!(outcomes(&world, &[0], false).await, [Retried]);
-}
-
-#[tokio::test]
-async fn level_4_refuses_all_handles_and_its_dead_letters_are_retried_after_the_upgrade() {
-    let mut world = World::places(1).await;
-    world.install(1, 4);
-    world.start(1).await;
-    let jobs = create_topic(&world, "jobs", 1, &[]).await;
-    create_topic(&world, "dead", 1, &[]).await;
-    create_queue(&world, "mail", &["jobs"], &[(DEAD_LETTERS, "dead")]).await.expect("created");
-    put(&world, &jobs, &["old"]).await;
-
-    let mut worker = Worker::join(&world, 1, "mail").await;
-    let (job, producer) = (worker.take(1).await, Transactor::begin(&world, "worker", 60_000).await.expect("begun"));
-    for refused in [
-        set_paused(&world, true).await,
-        change(&world, 0, Drop).await.map(drop),
-        retry(&world, &[0], false).await.map(drop),
-        worker.accept_in(producer.reference(), &job).await.map(drop),
-    ] {
-        assert_refused(refused, ErrorCode::Unsupported, "feature level 5");
-    }
-    worker.settle(&job, JobOutcome::Reject).await;
-    finished(&world, "mail").await;
-
-    drop(worker);
-    world.stop(1).await;
-    world.ended(1).await;
-    world.install(1, 5);
-    world.start(1).await;
-    until("level 5", async || set_paused(&world, false).await.map_err(|error| error.to_string())).await;
-    finished(&world, "mail").await;
-    assert_eq!(outcomes(&world, &[0], false).await, [Retried]);
-    work(&world, &["old"], JobOutcome::Accept).await;
 }

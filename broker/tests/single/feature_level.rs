@@ -26,8 +26,8 @@ async fn user_without_acls_gets_the_level() {
 
 #[tokio::test]
 async fn reported_level_rises_with_an_upgrade() {
-    let world = World::of_release(3).await;
-    assert_eq!(level(channel(&world.broker).await).await, 3);
+    let world = World::of_release(6).await;
+    assert_eq!(level(channel(&world.broker).await).await, 6);
     let world = world.restart().await;
     until("the new level", async || (level(channel(&world.broker).await).await == NEWEST).then_some(())).await;
     world.stop().await;

@@ -37,12 +37,8 @@ async fn history_outlasts_a_restart_and_a_damaged_file_is_ignored() {
 }
 
 #[tokio::test]
-async fn no_file_is_written_below_feature_level_3_or_without_memory() {
-    let mut older = World::of_release(2).await;
-    assert_eq!(starts_and_records(&mut older).await.0, 1);
+async fn no_file_is_written_without_memory() {
     let mut off = World::with(&[("limits.history_bytes", "0")]).await;
     assert_refused(hour(&mut off).await, ErrorCode::Unsupported, "limits.history_bytes");
-    for world in [older, off] {
-        assert!(!world.stop().await.path().join("data/history").exists());
-    }
+    assert!(!off.stop().await.path().join("data/history").exists());
 }

@@ -1,5 +1,5 @@
 //! Tests that internal log entries, such as Raft no-ops, do not cause a reader to get `OffsetOutOfRange`. In topics
-//! created by older releases, these entries use up offsets.
+//! without dense offsets, these entries use up offsets.
 
 use flowstone_protocol::{ErrorCode, pb};
 
@@ -30,8 +30,8 @@ async fn log_ends_after_its_last_record_whatever_it_writes_for_itself() {
 }
 
 #[tokio::test]
-async fn reader_at_end_of_older_releases_log_continues_after_trims_and_restarts() {
-    let mut world = World::of_release(1).await;
+async fn reader_at_end_of_log_without_dense_offsets_continues_after_trims_and_restarts() {
+    let mut world = World::with(&[("cluster.dense_offsets", "never")]).await;
     let topic = world.create("jobs", 1).await;
     // A no-op is at offset 0, the records are at 1 to 3.
     for value in ["1", "2", "3"] {
@@ -39,11 +39,6 @@ async fn reader_at_end_of_older_releases_log_continues_after_trims_and_restarts(
     }
     // After the restart, the new leader writes another no-op.
     let mut world = world.restart().await;
-    until("the newest feature level", async || {
-        let cluster = world.admin.describe_cluster(pb::DescribeClusterRequest {}).await.expect("described");
-        (cluster.into_inner().feature_level == flowstone_basics::levels::NEWEST.cast_signed()).then_some(())
-    })
-    .await;
     let end = world.offset(&topic, 0, End).await.expect("listed").offset;
     assert!(end > 4, "a restart writes into the log: it ends at {end}");
     let request =

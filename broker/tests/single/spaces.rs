@@ -146,11 +146,3 @@ async fn one_space_fills_its_disk_while_the_other_writes_and_its_deleted_topic_s
     assert_eq!(world.values(&large, 0, 0).await.len(), 1);
     world.stop().await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn space_waits_for_its_feature_level() {
-    let world = World::of_release(5).await;
-    let created = create_space(channel(&world.broker).await, "ads", pb::SpaceLimits::default()).await;
-    assert_refused(created, ErrorCode::Unsupported, "feature level 6");
-    world.stop().await;
-}

@@ -6,7 +6,6 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::coordinator_topics::create_internal;
@@ -155,8 +154,7 @@ impl Recorder {
                 (hour, is_announced) = (now().get() / HOUR_MS, exists);
                 self.close(Ending::Continued);
             }
-            let level = node.table.with(MetadataTable::feature_level).unsigned_abs();
-            let may_create = began.elapsed() >= CREATE_AFTER && gates::USAGE_HISTORY.is_open_at(level);
+            let may_create = began.elapsed() >= CREATE_AFTER;
             if (exists || may_create)
                 && let Err(error) = self.store().await
             {

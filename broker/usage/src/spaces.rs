@@ -78,7 +78,7 @@ pub fn sum<'a>(
         }
 
         accounts.retain(|space, _| sees_all || (!space.is_empty() && caller.may_see_space(space)));
-        let has_all_sizes = coverage.silent_broker_ids.is_empty() && coverage.old_broker_ids.is_empty();
+        let has_all_sizes = coverage.silent_broker_ids.is_empty();
         let spaces = accounts.into_iter().map(|(space, account)| account.show(space, has_all_sizes)).collect();
         Ok(pb::SumSpaceUsageResponse { spaces, coverage: Some(coverage) })
     })

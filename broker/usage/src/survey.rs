@@ -90,11 +90,6 @@ pub(crate) async fn ask_all<C: BrokerCall>(node: &Node, call: &C) -> (Vec<(Broke
     for (broker, result) in brokers.into_iter().zip(results) {
         match result {
             Ok(answer) => answers.push((broker, answer)),
-            // COMPAT(0.4.0): It does not know the call.
-            Err(error) if error.code == ErrorCode::Unsupported => {
-                coverage.old_broker_ids.push(broker.get());
-                coverage.doubts.push(format!("broker {broker} runs a release that is too old to answer"));
-            }
             Err(_) => {
                 coverage.silent_broker_ids.push(broker.get());
                 coverage.doubts.push(format!("broker {broker} does not answer"));

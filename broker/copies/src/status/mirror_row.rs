@@ -170,8 +170,8 @@ fn advice(mirror: &KnownMirror, stage: Stage, is_promoted: bool) -> String {
              again, or run {forget} here if the mirror is deleted"
         ),
         Stage::Unconfirmed if mirror.repeats => format!(
-            "its copier has not confirmed the erasure, which one of an earlier release never does; see `flowstone \
-             mirror describe {name}` there, or run {forget} here if the mirror is deleted"
+            "its copier has not confirmed the erasure; see `flowstone mirror describe {name}` there, or run {forget} \
+             here if the mirror is deleted"
         ),
         Stage::Unconfirmed => {
             "its copier repeats no erasures; set `erasures = true` in its file, or erase the key there".to_owned()

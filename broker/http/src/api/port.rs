@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
-use flowstone_basics::levels::gates;
 use flowstone_broker_config::{Config, ConfigError};
 use flowstone_broker_net::sockets::acceptor::Acceptor;
 use flowstone_broker_net::sockets::admission::Admission;
@@ -17,7 +16,7 @@ use flowstone_broker_node::shared_limits::Limited;
 use flowstone_protocol::ErrorCode;
 use futures::future::BoxFuture;
 use http::request::Parts;
-use http::{Request, Response, StatusCode};
+use http::{Request, Response};
 use tokio::sync::watch;
 
 use super::refusal::Refusal;
@@ -117,11 +116,6 @@ impl Port {
     /// Returns the started broker, or 503 if it cannot serve HTTP yet.
     pub(super) fn started(&self) -> Result<&Started, Refusal> {
         let starting = || Refusal::new(ErrorCode::LeaderNotReady, "the broker is starting; its `/readyz` tells more");
-        let started = self.started.get().ok_or_else(starting)?;
-        if !gates::HTTP_API.is_open_at(started.node.table.with(|table| table.feature_level())) {
-            let why = "the HTTP API has to wait until all brokers of the cluster run a release that has it";
-            return Err(Refusal::new(ErrorCode::Unsupported, why).with_status(StatusCode::SERVICE_UNAVAILABLE));
-        }
-        Ok(started)
+        self.started.get().ok_or_else(starting)
     }
 }

@@ -26,7 +26,7 @@ pub(crate) fn known_queue(node: &Node, name: &str) -> Option<Arc<Queue>> {
 
 /// Returns the queue with this name, which may have been created through another broker a moment ago.
 pub(crate) async fn find_queue(node: &Node, name: &str) -> Option<Arc<Queue>> {
-    if known_queue(node, name).is_none() && node.table.with(|table| table.allows_queues()) {
+    if known_queue(node, name).is_none() {
         node.control.caught_up_soon().await;
     }
     known_queue(node, name)

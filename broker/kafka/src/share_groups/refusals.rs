@@ -4,7 +4,6 @@ use bytestring::ByteString;
 use flowstone_broker_node::access::{Operation, Resource};
 use flowstone_broker_node::groups::calls::well_named;
 use flowstone_broker_node::names::repeated;
-use flowstone_coordination::metadata::commands::check_queue_level;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_protocol::Error;
 
@@ -54,9 +53,8 @@ impl Refused {
     }
 }
 
-/// Checks that the cluster has queues, and that the caller may perform `operation` on this one.
+/// Checks that the caller may perform `operation` on this one.
 pub(super) fn check_group(call: &Call, operation: Operation, group: &str) -> Result<(), Refused> {
-    call.node.table.with(check_queue_level).map_err(|error| Refused::of(call, error))?;
     let permitted = call.check_early(operation, Resource::Group(repeated(group)));
     permitted.map_err(|error| Refused::new(Code::GROUP_AUTHORIZATION_FAILED, error.message))
 }

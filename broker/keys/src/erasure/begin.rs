@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::OpenPartition;
@@ -15,20 +14,15 @@ use flowstone_broker_node::records::write::REQUEST_BYTES_MIN;
 use flowstone_broker_node::routing::{find, parse_tp};
 use flowstone_coordination::config::topic::TimestampPolicy;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_keys::erasing::{Partition, Plan, lacking_tombstone, tombstones};
 use flowstone_protocol::murmur2::murmur2;
 use flowstone_protocol::{BatchHeader, Error, ErrorCode, Offset, TopicPartition, Writers, pb, rewrite};
 use flowstone_replication::{Acks, BatchKeys, Produce, Reply, too_many_erasures};
-use flowstone_storage::{ErasedKey, ErasureChange, Erasures, Finding, KeyHash};
-use futures::future::{BoxFuture, try_join_all};
+use flowstone_storage::{ErasedKey, ErasureChange, Finding, KeyHash};
+use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use crate::Keys;
-
-/// Number of single erasures that share a flush below feature level 5. Each copies the list, on the shard's thread.
-// COMPAT(0.3.0): Its brokers read only entries that erase one key.
-const SINGLES_AT_ONCE: usize = 32;
 
 /// Begins to erase a key from one partition, whose index knows the key's records.
 #[inline(never)]
@@ -146,14 +140,10 @@ struct Leader<'a> {
     is_mirror: bool,
     /// Whether it is a mirror whose copier has reported that it copies this partition no further.
     is_stopped: bool,
-    /// Whether the cluster has the feature level [`gates::MANY_ERASURES`].
-    erases_many: bool,
 }
 
 impl<'a> Leader<'a> {
     async fn new(node: &'a Node, partition: &'a OpenPartition) -> Result<Self, Error> {
-        node.table.with(|table| check_level(table, gates::ERASURE, "erasing"))?;
-        let erases_many = node.table.with(|table| gates::MANY_ERASURES.is_open_at(table.feature_level()));
         // Version 0 changes nothing.
         let writers = answer(|reply| partition.replica.set_writers(Writers::Clients, 0, reply)).await?.state.writers;
         if writers == Writers::Nobody {
@@ -162,23 +152,14 @@ impl<'a> Leader<'a> {
         }
         let is_mirror = writers == Writers::Copier;
         let is_stopped = is_mirror && node.table.with(|table| is_reported_stopped(table, partition.tp));
-        Ok(Self { node, partition, is_mirror, is_stopped, erases_many })
+        Ok(Self { node, partition, is_mirror, is_stopped })
     }
 
     /// Refuses keys that the list cannot take, before they get tombstones.
     fn check_limit(&self, keys: &[ErasedKey]) -> Result<(), Error> {
         let (erasures, log_start) = (self.partition.replica.erasures(), self.partition.replica.status().log_start);
-        let (fits, keys_max) = match self.erases_many {
-            true => (
-                erasures.has_room_for_all(keys, self.node.clock.earliest_or_never(), log_start),
-                Erasures::MANY_KEYS_MAX,
-            ),
-            false => {
-                let new = keys.iter().find(|it| erasures.of(it.key).is_none());
-                (new.is_none_or(|it| erasures.has_room_for(it.key, log_start)), Erasures::KEYS_MAX)
-            }
-        };
-        if fits { Ok(()) } else { Err(too_many_erasures(keys_max)) }
+        let fits = erasures.has_room_for_all(keys, self.node.clock.earliest_or_never(), log_start);
+        if fits { Ok(()) } else { Err(too_many_erasures()) }
     }
 
     /// Writes to the audit log, which must not keep a key.
@@ -191,7 +172,7 @@ impl<'a> Leader<'a> {
         let (config, replica, mut offsets) = (self.partition.config(), &self.partition.replica, Vec::new());
         while offsets.len() < keys.len() {
             let (left, now) = (&keys[offsets.len()..], self.node.clock.stamp());
-            let (mut batch, count) = tombstones(left, self.erases_many, now, config.max_message_bytes)?;
+            let (mut batch, count) = tombstones(left, now, config.max_message_bytes)?;
             if config.timestamps == TimestampPolicy::LogAppendTime {
                 batch = rewrite::with_log_append_time(&batch, now)?;
             }
@@ -218,20 +199,12 @@ impl<'a> Leader<'a> {
 
     /// Begins the erasures, in their order.
     async fn commit(&self, keys: Vec<ErasedKey>) -> Result<(), Error> {
-        let replica = &self.partition.replica;
-        if self.erases_many && !keys.is_empty() {
-            // The entry also forgets the erasures that are old at this time.
-            let now = self.node.clock.earliest_or_never();
-            return replica.change_erasures(ErasureChange::BeginAll { now, keys }).await;
+        if keys.is_empty() {
+            return Ok(());
         }
-        for some in keys.chunks(SINGLES_AT_ONCE) {
-            let mut begun = Vec::new();
-            for &ErasedKey { key, end, tombstone_until, .. } in some {
-                begun.push(replica.change_erasures(ErasureChange::Begin { key, end, tombstone_until }));
-            }
-            try_join_all(begun).await?;
-        }
-        Ok(())
+        // The entry also forgets the erasures that are old at this time.
+        let now = self.node.clock.earliest_or_never();
+        self.partition.replica.change_erasures(ErasureChange::BeginAll { now, keys }).await
     }
 }
 

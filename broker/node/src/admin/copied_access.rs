@@ -52,8 +52,6 @@ pub fn copy<'a>(
 ) -> BoxFuture<'a, Result<pb::CopyAccessResponse, Error>> {
     Box::pin(async move {
         caller.check_admin()?;
-        // COMPAT(0.2.0): Its controller does not know the call, and could not name the feature level.
-        node.table.with(|table| check_access_copy(table, &request))?;
         let is_real = !request.validate_only;
         let response = node.control.run(node, caller, calls::CopyAccess(request)).await?;
         if is_real && !response.changes.is_empty() {

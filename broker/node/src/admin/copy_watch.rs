@@ -69,7 +69,7 @@ impl Watched {
     }
 }
 
-/// Returns the paces that `brokers` know. Those of a broker that is silent, or runs an older release, are missing.
+/// Returns the paces that `brokers` know. Those of a broker that is silent are missing.
 pub(super) async fn paces(node: &Node, brokers: BTreeSet<BrokerId>) -> HashMap<ReplicaId, Pace> {
     let asked = brokers.into_iter().map(|broker| async move {
         match broker == node.id {

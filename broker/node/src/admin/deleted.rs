@@ -63,7 +63,7 @@ pub fn list<'a>(
             why_final: refusal.map(|refusal| refusal.message).unwrap_or_default(),
             topics: wanted.iter().map(|deleted| survey.describe(&table, deleted)).collect(),
             window_ms: table.undelete_window().as_millis() as i64,
-            is_window_from_upgrade: table.allows_undelete() && has_no_window,
+            is_window_from_upgrade: has_no_window,
         })
     })
 }
@@ -78,7 +78,6 @@ pub fn purge<'a>(
         well_named(&request.name)?;
         caller.check_change(Operation::Delete, Resource::Topic(&request.name), &request)?;
         node.control.caught_up().await?;
-        // The controller of a cluster that keeps nothing may run a release without this call.
         find(node, caller, &request.name, &request.topic_id)?;
         let response = node.control.run(node, caller, calls::PurgeTopic(request)).await?;
         node.control.caught_up_soon().await;

@@ -15,7 +15,6 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::metadata::table::{BrokerEntry, MetadataTable};
 use flowstone_coordination::metadata::upgrade;
 use flowstone_protocol::peer::DiskProbe;
@@ -98,9 +97,8 @@ async fn look(
     let (reports, archive) = tokio::join!(Reports::with_probes(node, alive, &[], Some(probe_age_max)), archive);
     let leaders = reports.working_leaders();
     let (rows, cut) = (reports.rows(), node.control.cut_links());
-    let is_joint = gates::JOINT_CHANGES.is_open_at(table.feature_level());
     let brokers = table.brokers().map(|broker| (broker.id, (broker.directory, broker.fenced))).collect();
-    let survey = Survey { brokers, reports: &reports, rows: &rows, cut: &cut, is_joint };
+    let survey = Survey { brokers, reports: &reports, rows: &rows, cut: &cut };
     let mut tally = Tally::default();
     let mut leads: HashMap<BrokerId, i32> = HashMap::new();
     for (topic, tp, entry) in table.entries() {
@@ -145,8 +143,8 @@ async fn look(
     if let Some(stopped) = stopped {
         let full = table.brokers().filter(|broker| is_disk_full(node, broker, now));
         let full: Vec<BrokerId> = full.map(|broker| broker.id).collect();
-        let evidence = Evidence { reports: &reports, rows: &rows, leaders: &leaders, full: &full, is_joint };
-        response.without = Some(evidence.check(&table, stopped)?);
+        let evidence = Evidence { reports: &reports, rows: &rows, leaders: &leaders, full: &full };
+        response.without = Some(evidence.check(&table, stopped));
     }
     Ok((response, passing))
 }

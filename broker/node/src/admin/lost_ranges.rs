@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flowstone_coordination::metadata::commands::{LossCommand, MetadataCommand, MetadataReply, check_loss_level};
+use flowstone_coordination::metadata::commands::{LossCommand, MetadataCommand, MetadataReply};
 use flowstone_protocol::internal::LostRangesChanged;
 use flowstone_protocol::lost::{LostRange, LostRanges};
 use flowstone_protocol::{Error, ErrorCode, PartitionId, pb};
@@ -29,8 +29,6 @@ pub fn acknowledge<'a>(
     Box::pin(async move {
         well_named(&request.topic)?;
         caller.check_change(Operation::Alter, Resource::Topic(&request.topic), &request)?;
-        // COMPAT(0.3.0): Its controller does not know the call.
-        node.table.with(check_loss_level)?;
         let is_change = !request.validate_only;
         let response = node.control.run(node, caller, calls::AcknowledgeLoss(request)).await?;
         if is_change && !response.partitions.is_empty() {

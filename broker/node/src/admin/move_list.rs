@@ -112,13 +112,7 @@ impl Seen<'_> {
         leader: Option<&ReplicaReport>,
     ) -> pb::MoveDescription {
         let total = leader.map_or(0, |leader| leader.log_bytes);
-        let done = |place: &ReplicaLocation| match self.rows.of(tp, place) {
-            // COMPAT(0.3.0): Of such a copy, its brokers report only the entries.
-            Some(row) if row.role == "pulling" && row.log_bytes == 0 && row.pull_bytes_total > 0 => {
-                (u128::from(total) * u128::from(row.pulled_bytes) / u128::from(row.pull_bytes_total)) as u64
-            }
-            row => row.map_or(0, |row| row.log_bytes.min(total)),
-        };
+        let done = |place: &ReplicaLocation| self.rows.of(tp, place).map_or(0, |row| row.log_bytes.min(total));
         let informed = leader.filter(|leader| !leader.members.is_empty());
         let mut learners = informed.map_or_else(|| adding.to_vec(), |leader| learning(entry, leader));
         learners.retain(|place| adding.contains(place));
@@ -202,8 +196,8 @@ fn removing(entry: &PartitionEntry) -> Vec<i32> {
     shown.map(|place| place.broker.get()).collect()
 }
 
-/// Returns the phase of a move that nothing hinders, and its state for people. From feature level 5 on, new replicas
-/// stay learners until all of them have caught up.
+/// Returns the phase of a move that nothing hinders, and its state for people. New replicas stay learners until all
+/// of them have caught up.
 fn phase(entry: &PartitionEntry, is_copying: bool, has_learners: bool) -> (&'static str, &'static str) {
     const CATCHING_UP: &str = "new replicas are catching up";
     match (entry.is_changing(), entry.may_remove()) {

@@ -132,8 +132,7 @@ async fn recover(
         let places = failed.flat_map(|(broker, ..)| entry.places().filter(move |place| place.broker == broker));
         lost.known_lost.extend(places.map(|place| place.replica));
     }
-    let is_surveying =
-        survivor.as_ref().and_then(|found| found.survey.as_ref()).is_some_and(|survey| survey.is_pending);
+    let is_surveying = survivor.as_ref().is_some_and(|found| found.survey.is_pending);
     if starts_empty && !is_surveying {
         let emptied = empty::recover(node, topic, lost, survivor, request.min_offset).await;
         return emptied.map_err(|refusal| naming_faulty_disks(refusal, &reports, entry));
@@ -163,20 +162,19 @@ async fn recover(
     }
     // The catalog of a survivor that is behind a backup may name deleted objects.
     if may_use_backup {
-        lost.survivor = match &survey {
-            _ if is_open(row) && row.last_index == 0 => {
-                let text = format!("the replica on broker {from} still follows a leader; try again in a moment");
-                return Err(Error::new(ErrorCode::NoLeader, text));
-            }
-            _ if is_open(row) => Some((Term::new(row.last_term), RaftIndex::new(row.last_index))),
+        if is_open(row) && row.last_index == 0 {
+            let text = format!("the replica on broker {from} still follows a leader; try again in a moment");
+            return Err(Error::new(ErrorCode::NoLeader, text));
+        }
+        lost.survivor = Some(if is_open(row) {
+            (Term::new(row.last_term), RaftIndex::new(row.last_index))
+        } else if survey.is_state_lost && request.from_broker_id == BEST_SURVIVOR {
             // Without its catalog, the replica lacks all offloaded records. Any backup is likely to have more.
-            Some(survey) if survey.is_state_lost && request.from_broker_id == BEST_SURVIVOR => Some(Default::default()),
-            Some(survey) => Some((Term::new(survey.last_term), RaftIndex::new(survey.last_index))),
-            None => None,
-        };
-        if lost.survivor.is_some()
-            && let Some(recovered) = from_backup(node, lost.clone(), &evidence).await?
-        {
+            Default::default()
+        } else {
+            (Term::new(survey.last_term), RaftIndex::new(survey.last_index))
+        });
+        if let Some(recovered) = from_backup(node, lost.clone(), &evidence).await? {
             return Ok(recovered);
         }
     }
@@ -187,7 +185,7 @@ async fn recover(
         survivor: place.replica,
         survives_as: None,
         known_lost: lost.known_lost,
-        lost: survey.as_ref().map(|survey| lost_ranges(survey, had_others, known_end, now)).unwrap_or_default(),
+        lost: lost_ranges(&survey, had_others, known_end, now),
         reason: format!("an operator asked to recover from the replica on broker {from}"),
         seed: rand::random(),
         validate_only: request.validate_only,
@@ -198,10 +196,6 @@ async fn recover(
     let mut given_up: Vec<BrokerId> = given_up.iter().map(|place| place.broker).filter(|on| *on != from).collect();
     given_up.sort_unstable();
     given_up.dedup();
-    let Some(survey) = survey else {
-        let detail = format!("the data in the files of broker {from} is kept if it is intact; all other data is lost");
-        return Ok(unknown(from, detail));
-    };
     let reuses_offsets = !skips && topic.coordinated() != Some(InternalTopic::Schemas);
     let mut response = described(&survey, from, &given_up, reuses_offsets);
     add_continuation(&mut response, &evidence);

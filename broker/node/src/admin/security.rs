@@ -292,7 +292,6 @@ pub async fn list_quotas(
 ) -> Result<pb::ListQuotasResponse, Error> {
     caller.check(Operation::DescribeConfigs, Resource::Cluster)?;
     let mut quotas = node.access.rules().quotas();
-    // COMPAT(0.4.0): Its client fails at a key that it does not know.
     quotas.retain(|quota| request.every_key || !QuotaKey::parse(&quota.key).is_ok_and(QuotaKey::limits_work));
     Ok(pb::ListQuotasResponse { quotas, copied: copied(node, Copies::quotas_of) })
 }

@@ -185,7 +185,7 @@ async fn decide(node: &Node, command: SpaceCommand) -> Result<(), Error> {
 }
 
 /// Checks the caller's permission, and returns the current metadata. The caller plans the change with that first, so
-/// that the controller of an older release never gets the call.
+/// that an older controller never gets a change that it would misread.
 async fn begin_change(
     node: &Node,
     caller: &Caller,

@@ -267,8 +267,7 @@ broker_calls! {
     DeleteTopicById(DeleteTopicByIdRequest) -> (), Harmful, "DeleteTopicById";
     AlterTopic(pb::AlterTopicRequest) -> pb::AlterTopicResponse, Harmful, "AlterTopic";
     DeleteTopic(pb::DeleteTopicRequest) -> pb::DeleteTopicResponse, Harmful, "DeleteTopic";
-    /// Brings a deleted topic back. The request must have the topic's id, and its new name. This call and the next four
-    /// need feature level 6.
+    /// Brings a deleted topic back. The request must have the topic's id, and its new name.
     UndeleteTopic(pb::UndeleteTopicRequest) -> (), Harmless, "UndeleteTopic";
     PurgeTopic(pb::PurgeTopicRequest) -> pb::PurgeTopicResponse, Harmful, "PurgeTopic";
     /// Has the controller remove deleted topics, because the calling broker's disk runs short.
@@ -297,11 +296,11 @@ broker_calls! {
     Rebalance(pb::RebalanceRequest) -> pb::RebalanceResponse, Harmful, "Rebalance";
     RecoverPartition(pb::RecoverPartitionRequest) -> pb::RecoverPartitionResponse, Harmful, "RecoverPartition";
     AcknowledgeLoss(pb::AcknowledgeLossRequest) -> pb::AcknowledgeLossResponse, Harmless, "AcknowledgeLoss";
-    /// Has the controller add lost ranges to a mirror's partition. Needs feature level 5.
+    /// Has the controller add lost ranges to a mirror's partition.
     AddLostRanges(LostRangesChanged) -> (), Harmless, "AddLostRanges";
     /// Raises the feature level to the newest that all brokers support.
     FinishUpgrade(()) -> pb::UpgradeStatus, Harmless, "FinishUpgrade";
-    /// Asks a broker how far its groups have read a partition. Needs feature level 6.
+    /// Asks a broker how far its groups have read a partition.
     FurthestGroup(FurthestGroupRequest) -> FurthestGroupResponse, Harmless, "FurthestGroup";
     /// Asks a broker what a forced recovery would keep of its replica.
     SurveyReplica(SurveyReplicaRequest) -> ReplicaSurvey, Harmless, "SurveyReplica";
@@ -317,8 +316,7 @@ broker_calls! {
     AlterAcls(pb::AlterAclsRequest) -> (), Harmless, "AlterAcls";
     AlterQuotas(pb::AlterQuotasRequest) -> (), Harmless, "AlterQuotas";
     CopyAccess(pb::CopyAccessRequest) -> pb::CopyAccessResponse, Harmless, "CopyAccess";
-    /// Like [`AlterAcls`], for a caller who may change only the ACLs of its spaces. This call and the next five need
-    /// feature level 6.
+    /// Like [`AlterAcls`], for a caller who may change only the ACLs of its spaces.
     AlterOwnAcls(pb::AlterAclsRequest) -> (), Harmless, "AlterOwnAcls";
     CreateSpace(pb::Space) -> (), Harmful, "CreateSpace";
     AlterSpace(pb::AlterSpaceRequest) -> (), Harmful, "AlterSpace";
@@ -423,7 +421,7 @@ mod tests {
         let call = CreateTopic(pb::CreateTopicRequest { request_id: id.clone(), ..pb::CreateTopicRequest::default() });
         let message = call.to_message();
         assert_eq!((message.method.as_str(), &message.request_id), ("CreateTopic", &id));
-        // Brokers of earlier releases send the id only in this field.
+        // The receiver takes the id from this field.
         let message = ForwardRequest { request: Bytes::new(), ..message };
         assert_eq!(CreateTopic::from_message(message).map(|it| it.0), Ok(call.0));
     }

@@ -21,7 +21,6 @@ use super::joined_cluster::JoinedCluster;
 use super::migration;
 use super::recovery;
 use super::slow_disks;
-use super::verdicts::listed_as_slow;
 
 /// Time after which a heartbeat is answered although its reports are not committed yet. Otherwise slow disks would
 /// delay the next heartbeat, and a running broker would be fenced. A broker repeats what the metadata does not show.
@@ -181,7 +180,7 @@ pub(crate) async fn heartbeat(
     let trials = control.verdicts.trial_messages(Instant::now());
     let numbers = request.directories_checksum.and_then(|checksum| control.book.generations().numbers(checksum));
     let disks = control.table.with(|table| slow_disks::gather(&control, table));
-    let mut answer = control.table.with(|table| BrokerHeartbeatResponse {
+    let answer = control.table.with(|table| BrokerHeartbeatResponse {
         trials,
         failed_brokers: control.verdicts.failed().into_iter().map(BrokerId::get).collect(),
         unreachable_brokers: control.verdicts.unreachable().into_iter().map(BrokerId::get).collect(),
@@ -206,8 +205,6 @@ pub(crate) async fn heartbeat(
             &request.lag_checksums,
         ),
     });
-    let as_slow = listed_as_slow(&answer);
-    answer.slow_brokers.extend(as_slow);
     Ok(answer)
 }
 

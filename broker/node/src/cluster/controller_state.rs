@@ -285,20 +285,29 @@ impl ControllerState {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use flowstone_coordination::coordinator::StateMachine;
     use flowstone_coordination::metadata::commands::{MetadataRules, Registration};
     use flowstone_coordination::metadata::table::{FEATURE_LEVEL, ReplicaLocation};
 
     use super::*;
-    use flowstone_protocol::{ClusterId, DirectoryId, Offset, ReplicaId, Timestamp};
+    use flowstone_protocol::{ClusterId, DirectoryId, ReplicaId, Timestamp};
 
-    /// Returns the metadata of a cluster with brokers 1 to 3. Broker 3 is fenced.
-    fn metadata() -> MetadataTable {
+    /// Decides `command`, and applies its records.
+    pub(crate) fn commit(table: &mut MetadataTable, command: MetadataCommand) {
+        let (records, reply) = table.decide(command, Timestamp::new(1));
+        reply.expect("possible");
+        for record in records {
+            table.apply(record, table.applied().next()).expect("decided in this state");
+        }
+    }
+
+    /// Returns the metadata of a cluster with brokers 1 to 3, which support the newest level.
+    pub(crate) fn of_three_brokers(feature_level: i32) -> MetadataTable {
         let mut table = MetadataTable::new(MetadataRules::default());
         let voter =
             ReplicaLocation { broker: BrokerId::new(1), directory: DirectoryId::new(1), replica: ReplicaId::new(1) };
-        let found = MetadataCommand::Found { cluster: ClusterId::new(9), voters: vec![voter], feature_level: 1 };
+        let found = MetadataCommand::Found { cluster: ClusterId::new(9), voters: vec![voter], feature_level };
         let register = |id: i32| {
             MetadataCommand::RegisterBroker(Registration {
                 id: BrokerId::new(id),
@@ -314,16 +323,16 @@ mod tests {
                 seed: 1,
             })
         };
-        let fence = MetadataCommand::FenceBroker { broker: BrokerId::new(3), incarnation: 1 };
-        let mut at = Offset::ZERO;
-        for command in [found, register(1), register(2), register(3), fence] {
-            let (records, reply) = table.decide(command, Timestamp::new(1));
-            reply.expect("possible");
-            for record in records {
-                table.apply(record, at).expect("decided in this state");
-                at = at.next();
-            }
+        for command in [found, register(1), register(2), register(3)] {
+            commit(&mut table, command);
         }
+        table
+    }
+
+    /// Returns the metadata of a cluster with brokers 1 to 3. Broker 3 is fenced.
+    fn metadata() -> MetadataTable {
+        let mut table = of_three_brokers(FEATURE_LEVEL);
+        commit(&mut table, MetadataCommand::FenceBroker { broker: BrokerId::new(3), incarnation: 1 });
         table
     }
 

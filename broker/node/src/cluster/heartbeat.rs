@@ -6,7 +6,6 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_net::beat;
 use flowstone_broker_net::peer::is_unanswered;
 use flowstone_coordination::config::topic::FlushPolicy;
@@ -67,8 +66,6 @@ struct Reported {
     unknown_since: Option<Instant>,
     /// Whether the last log message on the matter said that this broker is degraded.
     is_degraded: bool,
-    /// Whether the controller runs a release that knows no degraded brokers.
-    is_controller_older: bool,
 }
 
 /// Task that sends this broker's heartbeats to the controller.
@@ -123,12 +120,6 @@ impl Heartbeats {
     /// progress of replica moves, and replicas that lost data. If the heartbeat fails, a later one repeats these
     /// reports.
     async fn heartbeat(&self, reported: &mut Reported) {
-        if self.lacks_kafka_listeners() && !*self.stopping.borrow() {
-            match self.register().await {
-                Ok(response) => self.take_metadata_replica(response.metadata_replica_id),
-                Err(error) => tracing::debug!(%error, "the addresses for Kafka clients are not registered yet"),
-            }
-        }
         if self.control.table.with(|table| table.brokers().count() <= 1)
             && self.control.leads()
             && !self.exchange.has_progress()
@@ -175,9 +166,7 @@ impl Heartbeats {
             metadata_recovery: reported.recovery,
             disk_full: self.disk_space.is_full()
                 || open.iter().any(|partition| partition.replica.status().health == Health::DiskFull),
-            // COMPAT(0.2.0): Its controller keeps leaderships from returning only to a broker with a slow disk.
-            disk_slow: (reported.is_degraded && reported.is_controller_older)
-                || open.iter().any(|partition| partition.replica.is_disk_slow(now)),
+            disk_slow: open.iter().any(|partition| partition.replica.is_disk_slow(now)),
             generation: self.control.book.generations().own(),
             is_proven: !self.control.book.generations().doubt.exists(),
             directories_checksum: Some(self.control.book.generations().directories_checksum()),
@@ -204,11 +193,6 @@ impl Heartbeats {
                     self.session.regain();
                 }
                 self.control.verdicts.follow(&answer, self.control.leads(), Instant::now());
-                reported.is_controller_older = !answer.finds_degraded;
-                if answer.generations.is_empty() && answer.generation_numbers.is_empty() {
-                    // COMPAT(level-2): Its controller does not update the lists of other brokers.
-                    self.control.lagging.keep_only(self.control.me);
-                }
                 self.control.book.generations().note(answer.generations);
                 self.control
                     .book
@@ -276,18 +260,6 @@ impl Heartbeats {
                 }
             });
         }
-    }
-
-    /// Returns whether this broker must register again to add its Kafka listeners to the metadata. They are missing if
-    /// it registered during a rolling upgrade, before the cluster's feature level supported them.
-    fn lacks_kafka_listeners(&self) -> bool {
-        let incarnation = self.joined.identity().incarnation;
-        !self.registration.kafka_listeners.is_empty()
-            && self.control.table.with(|table| {
-                let known = table.broker(self.control.me).filter(|known| known.incarnation == incarnation);
-                gates::KAFKA_CLIENTS.is_open_at(table.feature_level())
-                    && known.is_some_and(|known| known.kafka_listeners.is_empty())
-            })
     }
 
     /// Sends this process's registration to the controller again.

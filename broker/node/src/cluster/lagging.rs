@@ -70,10 +70,6 @@ impl LaggingReplicas {
         hung.iter().map(|broker| broker.get()).collect()
     }
 
-    pub(crate) fn keep_only(&self, leader: BrokerId) {
-        self.by_leader.write().retain(|other, _| *other == leader);
-    }
-
     pub fn of(&self, leader: BrokerId) -> Vec<u64> {
         self.by_leader.read().get(&leader).map(|ids| ids.to_vec()).unwrap_or_default()
     }

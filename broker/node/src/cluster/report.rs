@@ -280,7 +280,7 @@ impl Reports {
         Self::ask(node, brokers, topics, None, None).await
     }
 
-    /// Like [`Self::of`], for one partition. Brokers of older releases report its whole topic.
+    /// Like [`Self::of`], for one partition.
     pub(crate) async fn of_partition(node: &Node, brokers: Vec<BrokerId>, tp: TopicPartition) -> Self {
         Self::ask(node, brokers, &[tp.topic], Some(tp.partition), None).await
     }
@@ -338,7 +338,7 @@ impl Reports {
         Self { hung, ..reports }
     }
 
-    /// Returns the state of a broker's disk. It is unspecified if the broker has not answered, or runs an older release.
+    /// Returns the state of a broker's disk. It is unspecified if the broker has not answered.
     pub(crate) fn disk(&self, broker: BrokerId) -> DiskProbe {
         if self.hung.contains(&broker) {
             return DiskProbe::Hangs;

@@ -117,19 +117,6 @@ impl SoftStateFile {
         mut stops: watch::Receiver<bool>,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            // A generation proves that the cluster has reached the level, even if the metadata here is an older copy.
-            while !gates::SOFT_STATE_FILE.is_open_at(table.with(MetadataTable::feature_level))
-                && self.book.generations().own() == 0
-            {
-                // A heartbeat can reveal an older copy at any level.
-                let generations = self.book.generations();
-                if generations.is_outdated() && collect(&shards).await.is_some_and(|found| found.are_confirmed) {
-                    generations.doubt.end(true);
-                }
-                if tokio::time::timeout_at(beat::after(WRITE_EVERY), stops.wait_for(|stops| *stops)).await.is_ok() {
-                    return;
-                }
-            }
             let (mut steps_seen, mut is_last) = (None, false);
             let (mut replicas, doubt) = (Vec::new(), Arc::clone(&self.book.generations().doubt));
             loop {

@@ -111,8 +111,8 @@ impl KnownVerdicts {
     /// Stores the controller's answer to a heartbeat.
     pub(super) fn follow(&self, answer: &BrokerHeartbeatResponse, is_controller: bool, now: Instant) {
         *self.majority_flush.lock() = Duration::from_millis(answer.majority_flush_ms.into());
-        let only_listed = listed_as_slow(answer);
-        let slow = answer.slow_brokers.iter().filter(|id| !only_listed.contains(id)).map(|id| (*id, Unfit::SlowDisk));
+        let others = unfit_otherwise(answer);
+        let slow = answer.slow_brokers.iter().filter(|id| !others.contains(id)).map(|id| (*id, Unfit::SlowDisk));
         let full = answer.full_brokers.iter().map(|id| (*id, Unfit::FullDisk));
         *self.disks.lock() = slow.chain(full).map(|(id, reason)| (BrokerId::new(id), reason)).collect();
         if is_controller {
@@ -128,10 +128,9 @@ impl KnownVerdicts {
     }
 }
 
-/// Returns the brokers that the answer lists as slow for the sake of older releases. These know no other reasons, and
-/// return no leadership to a slow broker.
-// COMPAT(0.3.0): Its brokers read only the list of slow brokers.
-pub(super) fn listed_as_slow(answer: &BrokerHeartbeatResponse) -> Vec<i32> {
+/// Returns the brokers that must not lead for another reason than their disk. A controller of release 0.5.0 lists them as
+/// slow too.
+fn unfit_otherwise(answer: &BrokerHeartbeatResponse) -> Vec<i32> {
     let degraded = answer.degraded.iter().filter(|it| it.left_ms > 0).map(|it| it.broker_id);
     let on_trial = answer.trials.iter().filter(|it| it.left_ms > 0).map(|it| it.broker_id);
     degraded.chain(on_trial).chain(answer.failed_brokers.iter().chain(&answer.unreachable_brokers).copied()).collect()

@@ -20,11 +20,9 @@ pub mod progress;
 
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::groups::commands::{GroupCommand, GroupReply};
 use flowstone_coordination::groups::state::GroupTable;
 use flowstone_coordination::internal_topics::InternalTopic;
-use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, PartitionReply};
 use flowstone_protocol::{Error, ErrorCode, Term, TopicPartition};
 
@@ -82,11 +80,6 @@ fn coordinated_or_unnamed(
     caller.check(operation, Resource::Group(&name))?;
     let partition = coordinator(node, InternalTopic::Groups, &name)?;
     Ok((name, partition))
-}
-
-/// Returns whether every broker can read negative offsets, the empty group id and patterns in RE2's syntax.
-fn stores_kafka_values(node: &Node) -> bool {
-    gates::KAFKA_GROUP_VALUES.is_open_at(node.table.with(MetadataTable::feature_level))
 }
 
 /// Returns the consumer groups stored in partition `tp` of `__consumer_offsets`.

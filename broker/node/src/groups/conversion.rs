@@ -7,12 +7,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::groups::commands::conversion::{Conversion, ConvertedMember, not_convertible};
-use flowstone_coordination::groups::commands::{GroupCommand, Join, is_classic, unknown_member};
+use flowstone_coordination::groups::commands::{GroupCommand, Join, unknown_member};
 use flowstone_coordination::groups::state::Group;
 use flowstone_coordination::internal_topics::InternalTopic;
-use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply};
 use flowstone_protocol::{Error, ErrorCode};
 use futures::FutureExt;
@@ -34,11 +32,6 @@ enum Attempt {
     Converting(Decision),
     /// Nothing was submitted, because the members name partitions of these topics that this broker does not know.
     Unknown(BTreeSet<String>),
-}
-
-/// Returns whether classic members may share a group with others.
-pub(super) fn allows_mixed_groups(node: &Node) -> bool {
-    gates::MIXED_GROUPS.is_open_at(node.table.with(MetadataTable::feature_level))
 }
 
 impl LedGroups {
@@ -69,7 +62,7 @@ impl LedGroups {
                     let decided = decision.await;
                     let has_become_classic = decided.as_ref().is_err_and(|it| it.code == ErrorCode::InvalidGroup)
                         && self.view.with(|table| table.group(&name).is_some_and(Group::has_classic_members));
-                    if !has_become_classic || !allows_mixed_groups(node) {
+                    if !has_become_classic {
                         return decided;
                     }
                 }
@@ -93,9 +86,6 @@ impl LedGroups {
         deleted: &BTreeSet<String>,
     ) -> Result<Attempt, Error> {
         let name = Arc::clone(&join.group);
-        if !allows_mixed_groups(node) {
-            return Err(is_classic(&name));
-        }
         if join.epoch != 0 {
             // The member was removed, and the group has become classic since.
             return Err(unknown_member(&name));

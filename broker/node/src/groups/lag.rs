@@ -11,8 +11,7 @@
 //!
 //! If this broker does not lead a partition, it asks the leader's broker for the partition's end offset. The call is a
 //! long poll ([`ListOffsetsOnceNew`]) that waits until an end offset changes, so an idle cluster exchanges only one
-//! message in several minutes. A broker of an older release may not support this call. The partitions that such a
-//! broker leads are left out of the lag, and the call is retried much later.
+//! message in several minutes.
 
 pub(super) mod count;
 
@@ -21,7 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flowstone_coordination::groups::state::{Group, GroupTable};
-use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, PartitionId, TopicId, TopicPartition, pb};
+use flowstone_protocol::{BrokerId, Error, Offset, PartitionId, TopicId, TopicPartition, pb};
 use futures::{StreamExt, stream};
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -45,8 +44,6 @@ const COUNTS_AT_ONCE: usize = 32;
 const NEWS_MAX: Duration = Duration::from_secs(330);
 /// Pause before a failed request for end offsets is sent again.
 const AGAIN: Duration = Duration::from_secs(10);
-/// Pause before end offsets are requested again from a broker whose release does not support the call.
-const AGAIN_UNSUPPORTED: Duration = Duration::from_secs(600);
 
 /// Value at which [`LagEntry::offsets_read`] begins again at 0. Clients may commit any offset, and the sum of all
 /// entries must not overflow.
@@ -338,9 +335,7 @@ impl Follower {
             }
             Err(error) => {
                 tracing::debug!(%broker, %error, "cannot get end offsets from a broker; retrying");
-                // COMPAT(0.1.0): Its brokers do not know the call.
-                let pause = if error.code == ErrorCode::Unsupported { AGAIN_UNSUPPORTED } else { AGAIN };
-                news.not_before = Instant::now() + pause;
+                news.not_before = Instant::now() + AGAIN;
                 self.drop_counts(broker, &tps);
             }
         }

@@ -10,7 +10,7 @@ use flowstone_coordination::config::validation::Validation;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::batch::validate_noting_marks;
 use flowstone_protocol::erased::without_marks;
-use flowstone_protocol::partitioner::{KEY_PARTITIONER, KeyPartitioner};
+use flowstone_protocol::partitioner::KeyPartitioner;
 use flowstone_protocol::record::records;
 use flowstone_protocol::record::rules::bad_records;
 use flowstone_protocol::{
@@ -93,8 +93,6 @@ pub(super) struct Rules {
     /// The partition to which all keys must belong, the topic's number of partitions, and its partitioner. `None` unless
     /// the topic has a key index.
     key_place: Option<(PartitionId, i32, KeyPartitioner)>,
-    /// The same for a client that cannot know the topic's partitioner, with or without an index.
-    old_client_place: Option<(PartitionId, i32, KeyPartitioner)>,
     schemas: Option<SchemaRules>,
     /// The topic's retention time, if a queue can lose a delayed record to it.
     short_retention: Option<Duration>,
@@ -105,8 +103,7 @@ pub(super) struct Rules {
 }
 
 impl Rules {
-    /// `knows_only_murmur2` is set for a client that would move the keys of other topics without noticing.
-    pub(super) fn new(node: &Node, partition: &OpenPartition, knows_only_murmur2: bool, now: Instant) -> Self {
+    pub(super) fn new(node: &Node, partition: &OpenPartition, now: Instant) -> Self {
         let (config, topic, tp) = (&node.config, partition.config(), partition.tp);
         let (level, short_retention) = node
             .table
@@ -127,7 +124,7 @@ impl Rules {
             max_timestamp_behind: topic.timestamp_behind_max.unwrap_or(Duration::MAX).saturating_add(ahead_of_earliest),
             // The topic replaces the timestamps. So the client's timestamps cannot be a reason to refuse a batch.
             any_timestamp: log_append_time,
-            missing_timestamps: gates::MISSING_TIMESTAMPS.is_open_at(level),
+            missing_timestamps: true,
             require_keys: topic.compaction.is_some(),
             ..ValidationLimits::new(config.batch_bytes_max(), times.stamp)
         };
@@ -142,8 +139,6 @@ impl Rules {
         };
         let place = || node.table.with(partitions).map(|all| (tp.partition, all, topic.partitioner));
         let key_place = topic.key_index.then(place).flatten();
-        let old_client_place =
-            (knows_only_murmur2 && topic.partitioner != KeyPartitioner::Murmur2).then(place).flatten();
         let schemas = topic.validation.map(|validation| SchemaRules {
             topic: Arc::clone(&partition.topic),
             validation,
@@ -156,7 +151,6 @@ impl Rules {
             log_append_time,
             uses_parcels,
             key_place,
-            old_client_place,
             schemas,
             short_retention,
             stores_requests: gates::STORED_REQUESTS.is_open_at(level),
@@ -221,21 +215,6 @@ impl Rules {
         }
     }
 
-    fn check_old_client(&self, batch: &Bytes) -> Result<(), Error> {
-        let Some((partition, partitions, partitioner)) = self.old_client_place else { return Ok(()) };
-        let mut records = records(batch.clone(), self.limits.max_decompressed_bytes)?;
-        while let Some(record) = records.next_view().transpose()? {
-            if record.key.is_some_and(|key| partitioner.partition(key, partitions) != partition) {
-                let message = format!(
-                    "a key belongs in another partition, because the topic has `{KEY_PARTITIONER}={partitioner}`; \
-                     upgrade the client, which knows only murmur2"
-                );
-                return Err(Error::new(ErrorCode::InvalidRecord, message));
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the topic's demands on schemas, unless the cache shows that the batch meets them.
     fn unchecked(&self, batch: &Bytes) -> Option<Box<Validation>> {
         let SchemaRules { topic, validation, check } = self.schemas.as_ref()?;
@@ -248,7 +227,6 @@ impl Rules {
 
     /// Checks the keys of a well-formed batch, and gives it the compression and timestamps of its topic.
     fn rewritten(&self, mut batch: Bytes, header: BatchHeader) -> Result<Valid, Error> {
-        self.check_old_client(&batch)?;
         let keys = match self.key_place {
             None => None,
             Some((partition, partitions, partitioner)) => {
@@ -342,7 +320,6 @@ mod tests {
             log_append_time,
             uses_parcels: false,
             key_place: None,
-            old_client_place: None,
             schemas: None,
             short_retention: None,
             stores_requests: false,
@@ -364,19 +341,6 @@ mod tests {
         assert!(!is_inline(rules(Some(Compression::Zstd), false), &small[0]), "it needs compression");
         assert!(is_inline(rules(Some(Compression::Zstd), false), &small[1]));
         assert!(is_inline(rules(None, false), &Bytes::from_static(b"no batch")), "it is refused");
-    }
-
-    #[test]
-    fn client_that_knows_only_murmur2_cannot_misplace_a_key() {
-        let mut keyed = RecordBatchBuilder::new(Compression::None);
-        keyed.append(Timestamp::new(1_000), Some(b"a"), None, []).expect("it fits");
-        let (keyed, keyless) = (keyed.build(), batch(Compression::None, 1));
-        let to = |partition| Rules {
-            old_client_place: Some((PartitionId::new(partition), 7, KeyPartitioner::Crc32)),
-            ..rules(None, false)
-        };
-        assert!(to(4).check(keyed.clone()).is_ok() && to(5).check(keyless).is_ok());
-        assert!(to(5).check(keyed).is_err_and(|refused| refused.error.message.contains("upgrade the client")));
     }
 
     #[test]

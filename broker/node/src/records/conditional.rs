@@ -27,7 +27,7 @@ pub fn check_append<'a>(
         // The replica would refuse the batch too, but only if its condition holds. A frozen topic is left to the
         // replica: it may have stored this batch before, and a resent append must learn that.
         node.check_no_mirror(partition.tp).await?;
-        let rules = Rules::new(node, partition, false, Instant::now());
+        let rules = Rules::new(node, partition, Instant::now());
         let valid = match rules.check_inline(&batch) {
             Some(valid) => valid?,
             None => check_aside(node, move || rules.check(batch)).await?.map_err(|refused| refused.error)?,

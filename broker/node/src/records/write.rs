@@ -72,7 +72,6 @@ pub struct Writer<T: Send + 'static> {
     caller: Caller,
     answer: Answer<T>,
     warn: fn(&mut T, String),
-    knows_only_murmur2: bool,
     is_own_client: bool,
     takes_any_time: bool,
     skips_parcels: bool,
@@ -148,7 +147,6 @@ impl<T: Send + 'static> Writer<T> {
             caller,
             answer,
             warn: |_, _| (),
-            knows_only_murmur2: false,
             is_own_client: false,
             takes_any_time: false,
             skips_parcels: false,
@@ -159,14 +157,6 @@ impl<T: Send + 'static> Writer<T> {
             adding_count: 0,
             additions: FuturesUnordered::new(),
         }
-    }
-
-    /// Sets whether the client is one of Flowstone's that cannot know a topic's partitioner. Its misplaced keys are
-    /// refused.
-    #[must_use]
-    pub fn knowing_only_murmur2(mut self, knows_only_murmur2: bool) -> Self {
-        self.knows_only_murmur2 = knows_only_murmur2;
-        self
     }
 
     /// Lets the client send the batches that only Flowstone's own clients make.
@@ -302,7 +292,7 @@ impl<T: Send + 'static> Writer<T> {
         }
         let passes_holds = !transactional_id.is_empty()
             && queue_rules::passes_holds(&self.node, &self.caller, &partition.topic, &accepted_queues);
-        let mut rules = Rules::new(&self.node, &partition, self.knows_only_murmur2, received);
+        let mut rules = Rules::new(&self.node, &partition, received);
         if self.is_own_client {
             rules.take_own_batches();
         }

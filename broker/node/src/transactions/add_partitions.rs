@@ -167,9 +167,8 @@ fn add_there(node: &Node, broker: BrokerId, additions: Vec<Addition>) -> BoxFutu
         let count = additions.len();
         let request = AddToTransactionRequest { caller: None, additions: additions.iter().map(to_message).collect() };
         match node.control.peers.add_to_transaction(broker, request, CALL_MAX).await {
-            Ok(AddToTransactionResponse { results, numbers }) if results.len() == count => {
-                // COMPAT(0.1.0): Its brokers send no numbers.
-                let numbers = numbers.into_iter().map(TransactionNumber::new).chain(std::iter::repeat(None));
+            Ok(AddToTransactionResponse { results, numbers }) if results.len() == count && numbers.len() == count => {
+                let numbers = numbers.into_iter().map(TransactionNumber::new);
                 results.iter().zip(numbers).map(|(detail, number)| result(detail).map(|()| number)).collect()
             }
             Ok(_) => {

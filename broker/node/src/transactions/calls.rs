@@ -5,10 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::internal_topics::InternalTopic;
-use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, PartitionReply};
 use flowstone_coordination::transactions::commands::{TransactionCommand, TransactionReply, check_id};
 use flowstone_coordination::transactions::open_times::OpenTimes;
@@ -143,8 +141,7 @@ pub async fn end(
 }
 
 /// Does what [`end`] does, but also commits an empty transaction, and first waits briefly if the producer's previous
-/// transaction is still being ended. With `begins_next`, a commit also begins the next transaction if the cluster's
-/// feature level allows that.
+/// transaction is still being ended. With `begins_next`, a commit also begins the next transaction.
 pub async fn end_in_turn(
     node: &Node,
     caller: &Caller,
@@ -154,8 +151,6 @@ pub async fn end_in_turn(
 ) -> Result<(ProducerId, ProducerEpoch), Error> {
     check_id(&transaction.id)?;
     caller.check(Operation::Write, Resource::TransactionalId(&transaction.id))?;
-    let level = node.table.with(MetadataTable::feature_level).unsigned_abs();
-    let begins_next = begins_next && gates::COMMIT_BEGINS_NEXT.is_open_at(level);
     after_ending(node, &transaction.id, END_WAIT_MAX, || end_at_once(node, transaction, commit, begins_next)).await
 }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource, stored_caller};
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
@@ -15,10 +14,9 @@ use flowstone_broker_node::names::repeated;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::commands::{
-    MetadataCommand, being_restored, check_queue_level, planned_queue, unknown_queue, unknown_topic,
+    MetadataCommand, being_restored, planned_queue, unknown_queue, unknown_topic,
 };
 use flowstone_coordination::metadata::queues::Queue;
-use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_protocol::internal::{QueueAction, QueueHeldTopics, QueueRequest, QueueTopic};
 use flowstone_protocol::{Error, ErrorCode};
 use futures::future::BoxFuture;
@@ -45,12 +43,7 @@ pub(super) fn request(action: QueueAction, name: &str) -> Result<QueueRequest, E
 /// Waits for the newest metadata, and checks that it allows changes of queues.
 pub(super) async fn prepare(node: &Node) -> Result<(), Error> {
     node.control.caught_up().await?;
-    node.table
-        .with(|table| if table.archive().is_restoring() { Err(being_restored()) } else { check_queue_level(table) })
-}
-
-pub(super) fn check_progress_level(node: &Node) -> Result<(), Error> {
-    node.table.with(|table| check_level(table, gates::QUEUE_PROGRESS, "a queue's exact progress"))
+    node.table.with(|table| if table.archive().is_restoring() { Err(being_restored()) } else { Ok(()) })
 }
 
 pub(super) fn find(node: &Node, name: &str) -> Result<Arc<Queue>, Error> {

@@ -19,7 +19,7 @@ use futures::{StreamExt, stream};
 
 use super::calls::{Wanted, invalid};
 use super::changes::configs;
-use super::controller::{self, check_holds, check_progress_level, check_topics, find, named_topics, plan, prepare};
+use super::controller::{self, check_holds, check_topics, find, named_topics, plan, prepare};
 use super::offsets::{self, Reading, Targets};
 use super::{gather, partition_progress};
 use crate::Queues;
@@ -87,7 +87,6 @@ fn check_copier(caller: &Caller, topic: &str) -> Result<(), Error> {
 
 /// Checks that the caller is a copier of the mirror, and of all its topics that the queue reads.
 fn check_exact(node: &Node, caller: &Caller, name: &str, exact: &pb::ExactQueue) -> Result<(), Error> {
-    check_progress_level(node)?;
     if exact.read_at_ms <= 0 {
         return Err(invalid("`read_at_ms` is not set; send a time before the queue was read"));
     }

@@ -1,5 +1,7 @@
 //! The calls `ListQueues` and `DescribeQueue`. A topic that the caller may not describe has no name there, and
 //! counts as one unknown partition, so that its queue does not look drained.
+//!
+//! Without a controller, queues are described by the metadata that this broker has.
 
 use std::sync::Arc;
 
@@ -7,13 +9,12 @@ use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::names::repeated;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::config::queue::{CONTROL_KEYS, QUEUE_KEYS, QueueKey, effective};
-use flowstone_coordination::metadata::commands::check_queue_level;
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_protocol::{Error, pb};
 use futures::future::BoxFuture;
 
 use super::calls::{Wanted, invalid, show_id};
-use super::controller::{check_progress_level, find};
+use super::controller::find;
 use super::gather::{self, Gathered};
 use crate::Queues;
 
@@ -30,7 +31,7 @@ pub fn list<'a>(
     Box::pin(async move {
         let node = &*queues.node;
         caller.must_log_in()?;
-        catch_up(node).await?;
+        node.control.caught_up_soon().await;
         let mut listed: Vec<Arc<Queue>> = node.table.with(|table| table.queues().cloned().collect());
         listed.retain(|queue| caller.may(Operation::Describe, Resource::Group(&queue.name)));
         let measured = if request.with_figures { &listed[..] } else { &[] };
@@ -39,7 +40,7 @@ pub fn list<'a>(
             queue: Some(definition(node, caller, queue)),
             figures: gathered.next().map(|gathered| shown(caller, queue, gathered).0),
         });
-        Ok(pb::ListQueuesResponse { queues: listings.collect(), has_progress: check_progress_level(node).is_ok() })
+        Ok(pb::ListQueuesResponse { queues: listings.collect(), has_progress: true })
     })
 }
 
@@ -56,7 +57,7 @@ pub fn describe<'a>(
                 "a description has at most {JOBS_MAX} open records of a partition; ask for fewer"
             )));
         }
-        catch_up(node).await?;
+        node.control.caught_up_soon().await;
         let queue = find(node, &request.name)?;
         let count: usize = node.table.with(|table| queue.topics_in(table).map(|topic| topic.partitions.len()).sum());
         let jobs_max = request.open_jobs_max.min(ALL_JOBS_MAX.div_ceil(count.max(1)) as u32);
@@ -69,12 +70,6 @@ pub fn describe<'a>(
             workers: gathered.workers,
         })
     })
-}
-
-/// Waits briefly for the newest metadata. Without a controller, queues are described by the metadata that is there.
-async fn catch_up(node: &Node) -> Result<(), Error> {
-    node.control.caught_up_soon().await;
-    node.table.with(check_queue_level)
 }
 
 /// Returns what the caller may see of a queue's metadata.

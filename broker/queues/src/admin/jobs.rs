@@ -3,14 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::names::repeated;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::commands::{unknown_partition, unknown_topic};
 use flowstone_coordination::metadata::queues::Queue;
-use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_protocol::{Error, ErrorCode, Offset, PartitionId, TopicPartition, pb};
 use flowstone_queues::{Action, Handling, JobState, REASON_BYTES_MAX, Target, Verdict};
 use flowstone_replication::OffsetQuery;
@@ -40,7 +38,7 @@ pub fn change_job<'a>(
         // The reason may name a person, and no erasure reaches the audit log.
         let audited = pb::ChangeJobRequest { reason: String::new(), ..change.clone() };
         caller.check_change(Operation::Read, Resource::Group(repeated(&change.name)), &audited)?;
-        let queue = changeable(node, &change.name, "changing a job").await?;
+        let queue = changeable(node, &change.name).await?;
         if change.topic.is_empty() {
             let only = queue.topics.keys().next().filter(|_| queue.topics.len() == 1);
             change.topic.clone_from(
@@ -55,9 +53,8 @@ pub fn change_job<'a>(
 }
 
 /// Returns the queue, if operators may change its jobs. That needs no controller, since it is done in incidents.
-pub(super) async fn changeable(node: &Node, name: &str, what: &str) -> Result<Arc<Queue>, Error> {
+pub(super) async fn changeable(node: &Node, name: &str) -> Result<Arc<Queue>, Error> {
     node.control.caught_up_soon().await;
-    node.table.with(|table| check_level(table, gates::QUEUE_CONTROL, what))?;
     let queue = find(node, name)?;
     if let Some(mirror) = node.table.with(|table| queue.live_mirror(table)) {
         return Err(invalid(format!(

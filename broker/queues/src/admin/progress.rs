@@ -16,7 +16,7 @@ use futures::{StreamExt, stream};
 use prost::Message;
 
 use super::calls::show_id;
-use super::controller::{check_progress_level, find, prepare};
+use super::controller::{find, prepare};
 use super::describe::definition;
 use super::partition_progress;
 use crate::Queues;
@@ -39,7 +39,6 @@ pub fn progress<'a>(
         caller.check(Operation::Describe, Resource::Group(repeated(&request.name)))?;
         // A copier deletes its copy of an unknown queue, so only the newest metadata may answer.
         prepare(node).await?;
-        check_progress_level(node)?;
         let queue = find(node, &request.name)?;
         let began = Instant::now();
         let mut topics: Vec<Arc<Topic>> = node.table.with(|table| queue.topics_in(table).cloned().collect());

@@ -67,7 +67,7 @@ pub fn retry_dead_letters<'a>(
                 "`offsets` must be at most {TARGETS_MAX} ascending numbers; sort and split them"
             )));
         }
-        let queue = changeable(node, &name, "retrying dead letters").await?;
+        let queue = changeable(node, &name).await?;
         check_reads(caller, queue.topics.keys().chain(&queue.settings.dead_letter_topic))?;
         check_holding(caller, &queue, queue.topics.keys())?;
         let none =

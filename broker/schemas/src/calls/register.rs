@@ -2,11 +2,9 @@
 
 mod java_form;
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::schemas_routing::SchemasCoordinator;
 use flowstone_coordination::metadata::commands::check_gives_ids;
-use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_coordination::schemas::commands::{Basis, Import, Registration, SchemaCommand, SchemaReply};
 use flowstone_coordination::schemas::table::{GUID_BYTES, LATEST, SchemaTable, Version};
 use flowstone_protocol::internal::SchemaValue;
@@ -23,9 +21,6 @@ use crate::state::Schemas;
 
 /// Number of times that a schema is checked while its subject keeps changing. Then the client has to try again.
 const CHECKS_MAX: usize = 16;
-/// Maximum number of schemas that a schema may reach below feature level 5. Release 0.3.0 reads no more.
-// COMPAT(0.3.0): Its brokers refuse a schema that reaches more.
-const REACHED_MAX_WITHOUT_OPTIONS: usize = 100;
 
 /// One call about a subject, on the coordinator.
 struct Call<'a> {
@@ -36,18 +31,10 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    fn check_level(&self, what: &str) -> Result<(), Error> {
-        self.schemas.node.table.with(|table| check_level(table, gates::SCHEMA_OPTIONS, what))
-    }
-
     /// Checks that `schema` has an id already, or may get a new one.
     fn check_gets_id(&self, schema: &SchemaValue) -> Result<(), Error> {
         let has_id = self.coordinator.table().with(|table| table.ids_of(&schema.identity).next().is_some());
         if has_id { Ok(()) } else { self.schemas.node.table.with(check_gives_ids) }
-    }
-
-    fn has_map_forms(&self) -> bool {
-        self.schemas.node.table.with(|table| gates::SCHEMA_OPTIONS.is_open_at(table.feature_level()))
     }
 
     /// Parses a schema. Also returns what a registration of it has to be checked against.
@@ -67,12 +54,7 @@ impl Call<'_> {
             Ok::<_, Error>((unparsed, basis))
         })?;
         unparsed.sources.supply(supplied);
-        if unparsed.sources.reached_count() > REACHED_MAX_WITHOUT_OPTIONS {
-            let what = format!("a schema that reaches more than {REACHED_MAX_WITHOUT_OPTIONS} others");
-            self.check_level(&what).map_err(|error| Error::new(ErrorCode::InvalidSchema, error.message))?;
-        }
-        let has_map_forms = self.has_map_forms();
-        Ok((self.schemas.parser.run(move || unparsed.parse(has_map_forms)).await??, basis))
+        Ok((self.schemas.parser.run(move || unparsed.parse()).await??, basis))
     }
 
     fn search(&self, normalize: bool, basis: &Basis, is_lookup: bool) -> Search<'_> {
@@ -94,8 +76,8 @@ impl Call<'_> {
 
     /// Answers a request that repeats a version. Such a request needs no permission to write, and passes in any mode.
     ///
-    /// `was_refused` is for a Java producer, whose spelling of maps is a new version from feature level 5 on. If it
-    /// cannot add that, it gets what a lookup finds.
+    /// `was_refused` is for a Java producer, whose spelling of maps is a new version. If it cannot add that, it gets
+    /// what a lookup finds.
     async fn repeated(
         &self,
         request: &pb::RegisterSchemaRequest,
@@ -143,8 +125,8 @@ impl Call<'_> {
             None => Normalizer::of(request.normalize, basis.settings.normalize()),
         };
         let plain = candidate.plain(normalizer);
-        // A repeated import keeps the form that its id has. So does a descriptor that has an id from before level 5.
-        // COMPAT(0.3.0): It stored only the plain form, so its descriptors keep that.
+        // A repeated import keeps the form that its id has.
+        // STORED(0.3.0): It stored only the plain form, so its descriptors keep that.
         let keeps_plain = self.coordinator.table().with(|table| {
             table.ids_of(&plain.identity).any(|id| match request.id {
                 Some(imported) => imported == id,
@@ -155,8 +137,7 @@ impl Call<'_> {
             })
         });
         let form = if keeps_plain { plain } else { candidate.preferred(normalizer) };
-        let has_maps_as_sent =
-            request.id.is_none() && form.format == i32::from(pb::SchemaFormat::Protobuf) && self.has_map_forms();
+        let has_maps_as_sent = request.id.is_none() && form.format == i32::from(pb::SchemaFormat::Protobuf);
         SchemaValue { guid: request.guid.clone(), has_maps_as_sent, ..form.clone() }
     }
 

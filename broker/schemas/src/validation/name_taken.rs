@@ -17,7 +17,7 @@ pub(crate) fn remedy() -> Advice {
 }
 
 pub(crate) fn is_so(table: &MetadataTable) -> bool {
-    table.allows_schemas() && table.topic_named(InternalTopic::Schemas.name()).is_some_and(|topic| !topic.internal)
+    table.topic_named(InternalTopic::Schemas.name()).is_some_and(|topic| !topic.internal)
 }
 
 pub(crate) fn notes(table: &MetadataTable) -> Vec<pb::HealthNote> {

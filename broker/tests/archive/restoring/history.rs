@@ -102,26 +102,10 @@ async fn backup_of_a_higher_feature_level_is_refused() {
     let old_id = cluster_id(&world);
     kill_all(&mut world).await;
     let (mut new, _) = archive.places(1).await;
-    new.install(1, 3);
+    new.install(1, 6);
     new.start(1).await;
     let refused = restore(&new, RestoreCluster::new(old_id)).await;
     assert_refused(refused, ErrorCode::Unsupported, &["feature level 7", "cluster upgrade finish"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn options_that_an_older_broker_would_ignore_are_refused_below_their_level() {
-    let archive = TestArchive::new();
-    let (mut world, _) = archive.places(1).await;
-    world.install(1, 3);
-    world.start(1).await;
-    crate::archive::support::enable(&world).await.expect("enabled");
-    create(&world, "orders", 1, &[]).await.expect("created");
-    assert!(!backup(&world).await.by_hand);
-    let (archive, request) = (client(&world).await.archive(), RestoreTopic::new("orders").new_name("copy"));
-    for request in [request.clone().at(i64::MAX), request.clone().with_groups(true), request.clone().skip_lost(true)] {
-        assert_refused(archive.restore_topic(request).await, ErrorCode::Unsupported, &["feature level 4"]);
-    }
-    soon("the restore", archive.restore_topic(request)).await.expect("restored");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -289,22 +289,3 @@ async fn lost_range_makes_keys_unknown_until_acknowledged_and_outlives_restarts_
     assert!(!keys.history("lost").await.expect("read").is_complete());
     assert_refused(client.keys("old").get("lost").await, ErrorCode::RecordsLost, &[]);
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn loss_below_level_5_is_not_stored_and_the_restore_says_so() {
-    let archive = TestArchive::new();
-    let (mut world, _) = archive.places(1).await;
-    world.install(1, 4);
-    world.start(1).await;
-    crate::archive::support::enable(&world).await.expect("enabled");
-    create(&world, "orders", 1, &[]).await.expect("created");
-    let client = client(&world).await;
-    send(&client, "orders", &["a"]).await;
-    let object = new_object(&archive, &world, &mut Vec::new()).await;
-    client.admin().delete_topic("orders").await.expect("deleted");
-    fs::remove_file(object).expect("removed");
-    let done = client.archive().restore_topic(RestoreTopic::new("orders").skip_lost(true)).await.expect("restored");
-    assert!(done.warnings.iter().any(|it| it.contains("cannot be remembered")), "{:?}", done.warnings);
-    assert_eq!(world.described(1, "orders").await.partitions[0].lost, []);
-    assert_refused(client.admin().acknowledge_loss("orders", None, false).await, ErrorCode::Unsupported, &["level 5"]);
-}

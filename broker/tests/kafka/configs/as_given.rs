@@ -7,8 +7,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::kafka::client::prepare_cluster;
-use crate::kafka::world::{World, assert_refused, entries, until};
+use crate::kafka::world::{World, assert_refused, entries};
 
 const FROM_BROKER: i8 = 2;
 
@@ -95,30 +94,13 @@ async fn change_through_grpc_replaces_the_given_text_and_cannot_set_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn given_texts_and_sizes_wait_for_feature_level_3_and_survive_a_restart() {
-    let mut world = prepare_cluster(1).await;
-    world.install(1, 2);
-    world.start(1).await;
-    let client = &mut Client::of_broker(&world, 1).await;
+async fn given_texts_survive_a_restart() {
+    let world = start(&[]).await;
     let given = [("cleanup.policy", "delete,compact"), ("flush.ms", "5")];
-    create(client, configured("orders", &given)).await;
-    assert_eq!(settings(client, ORDERS, FROM_TOPIC).await, ["cleanup.policy=compact,delete"]);
-    assert_eq!(replace(client, ORDERS, &given).await, Code::NONE);
-    assert_eq!(replace(client, CLUSTER, &[("log.retention.ms", "5")]).await, Code::NONE);
-    assert_eq!(change(client, ORDERS, &[(SET, "segment.ms", "1")]).await, Code::INVALID_CONFIG);
-    assert_eq!(change(client, CLUSTER, &[(SET, "num.partitions", "4")]).await, Code::INVALID_CONFIG);
+    create(&mut Client::of(&world).await, configured("orders", &given)).await;
 
-    world.stop(1).await;
-    world.install(1, 3);
-    world.start(1).await;
-    let client = &mut Client::of_broker(&world, 1).await;
-    let is_set = async || (change(client, CLUSTER, &[(SET, "num.partitions", "4")]).await == Code::NONE).then_some(());
-    until("feature level 3", is_set).await;
-    assert_eq!(replace(client, ORDERS, &given).await, Code::NONE);
-
-    world.stop(1).await;
-    world.start(1).await;
-    let client = &mut Client::of_broker(&world, 1).await;
+    let world = world.restart().await;
+    let client = &mut Client::of(&world).await;
     assert_eq!(settings(client, ORDERS, FROM_TOPIC).await, ["cleanup.policy=delete,compact", "flush.ms=5"]);
 }
 

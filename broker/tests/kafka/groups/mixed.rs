@@ -8,7 +8,7 @@ use flowstone_protocol::pb::groups_client::GroupsClient;
 use super::{commit, consumer, list, sender};
 use crate::kafka::client::{Client, prepare_cluster};
 use crate::kafka::membership::{
-    GROUP, coordinator, coordinator_in, heartbeat, heartbeat_gets, join, owning, polling, started, subscribing, sync,
+    GROUP, coordinator_in, heartbeat, heartbeat_gets, join, owning, polling, started, subscribing, sync,
     targets_are_set,
 };
 use crate::kafka::world::{channel, until};
@@ -208,21 +208,4 @@ async fn data_of_a_sticky_assignor_does_not_prevent_the_change() {
     assert_eq!(client.call(3, &assigning(&old, &ALL, b"earlier partitions")).await.error_code, Code::NONE);
     assert_eq!(client.call(1, &subscribing("new")).await.error_code, Code::NONE);
     heartbeat_gets(&mut client, &old, Code::REBALANCE_IN_PROGRESS).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn level_5_keeps_the_protocols_apart() {
-    let mut world = prepare_cluster(1).await;
-    world.install(1, 5);
-    world.set(1, "group.initial_delay", "0");
-    world.start_all(&[1]).await;
-    world.any().create("orders", 4, 1).await.expect("created");
-    let mut client = Client::of_broker(&world, 1).await;
-    coordinator(&mut client, GROUP).await;
-    let old = alone(&mut client, &claiming("", &[])).await;
-    assert_eq!(client.call(1, &subscribing("new")).await.error_code, Code::GROUP_ID_NOT_FOUND);
-    let leave = LeaveGroupRequest { group_id: GROUP.into(), member_id: old.member_id, members: Vec::new() };
-    assert_eq!(client.call(2, &leave).await.error_code, Code::NONE);
-    owning(&mut client, subscribing("new"), 4).await;
-    assert_eq!(client.call(3, &claiming("", &[])).await.error_code, Code::INCONSISTENT_GROUP_PROTOCOL);
 }

@@ -94,9 +94,8 @@ async fn negative_offset_expires_like_any_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn level_2_stores_the_start_for_minus_2_wherever_the_partition_is_led() {
+async fn grpc_gets_the_start_for_minus_2_wherever_the_partition_is_led() {
     let mut world = prepare_cluster(3).await;
-    (1..=3).for_each(|id| world.install(id, 2));
     (1..=3).for_each(|id| world.set(id, "cluster.preferred_leaders", "false"));
     world.start_all(&[1, 2, 3]).await;
     let topic = world.any().create("orders", 1, 3).await.expect("created");
@@ -108,16 +107,16 @@ async fn level_2_stores_the_start_for_minus_2_wherever_the_partition_is_led() {
     world.hand_over("orders", 0, 1).await;
     trim(&mut Client::of_broker(&world, 1).await).await;
     let (id, mut client) = coordinator_in(&world).await;
+    assert_eq!(commit(&mut client, OUTSIDER, "orders", -2).await, Code::NONE);
+    let groups = GroupsClient::new(channel(&world.running[&id]).await);
     for leader in [id % 3 + 1, id] {
         world.hand_over("orders", 0, leader).await;
-        assert_eq!(commit(&mut client, OUTSIDER, "orders", 3).await, Code::NONE);
-        cluster::until("the reset", async || match commit(&mut client, OUTSIDER, "orders", -2).await {
-            Code::NONE => Ok(()),
-            code => Err(format!("{code:?}")),
+        cluster::until("the start", async || {
+            let request = pb::FetchOffsetsRequest { group: GROUP.into(), ..Default::default() };
+            let fetched = groups.clone().fetch_offsets(request).await.map_err(|status| status.to_string())?;
+            let offsets = fetched.into_inner().offsets;
+            if matches!(&offsets[..], [only] if only.offset == 2) { Ok(()) } else { Err(format!("{offsets:?}")) }
         })
         .await;
-        assert_eq!(committed(&mut client, "orders").await, 2);
     }
-    assert_eq!(commit(&mut client, OUTSIDER, "orders", -1001).await, Code::NONE);
-    assert_eq!(committed(&mut client, "orders").await, -1);
 }

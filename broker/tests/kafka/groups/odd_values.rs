@@ -7,7 +7,7 @@ use flowstone_protocol::{ErrorCode, pb};
 use uuid::Uuid;
 
 use super::{OUTSIDER, codes, commit, commit_request, delete, delete_offset, describe, fetch, fetch_request, list};
-use crate::kafka::client::{Client, prepare_cluster};
+use crate::kafka::client::Client;
 use crate::kafka::membership::{GROUP, coordinator, heartbeat_gets, join, owning, polling, started, subscribing, sync};
 use crate::kafka::world::{channel, error_of, until};
 
@@ -58,22 +58,6 @@ async fn patterns_have_the_syntax_of_re2() {
         owning(&mut client, with_pattern("a", pattern), 4).await;
         client.call(1, &polling("a", -1)).await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn level_2_stores_neither_the_empty_group_id_nor_a_pattern_that_it_cannot_read() {
-    let mut world = prepare_cluster(1).await;
-    world.install(1, 2);
-    world.start_all(&[1]).await;
-    world.any().create("orders", 1, 1).await.expect("created");
-    let mut client = Client::of_broker(&world, 1).await;
-    coordinator(&mut client, GROUP).await;
-    let (commit, fetching) = unnamed_requests();
-    assert_eq!(codes(&client.call(4, &commit).await), [Code::INVALID_GROUP_ID]);
-    until("no offset", async || (fetch(&mut client, 5, &fetching).await == [(-1, Code::NONE)]).then_some(())).await;
-    let refused = client.call(1, &with_pattern("a", r"\Qorders\E")).await;
-    assert_eq!(refused.error_code, Code::INVALID_REGULAR_EXPRESSION);
-    owning(&mut client, with_pattern("a", "ord.*"), 1).await;
 }
 
 #[tokio::test]

@@ -1,12 +1,12 @@
 //! Tests the calls of Kafka's tools for share groups: listing, deleting, offsets and settings.
 
+use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
-use flowstone_kafka::{ApiKey, ErrorCode as Code};
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::queues_client::QueuesClient;
 
 use super::{ACCEPT, LOCK, Session, beat, configure, create_group, grpc, jobs, joining, started, write};
-use crate::kafka::client::{Client, prepare_cluster, start, topic_id};
+use crate::kafka::client::{Client, start, topic_id};
 use crate::kafka::membership::{self, GROUP};
 use crate::kafka::world::until;
 
@@ -149,29 +149,4 @@ async fn settings_apply_to_a_later_group_and_outlive_it() {
         Code::NONE
     );
     assert_eq!(own_settings(&mut client).await, [format!("{LOCK}=2000")]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn share_apis_wait_for_feature_level_4() {
-    /// Returns whether the broker lists an API of share groups, and whether it has the feature `share.version`.
-    async fn offered(client: &mut Client) -> [bool; 2] {
-        let ApiVersionsResponse { api_keys, finalized_features, .. } =
-            client.call(4, &ApiVersionsRequest::default()).await;
-        let has_feature = finalized_features.iter().any(|feature| &*feature.name == "share.version");
-        [api_keys.iter().any(|api| api.api_key >= ApiKey::ShareGroupHeartbeat.key()), has_feature]
-    }
-
-    let mut world = prepare_cluster(1).await;
-    world.install(1, 3);
-    world.start(1).await;
-    let client = &mut Client::of_broker(&world, 1).await;
-    assert_eq!(offered(client).await, [false; 2]);
-    assert_eq!(client.call(1, &joining("a", &["orders"])).await.error_code, Code::UNSUPPORTED_VERSION);
-    assert_eq!(configure(client, &[(LOCK, "2000")]).await, Code::UNSUPPORTED_VERSION);
-
-    world.stop(1).await;
-    world.install(1, 4);
-    world.start(1).await;
-    let client = &mut Client::of_broker(&world, 1).await;
-    until("feature level 4", async || (offered(client).await == [true; 2]).then_some(())).await;
 }

@@ -211,14 +211,10 @@ async fn producers_keep_their_order_and_go_on_after_a_refusal() {
 }
 
 #[tokio::test]
-async fn settings_need_feature_level_4_and_are_no_defaults() {
-    let mut older = World::of_release(3).await;
-    for setting in [(VALUE, "id"), ("confluent.key.schema.validation", "true")] {
-        let refused = older.create_with("orders", 1, &[setting]).await.map(drop).expect_err("refused");
-        assert!(refused.code == ErrorCode::InvalidConfig && refused.message.contains("level 4"), "{refused}");
-    }
+async fn settings_are_no_defaults() {
+    let mut world = World::new().await;
     let set = entries(&[("topic.flowstone.schema.value", "id")]);
-    let refused = older.admin.alter_cluster_config(pb::AlterClusterConfigRequest { set, ..Default::default() }).await;
+    let refused = world.admin.alter_cluster_config(pb::AlterClusterConfigRequest { set, ..Default::default() }).await;
     assert!(error_of(&refused.expect_err("refused")).message.contains("cannot be a default"));
-    older.stop().await;
+    world.stop().await;
 }

@@ -170,13 +170,8 @@ pub fn lacking_tombstone() -> Error {
 }
 
 /// Returns a batch with tombstones of the first `keys`, as many as fit into `bytes_max` but at least one, and their number.
-pub fn tombstones(
-    keys: &[&[u8]],
-    is_marked: bool,
-    now: Timestamp,
-    bytes_max: usize,
-) -> Result<(Bytes, usize), BatchError> {
-    let (mut batch, mark) = (RecordBatchBuilder::new(Compression::None), is_marked.then_some(MARK));
+pub fn tombstones(keys: &[&[u8]], now: Timestamp, bytes_max: usize) -> Result<(Bytes, usize), BatchError> {
+    let (mut batch, mark) = (RecordBatchBuilder::new(Compression::None), Some(MARK));
     for &key in keys {
         if !batch.is_empty()
             && batch.estimated_bytes() + RecordBatchBuilder::record_bytes_max(Some(key), None, mark) > bytes_max

@@ -156,7 +156,7 @@ impl World {
         let fixed = fixed.iter().map(|(key, value)| (*key, value.as_str()));
         let own = place.sets.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         for (key, value) in LIGHT_SETTINGS.into_iter().chain(fixed).chain(own) {
-            config.set_key(key, value).expect("a valid key");
+            crate::configure(&mut config, key, value);
         }
         config
     }

@@ -29,7 +29,7 @@ pub struct World {
 pub fn config(dir: &TempDir, sets: &[(&str, &str)]) -> Config {
     let mut config = Config::dev(dir.path().join("data"), 0);
     for (key, value) in LIGHT_SETTINGS.iter().chain(sets) {
-        config.set_key(key, value).expect("a valid key");
+        crate::configure(&mut config, key, value);
     }
     config
 }

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use bytestring::ByteString;
-use flowstone_basics::levels::gates;
 use flowstone_broker_node::access::{Operation, Resource};
 use flowstone_broker_node::admin::security::{alter_quotas, list_quotas};
 use flowstone_broker_node::names::repeated;
@@ -125,7 +124,6 @@ async fn alter_one(
     validate_only: bool,
 ) -> Result<(), Refusal> {
     let entity = stored_name(&entity)?;
-    let has_work_quotas = call.node.table.with(|table| gates::WORK_QUOTAS.is_open_at(table.feature_level()));
     let mut keys = HashSet::new();
     let mut quotas = Vec::new();
     for change in &changes {
@@ -136,8 +134,6 @@ async fn alter_one(
         let key = match QuotaKey::parse(name) {
             // As in Kafka, any key can be removed. Tools remove all of Kafka's keys to clear an entity.
             Err(_) if change.remove => continue,
-            // The controller may not know the key yet.
-            Ok(key) if change.remove && key.limits_work() && !has_work_quotas => continue,
             key => key?.as_str(),
         };
         let value = if change.remove { None } else { Some(limit(key, change.value)?) };

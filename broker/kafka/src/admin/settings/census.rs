@@ -40,7 +40,8 @@ pub(super) async fn entries(call: &Call) -> Result<Vec<Entry>, Refusal> {
     });
     if node.table.with(|table| table.archive().is_restoring()) {
         found.insert((RESTORING, String::new()));
-    } else if let Some(lineage) = node.table.with(|table| table.stores_histories().then(|| table.lineage().clone())) {
+    } else {
+        let lineage = node.table.with(|table| table.lineage().clone());
         found.extend([(RUNS, lineage.runs.to_string()), (CHANGES, lineage.changes.to_string())]);
     }
     let rules = node.access.rules();

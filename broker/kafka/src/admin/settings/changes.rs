@@ -8,13 +8,10 @@ use flowstone_basics::levels::gates;
 use flowstone_broker_node::admin::config::Changes;
 use flowstone_broker_node::names::repeated;
 use flowstone_broker_node::node::Node;
-use flowstone_coordination::config::parcels::REPLICATION;
+use flowstone_coordination::config::given;
 use flowstone_coordination::config::topic::OVERDUE_BYTES;
 use flowstone_coordination::config::units::did_you_mean;
-use flowstone_coordination::config::{given, validation};
 use flowstone_kafka::messages::IncrementalAlterableConfig;
-use flowstone_protocol::partitioner::KEY_PARTITIONER;
-use flowstone_protocol::protection::PROTECTED;
 
 use super::key::{Key, Place};
 use super::stored::Stored;
@@ -43,17 +40,15 @@ pub(super) fn set(name: ByteString, value: Option<ByteString>) -> Edit {
 pub(super) struct Translator<'a> {
     node: &'a Node,
     stored: &'a Stored,
-    /// Whether given texts are stored. If not, settings without effect are checked and dropped.
-    stores_texts: bool,
+    /// An internal topic stores no given texts, so its settings without effect are checked and dropped.
     is_internal: bool,
 }
 
 impl<'a> Translator<'a> {
-    /// Creates a translator for the resource that has the settings `stored`. An internal topic stores no texts: its
-    /// settings cannot change, but Kafka's tools set throttles for it too, and that must not fail.
+    /// Creates a translator for the resource that has the settings `stored`. Those of an internal topic cannot
+    /// change, but Kafka's tools set throttles for it too, and that must not fail.
     pub(super) fn new(node: &'a Node, stored: &'a Stored, is_internal: bool) -> Self {
-        let stores_texts = !is_internal && given::is_stored(node.table.with(|table| table.feature_level()));
-        Self { node, stored, stores_texts, is_internal }
+        Self { node, stored, is_internal }
     }
 
     pub(super) fn translate(&self, edits: &[Edit]) -> Result<Changes, Refusal> {
@@ -75,7 +70,7 @@ impl<'a> Translator<'a> {
                 Refusal::invalid_config(text)
             })?;
             let text = self.new_text(key, edit)?;
-            let checked = key.check(&text, self.stores_texts).map_err(|why| {
+            let checked = key.check(&text, !self.is_internal).map_err(|why| {
                 let text = format!("Invalid value {} for configuration {name}: {why}", repeated(&text));
                 if self.stored.place == Place::Topic {
                     Refusal::invalid_config(text)
@@ -93,15 +88,14 @@ impl<'a> Translator<'a> {
                     flush.and_then(|edit| edit.value.as_deref()),
                 )?;
                 let text = checked.effective.filter(|_| !checked.keeps_text).unwrap_or(text);
-                changes.set.extend(self.stores_texts.then_some((setting, text)));
+                changes.set.extend((!self.is_internal).then_some((setting, text)));
                 continue;
             }
-            // The level of given texts is also that of the archive. Below it, its settings are checked and dropped.
-            if key.is_of_archive() && !self.stores_texts {
+            if key.is_of_archive() && self.is_internal {
                 if checked.effective.as_deref() == Some("true") {
-                    return Err(Refusal::invalid_config(
-                        "Tiered Storage functionality is disabled until all brokers run a release that has an archive",
-                    ));
+                    return Err(Refusal::invalid_config(format!(
+                        "`{name}` cannot be set for an internal topic; leave it out"
+                    )));
                 }
                 continue;
             }
@@ -122,33 +116,24 @@ impl<'a> Translator<'a> {
     /// Returns the stored key to unset in order to reset `key`. The controller removes a setting's given text with it.
     fn removal(&self, key: &Key) -> Option<String> {
         if let Some(text) = self.dormant(key) {
-            return self.stores_texts.then_some(text);
+            return (!self.is_internal).then_some(text);
         }
         let setting = key.stored_name(self.stored.place)?;
-        let level = || self.node.table.with(|table| table.feature_level());
-        // COMPAT(0.3.0): Below their levels these settings are not set, and an older controller would refuse their
-        // names.
-        if setting == KEY_PARTITIONER && !gates::KEY_PARTITIONER.is_open_at(level())
-            || validation::is_key(&setting) && !gates::SCHEMAS.is_open_at(level())
-            || setting == validation::FORMATS && !gates::SCHEMA_OPTIONS.is_open_at(level())
-            || setting == PROTECTED && !gates::PROTECTION.is_open_at(level())
-            || setting == REPLICATION && !gates::PARCELS.is_open_at(level())
-            || setting == OVERDUE_BYTES && !gates::KEPT_WORK.is_open_at(level())
+        // Below its level this setting is not set, and an older controller would refuse its name.
+        if setting == OVERDUE_BYTES && !gates::KEPT_WORK.is_open_at(self.node.table.with(|table| table.feature_level()))
         {
             return None;
         }
         match key.has_effect() {
-            // COMPAT(level-2): Its controller knows neither the settings that only the cluster has, nor those of the
-            // archive.
-            true => (self.stores_texts || key.in_topic.is_some() && !key.is_of_archive()).then_some(setting),
-            false => self.stores_texts.then(|| given::key_of(&setting)),
+            true => (!self.is_internal || key.in_topic.is_some() && !key.is_of_archive()).then_some(setting),
+            false => (!self.is_internal).then(|| given::key_of(&setting)),
         }
     }
 
     /// Returns the key of the text to store, if `key` is a guard that cannot take effect for this resource.
     fn dormant(&self, key: &Key) -> Option<String> {
         let text = key.dormant_key(self.stored.place)?;
-        (self.is_internal || !guards::can_hold(self.node, self.stored.place)).then_some(text)
+        (self.is_internal || matches!(self.stored.place, Place::Broker(_))).then_some(text)
     }
 
     /// Returns the text that a setting has after `edit`. A list that the resource does not set itself begins as the

@@ -15,11 +15,8 @@ use super::value::ValueType;
 use crate::admin::refusal::Refusal;
 use crate::call::Call;
 
-/// Returns the entries of all settings of a group; none until the cluster has queues.
+/// Returns the entries of all settings of a group.
 pub(super) fn entries(node: &Node, name: &str) -> Vec<Entry> {
-    if !node.table.with(|table| table.allows_queues()) {
-        return Vec::new();
-    }
     let configs = stored(node, name);
     // A queue has got the cluster's defaults at its creation.
     let defaults = node.table.with(|table| table.queue(name).is_none().then(|| table.config().queue_defaults()));

@@ -1,20 +1,13 @@
 //! Keeps Kafka's clients from relying on a [guard](flowstone_coordination::config::guards) that has no effect.
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_node::node::Node;
-use flowstone_coordination::config::guards::{IN_EFFECT, are_kept, in_effect, is_relaxed};
-use flowstone_coordination::metadata::upgrade::level_refusal;
+use flowstone_coordination::config::guards::{IN_EFFECT, in_effect, is_relaxed};
 
 use super::entry::{Entry, entry};
 use super::key::{Key, Place};
 use super::stored::Stored;
 use super::value::ValueType;
 use crate::admin::refusal::Refusal;
-
-/// Returns whether a guard takes effect if it is set at `place` now.
-pub(super) fn can_hold(node: &Node, place: Place) -> bool {
-    !matches!(place, Place::Broker(_)) && node.table.with(|table| are_kept(table.feature_level()))
-}
 
 /// Checks the value `text` for a guard that cannot take effect. `flush` is the value that the same request gives
 /// `flowstone.flush`.
@@ -33,12 +26,10 @@ pub(super) fn check_dormant(
         return Ok(());
     }
     let name = key.name(stored.place).unwrap_or_default();
-    let level = node.table.with(|table| table.feature_level());
     Err(Refusal::invalid_config(match stored.place {
         Place::Broker(_) => {
             format!("`{name}` is the same on all brokers; change it for all of them, with `--entity-default`")
         }
-        _ if !are_kept(level) => level_refusal(level, gates::GUARDS, &format!("`{name}`")),
         _ => format!("`{name}` cannot be set for an internal topic; leave it out"),
     }))
 }

@@ -61,8 +61,7 @@ impl Key {
         !matches!(self.effect, Effect::None { .. })
     }
 
-    /// Returns whether this is a setting of the archive, which older brokers accept but do not store.
-    // COMPAT(level-2): Its brokers have no archive.
+    /// Returns whether this is a setting of the archive.
     pub(super) fn is_of_archive(&self) -> bool {
         self.in_topic.is_some_and(|name| archive::OF_TOPICS.contains(&name))
     }
@@ -101,7 +100,7 @@ impl Key {
         }
     }
 
-    /// Checks a value that a client has given, or returns why it is invalid. `is_text_stored` tells whether the cluster
+    /// Checks a value that a client has given, or returns why it is invalid. `is_text_stored` tells whether the resource
     /// stores given texts.
     pub(super) fn check(&self, text: &str, is_text_stored: bool) -> Result<Checked, String> {
         // Kafka's limit, which is the longest string of the protocol's older versions.

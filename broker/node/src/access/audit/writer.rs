@@ -6,11 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flowstone_basics::levels::gates;
 use flowstone_broker_net::beat;
 use flowstone_coordination::access::{Operation, Resource};
 use flowstone_coordination::internal_topics::AUDIT_TOPIC;
-use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::peer::AuditEvents;
 use flowstone_protocol::{Compression, Error, ErrorCode, PartitionId, TopicPartition};
 use futures::future::BoxFuture;
@@ -94,10 +92,6 @@ fn not_ready() -> Error {
 /// Makes one attempt to write audit events to the topic `__audit`. Creates the topic if it does not exist.
 async fn write(node: &Node, events: Vec<Bytes>) -> Result<(), Error> {
     if audit_partition(node).is_none() {
-        if !gates::ACCESS_CONTROL.is_open_at(node.table.with(MetadataTable::feature_level)) {
-            let message = "older brokers in the cluster do not know the topic; upgrade them";
-            return Err(Error::new(ErrorCode::Unsupported, message));
-        }
         create_internal(node, AUDIT_TOPIC).await?;
     }
     let leader = audit_partition(node).and_then(|tp| node.leader(tp).by).ok_or_else(not_ready)?;

@@ -92,7 +92,7 @@ mod tests {
             version: String::new(),
             metadata_replica: ReplicaId::new(1),
             incarnation: 1,
-            feature_level: 5,
+            feature_level: 6,
             kafka_listeners: listeners.iter().map(listener).collect(),
             fenced: false,
             draining: false,

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::limits::{Limit, Named, fill, is_nearly_used_up};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{Advice, advice, pb};
@@ -20,7 +19,7 @@ pub(super) fn add(health: &mut pb::ClusterHealthResponse, table: &MetadataTable,
     for (limit, mut uses) in by_limit(reports) {
         // The setting applies to all brokers, so it must not be below the value of any.
         let highest = uses.iter().map(|counted| counted.max.max(counted.used)).max().unwrap_or_default();
-        let remedy = remedy(limit, highest, table.feature_level());
+        let remedy = remedy(limit, highest);
         uses.sort_by_key(|counted| (Reverse(fill(counted.used, counted.max)), counted.broker_id));
         let mut fullest = pb::LimitUse { remedy: remedy.to_string(), ..uses.swap_remove(0) };
         for user in fullest.users.iter_mut().filter(|user| !may_see(caller, limit.users(), &user.name)) {
@@ -76,19 +75,13 @@ fn may_see(caller: &Caller, named: Named, name: &str) -> bool {
     }
 }
 
-fn remedy(limit: Limit, highest: u64, feature_level: i32) -> Advice {
+fn remedy(limit: Limit, highest: u64) -> Advice {
     let freeing = limit.freeing();
     if !limit.is_setting() || highest >= Limit::VALUE_MAX {
         return advice!(advice_frees_ids_groups_and_queues, "the limit is fixed, so {freeing}");
     }
     let raised = (2 * highest).clamp(1, Limit::VALUE_MAX);
     let command = format!("`flowstone cluster config set {}={raised}`", limit.name());
-    if !gates::SHARED_LIMITS.is_open_at(feature_level) {
-        return advice!(
-            limit_is_raised_only_after_the_upgrade,
-            "{freeing}; once the upgrade is finished, {command} raises the limit"
-        );
-    }
     advice!(advice_raises_a_used_up_limit_without_a_restart, "raise the limit with {command}, or {freeing}")
 }
 

@@ -2,13 +2,10 @@
 
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 
-/// Returns the sets of replicas of which an election may need a majority. `is_joint` says whether moves swap their
-/// voters in one change, in which case a new replica has no vote until the old ones may be removed.
-pub(super) fn voter_sets(entry: &PartitionEntry, is_joint: bool) -> Vec<Vec<ReplicaLocation>> {
+/// Returns the sets of replicas of which an election may need a majority. A move swaps its voters in one change, so a
+/// new replica has no vote until the old ones may be removed.
+pub(super) fn voter_sets(entry: &PartitionEntry) -> Vec<Vec<ReplicaLocation>> {
     let mut sets = vec![entry.voters()];
-    if entry.is_changing() && !is_joint {
-        sets.push(sets[0].iter().chain(entry.joining()).copied().collect());
-    }
     if entry.may_remove() {
         sets.push(entry.replicas().to_vec());
     }
@@ -29,19 +26,17 @@ mod tests {
 
     #[test]
     fn joint_move_needs_its_new_replicas_only_once_old_ones_may_be_removed() {
-        let lost = |old: &[i32], new: &[i32], (may_remove, is_joint): (bool, bool), gone: &[i32]| {
+        let lost = |old: &[i32], new: &[i32], may_remove: bool, gone: &[i32]| {
             let places = |brokers: &[i32]| brokers.iter().map(|id| place(*id, *id as u64)).collect::<Vec<_>>();
             let before = PartitionEntry::new(Assignment::new(places(old)));
             let entry = PartitionEntry::new(Assignment { may_remove, ..Assignment::moved(&before, places(new)) });
-            has_lost_majority(&voter_sets(&entry, is_joint), |place| gone.contains(&place.broker.get()))
+            has_lost_majority(&voter_sets(&entry), |place| gone.contains(&place.broker.get()))
         };
-        let (copying, ending, one_by_one) = ((false, true), (true, true), (false, false));
+        let (copying, ending) = (false, true);
         assert!(!lost(&[1], &[2], copying, &[2]));
         assert!(lost(&[1], &[2], copying, &[1]));
         assert!(lost(&[1], &[2], ending, &[2]));
-        assert!(lost(&[1], &[2], one_by_one, &[2]));
         assert!(!lost(&[1, 2, 3], &[1, 2, 4], ending, &[3, 4]));
-        assert!(lost(&[1, 2, 3], &[1, 2, 4], one_by_one, &[3, 4]));
         assert!(lost(&[1, 2, 3], &[1, 2, 4], ending, &[2, 4]));
     }
 }

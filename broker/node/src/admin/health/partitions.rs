@@ -20,8 +20,6 @@ pub(super) struct Survey<'a> {
     pub(super) rows: &'a Rows<'a>,
     /// Sorted pairs of live brokers of which the first cannot reach the second.
     pub(super) cut: &'a [(BrokerId, BrokerId)],
-    /// Whether moves swap their voters in one joint change.
-    pub(super) is_joint: bool,
 }
 
 /// What is wrong with a partition.
@@ -60,7 +58,7 @@ impl Survey<'_> {
             }
         };
         let Some((leader, report)) = leader.filter(|leader| !is_blocked(leader)) else {
-            let mut sets = voter_sets(entry, self.is_joint);
+            let mut sets = voter_sets(entry);
             // The metadata does not show that a group which only gains replicas still needs its old voters.
             for row in entry.places().filter_map(|place| self.rows.of(tp, place)) {
                 let old = entry.places().filter(|place| row.outgoing_replica_ids.contains(&place.replica.get()));
@@ -293,7 +291,7 @@ mod tests {
         let cut: Vec<_> = cut.iter().map(|(from, to)| (BrokerId::new(*from), BrokerId::new(*to))).collect();
         let brokers = entry.places().map(|place| (place.broker, (place.directory, false))).collect();
         let (rows, leaders) = (reports.rows(), reports.working_leaders());
-        let survey = Survey { brokers, reports: &reports, rows: &rows, cut: &cut, is_joint: true };
+        let survey = Survey { brokers, reports: &reports, rows: &rows, cut: &cut };
         let found = survey.problem("t", (tp, &entry), leaders.get(&tp).copied());
         found.into_iter().flat_map(|found| found.causes).map(|(cause, _)| cause).collect()
     }
@@ -307,7 +305,7 @@ mod tests {
             ReplicaReport { replica_id: 1, members: (1..=3).map(member).collect(), ..ReplicaReport::default() };
         let reports = Reports::default();
         let brokers = entry.places().take(2).map(|place| (place.broker, (place.directory, false))).collect();
-        let survey = Survey { brokers, reports: &reports, rows: &reports.rows(), cut: &[], is_joint: true };
+        let survey = Survey { brokers, reports: &reports, rows: &reports.rows(), cut: &[] };
         let problem = survey.problem("metadata", (tp, &entry), Some((BrokerId::new(1), &leader))).expect("a problem");
         assert!(matches!(problem.causes[..], [(Cause::Unregistered(broker), _)] if broker.get() == 3));
     }

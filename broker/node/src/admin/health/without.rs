@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::peer::{DiskProbe, ReplicaReport};
-use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, advice, pb};
+use flowstone_protocol::{BrokerId, ErrorCode, TopicPartition, advice, pb};
 
 use crate::cluster::report::{Reports, Rows};
 use crate::health_notes::Concerned;
@@ -22,8 +22,6 @@ enum Need {
     NoLeader,
     /// A move makes the broker's vote necessary for a while.
     Move,
-    /// Another broker seems to work, but its release cannot confirm that.
-    OlderRelease(BrokerId),
     /// Every majority of one or two replicas includes the broker.
     FewReplicas,
 }
@@ -46,36 +44,23 @@ pub(super) struct Evidence<'a> {
     pub(super) leaders: &'a HashMap<TopicPartition, (BrokerId, &'a ReplicaReport)>,
     /// Brokers whose disks are full.
     pub(super) full: &'a [BrokerId],
-    /// Whether moves swap their voters in one joint change.
-    pub(super) is_joint: bool,
 }
 
 impl Evidence<'_> {
     /// Returns whether `stopped` can be stopped now, and the reasons if not.
-    ///
-    /// # Errors
-    /// `UNSUPPORTED` if the answer depends on a broker of an older release.
-    pub(super) fn check(&self, table: &MetadataTable, stopped: BrokerId) -> Result<pb::StopCheck, Error> {
+    pub(super) fn check(&self, table: &MetadataTable, stopped: BrokerId) -> pb::StopCheck {
         let mut needs: BTreeMap<Need, Concerned> = BTreeMap::new();
         for (topic, tp, entry) in table.entries() {
             if let Some(need) = self.need(tp, entry, stopped) {
                 needs.entry(need).or_default().add(&topic.name, tp.partition);
             }
         }
-        // COMPAT(0.2.0): Its brokers do not check their disks, so the answer is unknown.
-        if let Some(Need::OlderRelease(broker)) = needs.keys().next() {
-            let text = format!(
-                "cannot tell whether broker {stopped} can be stopped: broker {broker} runs an older release, which does \
-                 not check its disk; until all are upgraded, wait for `flowstone cluster health --wait`"
-            );
-            return Err(Error::new(ErrorCode::Unsupported, text));
-        }
-        Ok(pb::StopCheck {
+        pb::StopCheck {
             broker_id: stopped.get(),
             can_stop: needs.is_empty(),
             can_stop_with_downtime: needs.keys().all(|need| *need == Need::FewReplicas),
             reasons: needs.into_iter().map(|(need, concerned)| need.told(concerned)).collect(),
-        })
+        }
     }
 
     /// Returns why the partition needs the broker `stopped`; `None` if it does not.
@@ -101,8 +86,7 @@ impl Evidence<'_> {
             }
             let is_behind = votes(place) && !keeps_up;
             let fault = self.fault(tp, place).or(is_behind.then_some(Fault::NotInSync));
-            let is_older = self.reports.disk(place.broker) == DiskProbe::Unspecified;
-            fault.map(|fault| Need::Fault(fault, place.broker)).or(is_older.then_some(Need::OlderRelease(place.broker)))
+            fault.map(|fault| Need::Fault(fault, place.broker))
         };
         let lacks = |voters: &[ReplicaLocation], count: usize| {
             let others = || voters.iter().filter(|place| place.broker != stopped);
@@ -114,14 +98,14 @@ impl Evidence<'_> {
         let count = leader.members.iter().filter(|member| !member.is_learner).count();
         let mut needs = vec![lacks(&voters, count), lacks(entry.replicas(), entry.replicas().len())];
         // A move may go on between this answer and the stop.
-        if self.is_joint && entry.is_changing() {
+        if entry.is_changing() {
             // A move that began with single changes has more voters, and may still be cancelled.
             let old = entry.voters();
             if old.iter().all(votes) {
                 needs.push(lacks(&old, old.len()));
             }
         } else {
-            // It adds one voter after another, then removes the old ones.
+            // A partition that only gains replicas may add one voter after another.
             let grown =
                 entry.replicas().iter().filter(|place| !votes(place)).map(|new| [&voters[..], &[*new]].concat());
             needs.extend(grown.map(|grown| lacks(&grown, count + 1)));
@@ -136,7 +120,7 @@ impl Evidence<'_> {
             DiskProbe::Hangs => Some(Fault::DiskHangs),
             DiskProbe::Fails => Some(Fault::DiskFails),
             DiskProbe::Stalls => Some(Fault::DiskStalls),
-            _ if !self.reports.by_broker.contains_key(&place.broker) => Some(Fault::Absent),
+            DiskProbe::Unspecified => Some(Fault::Absent),
             _ if self.reports.by_broker.get(&place.broker).is_some_and(|it| it.is_disk_full) => Some(Fault::DiskFull),
             _ if self.full.contains(&place.broker) || error == Some(ErrorCode::DiskFull) => Some(Fault::DiskFull),
             _ => (error.is_some() || self.rows.is_away(tp, place)).then_some(Fault::NotInSync),
@@ -189,11 +173,6 @@ impl Need {
                 "a move of replicas needs this broker".to_owned(),
                 advice!(broker_can_stop_once_its_move_is_done, "wait until it is done"),
             ),
-            Self::OlderRelease(broker) => (
-                "majority",
-                format!("broker {broker} runs an older release, which does not check its disk"),
-                advice!(not_tested, "upgrade it"),
-            ),
             Self::FewReplicas => (
                 "few_replicas",
                 "a majority of one or two replicas is all of them".to_owned(),
@@ -203,9 +182,9 @@ impl Need {
                 ),
             ),
         };
-        let verb = if matches!(self, Self::NoLeader | Self::OlderRelease(_)) { "might" } else { "would" };
+        let verb = if self == Self::NoLeader { "might" } else { "would" };
         let broker_id = match self {
-            Self::Fault(_, broker) | Self::OlderRelease(broker) => broker.get(),
+            Self::Fault(_, broker) => broker.get(),
             Self::NoLeader | Self::Move | Self::FewReplicas => -1,
         };
         pb::HealthNote { broker_id, ..concerned.note(kind, |named| format!("{named} {verb} stop: {why}"), remedy) }
@@ -226,15 +205,6 @@ mod tests {
     /// Returns why a partition needs the broker `stopped`. Its `voters` are to become `wanted`, and the first one leads.
     /// `spoil` changes the reports of brokers that all work.
     fn need(voters: &[i32], wanted: &[i32], stopped: i32, spoil: impl FnOnce(&mut Reports)) -> Option<Need> {
-        need_at(false, (voters, wanted), stopped, spoil)
-    }
-
-    fn need_at(
-        is_joint: bool,
-        (voters, wanted): (&[i32], &[i32]),
-        stopped: i32,
-        spoil: impl FnOnce(&mut Reports),
-    ) -> Option<Need> {
         let tp = TopicPartition { topic: TopicId::from_bytes([7; 16]), partition: PartitionId::new(0) };
         let places = |brokers: &[i32]| brokers.iter().map(|id| place(*id, *id as u64)).collect::<Vec<_>>();
         let before = PartitionEntry::new(Assignment::new(places(voters)));
@@ -258,8 +228,7 @@ mod tests {
         }
         spoil(&mut reports);
         let (rows, leaders) = (reports.rows(), reports.working_leaders());
-        let evidence =
-            Evidence { reports: &reports, rows: &rows, leaders: &leaders, full: &[BrokerId::new(9)], is_joint };
+        let evidence = Evidence { reports: &reports, rows: &rows, leaders: &leaders, full: &[BrokerId::new(9)] };
         evidence.need(tp, &entry, BrokerId::new(stopped))
     }
 
@@ -274,7 +243,7 @@ mod tests {
             (|it| it.hung.push(BrokerId::new(3)), Need::Fault(Fault::DiskHangs, third)),
             (|it| of(it, 3).set_disk(DiskProbe::Stalls), Need::Fault(Fault::DiskStalls, third)),
             (|it| of(it, 3).set_disk(DiskProbe::Fails), Need::Fault(Fault::DiskFails, third)),
-            (|it| of(it, 3).set_disk(DiskProbe::Unspecified), Need::OlderRelease(third)),
+            (|it| of(it, 3).set_disk(DiskProbe::Unspecified), Need::Fault(Fault::Absent, third)),
             (|it| drop(it.by_broker.remove(&BrokerId::new(3))), Need::Fault(Fault::Absent, third)),
             (|it| of(it, 3).replicas.clear(), Need::Fault(Fault::NotInSync, third)),
             (|it| of(it, 1).replicas[0].members[2].in_sync = false, Need::Fault(Fault::NotInSync, third)),
@@ -295,17 +264,15 @@ mod tests {
     fn target_that_still_copies_keeps_no_broker_from_stopping() {
         let copying: Spoil = |it| "pulling".clone_into(&mut of(it, 4).replicas[0].role);
         let dead: Spoil = |it| drop(it.by_broker.remove(&BrokerId::new(4)));
-        for is_joint in [false, true] {
-            for (spoil, stopped) in [(copying, 1), (copying, 3), (copying, 4), (dead, 2)] {
-                assert_eq!(need_at(is_joint, (&[1, 2, 3], &[1, 2, 4]), stopped, spoil), None);
-            }
+        for (spoil, stopped) in [(copying, 1), (copying, 3), (copying, 4), (dead, 2)] {
+            assert_eq!(need(&[1, 2, 3], &[1, 2, 4], stopped, spoil), None);
         }
     }
 
     #[test]
     fn joint_group_needs_a_majority_of_its_old_and_of_its_new_voters() {
         for (faulty, stopped, is_needed) in [(2, 3, true), (4, 5, true), (2, 4, false)] {
-            let found = need_at(true, (&[1, 2, 3], &[1, 4, 5]), stopped, |it| {
+            let found = need(&[1, 2, 3], &[1, 4, 5], stopped, |it| {
                 for member in &mut of(it, 1).replicas[0].members {
                     (member.is_learner, member.in_sync) = (false, member.replica_id != faulty);
                 }

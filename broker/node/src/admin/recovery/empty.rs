@@ -22,10 +22,10 @@ pub(super) async fn recover(
     let mut evidence = Evidence::of_operator(min_offset, !begins_at_zero(topic))?;
     evidence.reached.raise_epoch(lost.epoch);
     if let Some(survivor) = survivor {
-        let broker = survivor.place.broker;
-        let Some(survey) = survivor.survey.filter(|survey| survey.log_start == survey.end_offset) else {
+        let (broker, survey) = (survivor.place.broker, survivor.survey);
+        if survey.log_start != survey.end_offset {
             return Err(refusal(format!("broker {broker} still has records of it; keep them with `--from {broker}`")));
-        };
+        }
         evidence.reached.raise(Offset::new(survey.end_offset), || format!("the replica on broker {broker}"));
     }
     if !topic.internal && evidence.add_archive(node, &table, lost.tp).await? && table.is_archived(topic) {

@@ -23,8 +23,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 pub(super) struct Survivor<'a> {
     pub(super) place: ReplicaLocation,
     pub(super) row: &'a ReplicaReport,
-    /// `None` if the replica is out of service on a broker of a release that cannot survey it.
-    pub(super) survey: Option<ReplicaSurvey>,
+    pub(super) survey: ReplicaSurvey,
 }
 
 /// Result of the search for a survivor.
@@ -73,25 +72,21 @@ pub(super) async fn named<'a>(
     let from = place.broker;
     let row = row_of(reports, tp, &place)?;
     let works = is_open(row) && row.unreadable_offset.is_none();
-    let survey = if works { Some(of_row(row)) } else { survey(node, tp, &place, row).await? };
+    let survey = if works { of_row(row) } else { survey(node, tp, &place, row).await? };
     // The files of a replaced replica stay until the copy is complete. They count like a learner's log.
-    let as_learner = survey
-        .as_ref()
-        .filter(|survey| row.role == "pulling" && !has_no_files(survey))
-        .map(|survey| ReplicaReport { role: "learner".to_owned(), end_offset: survey.end_offset, ..row.clone() });
+    let as_learner = (row.role == "pulling" && !has_no_files(&survey)).then(|| ReplicaReport {
+        role: "learner".to_owned(),
+        end_offset: survey.end_offset,
+        ..row.clone()
+    });
     let rows = reports.replicas().filter(|(_, of, _)| *of == tp);
-    if !survey.as_ref().is_some_and(|survey| survey.is_pending)
+    if !survey.is_pending
         && let Some(better) = better_than(as_learner.as_ref().unwrap_or(row), from, rows)
     {
         let text = format!("broker {from} does not have a complete replica yet: {better}");
         return Err(Error::new(ErrorCode::InvalidRequest, text));
     }
-    let damaged = survey
-        .as_ref()
-        .filter(|survey| !is_open(row) && is_damaged(survey))
-        .map(|_| place.replica)
-        .into_iter()
-        .collect();
+    let damaged = Vec::from_iter((!is_open(row) && is_damaged(&survey)).then_some(place.replica));
     Ok(Found { survivor: Some(Survivor { place, row, survey }), damaged, unusable: Vec::new() })
 }
 
@@ -123,10 +118,10 @@ pub(super) async fn chosen<'a>(
     for ((place, row), surveyed) in rows.into_iter().zip(surveys) {
         let broker = place.broker;
         match surveyed {
-            Ok(Some(survey)) if survey.is_pending => {
-                return Ok(Found { survivor: Some(Survivor { place, row, survey: Some(survey) }), ..found });
+            Ok(survey) if survey.is_pending => {
+                return Ok(Found { survivor: Some(Survivor { place, row, survey }), ..found });
             }
-            Ok(Some(survey)) => {
+            Ok(survey) => {
                 found.damaged.extend((!is_open(row) && is_damaged(&survey)).then_some(place.replica));
                 match has_no_files(&survey) {
                     true if row.role == "pulling" => {}
@@ -134,7 +129,6 @@ pub(super) async fn chosen<'a>(
                     false => usable.push((place, row, survey)),
                 }
             }
-            Ok(None) => found.unusable.push(format!("broker {broker} must be upgraded to read its damaged replica")),
             Err(error) if error.is_retriable() => return Err(error),
             Err(error) => found.unusable.push(error.message),
         }
@@ -150,7 +144,7 @@ pub(super) async fn chosen<'a>(
                 other.broker, place.broker
             ))
         }));
-        Survivor { place, row, survey: Some(survey) }
+        Survivor { place, row, survey }
     });
     Ok(found)
 }
@@ -193,7 +187,7 @@ async fn survey(
     tp: TopicPartition,
     place: &ReplicaLocation,
     row: &ReplicaReport,
-) -> Result<Option<ReplicaSurvey>, Error> {
+) -> Result<ReplicaSurvey, Error> {
     let broker = place.broker;
     let call = SurveyReplica(SurveyReplicaRequest {
         topic_id: tp.topic.to_bytes().to_vec().into(),
@@ -206,8 +200,6 @@ async fn survey(
     };
     let survey = match surveyed {
         Ok(survey) => survey,
-        // COMPAT(0.2.0): Its brokers do not know the call, so their reported row has to do.
-        Err(error) if error.code == ErrorCode::Unsupported => return Ok(is_open(row).then(|| of_row(row))),
         Err(error) => {
             let code = if error.is_retriable() { ErrorCode::NoLeader } else { ErrorCode::InvalidRequest };
             return Err(Error::new(code, format!("the replica on broker {broker} cannot be read: {}", error.message)));
@@ -221,7 +213,7 @@ async fn survey(
             );
             Err(Error::new(ErrorCode::InvalidRequest, text))
         }
-        _ => Ok(Some(survey)),
+        _ => Ok(survey),
     }
 }
 

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flowstone_basics::levels::gates;
 use flowstone_broker_net::beat;
 use flowstone_coordination::clocks::{LastRun, Leap, distance};
 use flowstone_protocol::Timestamp;
@@ -47,9 +46,7 @@ pub(super) async fn keep(
     let mut retry_at = Instant::now();
     let mut is_last = false;
     loop {
-        let may_store = control.table.with(|table| gates::CLOCKS.is_open_at(table.feature_level()));
-        if may_store
-            && retry_at <= Instant::now()
+        if retry_at <= Instant::now()
             && let Some(current) = control.clocks.with(|clocks| clocks.last_run())
             && stored.is_none_or(|stored| is_outdated(&stored, &current))
         {

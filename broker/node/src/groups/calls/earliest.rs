@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_coordination::groups::commands::NewOffset;
 use flowstone_coordination::groups::state::CommittedOffset;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, LeaderEpoch, Offset, TopicPartition, pb};
 use flowstone_replication::OffsetQuery;
@@ -45,25 +44,6 @@ pub async fn positions(node: &Node, caller: &Caller, mut offsets: Vec<Fetched>) 
         }
     }
     offsets
-}
-
-/// Replaces each -2 in a commit by the partition's start, for a cluster that cannot store negative offsets yet.
-///
-/// # Errors
-/// `NO_LEADER` if the start of such a partition is not known.
-pub(super) async fn replace_earliest(
-    node: &Node,
-    caller: &Caller,
-    offsets: &mut [(TopicPartition, NewOffset)],
-) -> Result<(), Error> {
-    let earliest = offsets.iter().filter(|(_, new)| new.offset == CommittedOffset::EARLIEST);
-    let earliest = earliest.map(|(tp, _)| *tp).collect();
-    let starts = log_starts(node, caller, earliest).await;
-    for (tp, new) in offsets.iter_mut().filter(|(_, new)| new.offset == CommittedOffset::EARLIEST) {
-        new.offset = *starts.get(tp).ok_or_else(|| unknown_start(*tp))?;
-        new.leader_epoch = LeaderEpoch::new(-1);
-    }
-    Ok(())
 }
 
 fn unknown_start(tp: TopicPartition) -> Error {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flowstone_basics::levels::gates;
 use flowstone_coordination::groups::assignment::Assignor;
 use flowstone_coordination::groups::commands::{
     Commit, GroupCommand, GroupReply, Join, NewOffset, Report, Subscription, fenced_instance, unknown_member,
@@ -16,7 +15,6 @@ use flowstone_coordination::groups::identity::Identity;
 use flowstone_coordination::groups::pattern::{Alphabet, compile, compile_re2};
 use flowstone_coordination::groups::tasks::{self, Readiness, TaskReport};
 use flowstone_coordination::internal_topics::InternalTopic;
-use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply};
 use flowstone_protocol::peer::ForwardedClient;
 use flowstone_protocol::{Error, ErrorCode, Offset, TopicName, TopicPartition};
@@ -24,7 +22,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::offsets::{Checked, Refused, checked, with_topics};
-use super::{check_no_queue, coordinated, decided, led_groups, odd_answer, stores_kafka_values, well_named};
+use super::{check_no_queue, coordinated, decided, led_groups, odd_answer, well_named};
 use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::submit_owned;
 use crate::groups::led::LedGroups;
@@ -159,7 +157,7 @@ impl Membership {
         owned: Option<Vec<TopicPartition>>,
         subscription: Option<Subscription>,
     ) -> Result<i32, Error> {
-        let subscription = subscription.map(|asked| checked_subscription(node, asked, self.polls)).transpose()?;
+        let subscription = subscription.map(|asked| checked_subscription(asked, self.polls)).transpose()?;
         subscription.iter().try_for_each(|subscription| check_subscription(caller, subscription))?;
         if owned.is_some() || subscription.is_some() {
             let report = Report {
@@ -303,28 +301,14 @@ fn sorted(mut partitions: Vec<TopicPartition>) -> Vec<TopicPartition> {
 /// which topics the member may read.
 ///
 /// Returns `None` if the caller is a broker, or if the result would equal the default for members,
-/// `Identity::anonymous`. Also returns `None` if the cluster's feature level is too low to store identities.
-fn stored_identity(node: &Node, caller: &Caller) -> Option<Arc<Identity>> {
+/// `Identity::anonymous`.
+fn stored_identity(caller: &Caller) -> Option<Arc<Identity>> {
     let ForwardedClient { principals, is_exposed, is_local, .. } = caller.to_forwarded()?;
     let identity = Identity { principals, is_exposed, is_local };
-    let level = node.table.with(|table| table.bootstrap_record().map_or(0, |record| record.feature_level));
-    (gates::ACCESS_CONTROL.is_open_at(level) && identity != Identity::anonymous()).then(|| Arc::new(identity))
+    (identity != Identity::anonymous()).then(|| Arc::new(identity))
 }
 
-/// Checks a pattern of a Kafka client, which has the syntax of RE2/J.
-fn check_re2(node: &Node, pattern: &str) -> Result<(), Error> {
-    compile_re2(pattern, Alphabet::Ascii)?;
-    // COMPAT(level-2): One of its brokers may become the coordinator, and would take all topics of this pattern from
-    // the member.
-    if !stores_kafka_values(node) && compile(pattern).is_err() {
-        let what =
-            "not all brokers can evaluate this topic pattern; finish the upgrade of the cluster, or name the topics";
-        return Err(Error::new(ErrorCode::InvalidPattern, what));
-    }
-    Ok(())
-}
-
-fn checked_subscription(node: &Node, asked: Subscription, polls: bool) -> Result<Subscription, Error> {
+fn checked_subscription(asked: Subscription, polls: bool) -> Result<Subscription, Error> {
     let Subscription { mut topics, pattern } = asked;
     if let Some(name) = topics.iter().find(|name| TopicName::new(name.as_str()).is_err()) {
         let what = format!("`{}` is not a valid topic name; check the subscription", repeated(name).escape_debug());
@@ -332,7 +316,8 @@ fn checked_subscription(node: &Node, asked: Subscription, polls: bool) -> Result
     }
     match &*pattern {
         "" => {}
-        pattern if polls => check_re2(node, pattern)?,
+        // Kafka's clients use the syntax of RE2/J.
+        pattern if polls => drop(compile_re2(pattern, Alphabet::Ascii)?),
         pattern => drop(compile(pattern)?),
     }
     topics.sort_unstable();
@@ -362,14 +347,7 @@ fn checked_join(node: &Node, caller: &Caller, join: Join, polls: bool) -> Result
             ));
         }
     }
-    if join.assignor == tasks::NAME {
-        if !gates::TASKS_ASSIGNOR.is_open_at(node.table.with(MetadataTable::feature_level)) {
-            return invalid(format!(
-                "the assignor `tasks` needs feature level {}; finish the upgrade of the cluster, or choose another one",
-                gates::TASKS_ASSIGNOR
-            ));
-        }
-    } else if !join.assignor.is_empty() && Assignor::named(&join.assignor).is_none() {
+    if join.assignor != tasks::NAME && !join.assignor.is_empty() && Assignor::named(&join.assignor).is_none() {
         return invalid(format!(
             "there is no assignor `{}`; choose range, roundrobin, sticky, cooperative or tasks",
             repeated(&join.assignor).escape_debug()
@@ -404,8 +382,8 @@ fn checked_join(node: &Node, caller: &Caller, join: Join, polls: bool) -> Result
     Ok(Join {
         group,
         host: caller.address().map(|address| address.ip().to_string()).unwrap_or_default(),
-        identity: stored_identity(node, caller),
-        subscription: checked_subscription(node, join.subscription, polls)?,
+        identity: stored_identity(caller),
+        subscription: checked_subscription(join.subscription, polls)?,
         session_timeout_ms: ms(session_timeout),
         rebalance_timeout_ms: ms(rebalance_timeout),
         owned: sorted(join.owned),

@@ -16,7 +16,6 @@ use super::members::NAME_BYTES_MAX;
 use super::{decided, odd_answer};
 use crate::access::{Caller, Operation, Resource};
 use crate::groups::consumer_protocol::{Decoder, assignment};
-use crate::groups::conversion::allows_mixed_groups;
 use crate::groups::led::LedGroups;
 use crate::node::Node;
 
@@ -31,9 +30,6 @@ pub(super) async fn join(
     name: &Arc<str>,
     request: JoinRequest,
 ) -> Result<Joined, Refusal> {
-    if !allows_mixed_groups(node) {
-        return Err(Refusal::NoCommonProtocol);
-    }
     let (mut member, claimed) = subscribed(node, &request).await?;
     // The assignment would reveal the partitions of the other topics. A leader could not have assigned them either.
     member.topics.retain(|topic| caller.may(Operation::Describe, Resource::Topic(topic)));

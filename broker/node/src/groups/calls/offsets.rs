@@ -15,10 +15,9 @@ use flowstone_coordination::transactions::commands::{Addition, AdditionKind};
 use flowstone_protocol::{Error, ErrorCode, PartitionId, ProducerId, TopicPartition};
 
 pub use super::earliest::Fetched;
-use super::earliest::replace_earliest;
 use super::{
     caught_up, check_no_classic_members, check_no_queue, coordinated, coordinated_or_unnamed, decided, led_groups,
-    odd_answer, read, stores_kafka_values, well_named,
+    odd_answer, read, well_named,
 };
 use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::{known, submit};
@@ -143,15 +142,11 @@ pub async fn commit_as(
     sender: Sender<'_>,
     wanted: OffsetCommit,
 ) -> Result<Refused, Refusal> {
-    if wanted.transaction.is_some() || !stores_kafka_values(node) {
+    if wanted.transaction.is_some() {
         well_named(&wanted.group)?;
     }
     let (partition, mut commit, refused) = prepared(node, caller, wanted).await?;
-    let negative = if stores_kafka_values(node) { NegativeOffsets::Store } else { NegativeOffsets::Remove };
-    if negative == NegativeOffsets::Remove {
-        // Without any offset, the group could continue at the end.
-        replace_earliest(node, caller, &mut commit.offsets).await?;
-    }
+    let negative = NegativeOffsets::Store;
     let (group, count, in_transaction) =
         (Arc::clone(&commit.group), commit.offsets.len(), commit.transaction.is_some());
     // The command is submitted while the classic group is locked. So it is in the log before the next generation, and

@@ -85,7 +85,7 @@ impl World {
             kafka_listeners: Vec::new(),
             seed: 1,
         };
-        let found = MetadataCommand::Found { cluster: ClusterId::new(3), voters: vec![voter], feature_level: 1 };
+        let found = MetadataCommand::Found { cluster: ClusterId::new(3), voters: vec![voter], feature_level: 6 };
         for command in [found, MetadataCommand::RegisterBroker(broker)] {
             command_to(&metadata, command).await.expect("done");
         }
@@ -263,7 +263,7 @@ async fn metadata_replica_is_replaced_despite_disk_error() {
     let state = ControllerState::new(Duration::from_secs(6));
     let metadata = (ReplicaId::new(1), world.metadata.clone());
     let control = ControllerClient::new(me, metadata, world.reconciler.table.clone(), state, &network, recover);
-    let bootstrap_record = BootstrapRecord { cluster: ClusterId::new(3), voters: Vec::new(), feature_level: 1 };
+    let bootstrap_record = BootstrapRecord { cluster: ClusterId::new(3), voters: Vec::new(), feature_level: 6 };
     let identity = ClusterIdentity {
         bootstrap_record,
         metadata_replica: Some(ReplicaId::new(1)),

@@ -37,8 +37,8 @@ impl Call<'_> {
         });
         let java = match stored {
             Some(stored) => stored,
-            // The file is from before feature level 5, or imported. A standby must not give out ids of its own.
-            // COMPAT(0.3.0): It stored no Java form.
+            // The file may be imported. A standby must not give out ids of its own.
+            // STORED(0.3.0): Its files have no Java form either.
             None if known.as_ref().is_some_and(|known| !known.deleted) => return Ok(known),
             None => {
                 self.check_positions(candidate, &file).await?;
