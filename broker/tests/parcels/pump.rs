@@ -41,7 +41,7 @@ struct Counts {
 }
 
 impl Pump {
-    /// `topic` must be empty. `token` is that of a login.
+    /// For [`Self::finish`], `topic` must be empty. `token` is that of a login.
     pub(crate) fn start(world: &World, topic: Topic, token: Option<&str>) -> Self {
         let (counts, (stop, stopped)) = (Arc::new(Counts::default()), oneshot::channel());
         let ((requests, receiver), mut tasks) = (mpsc::channel(1), JoinSet::new());

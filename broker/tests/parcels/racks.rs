@@ -130,10 +130,35 @@ impl Racks {
         until_within(PATIENCE, "a batch in a parcel", async || {
             write(calls).await;
             calls += 1;
-            carried(&client, topic).await > before
+            let now = traffic(&client, topic).await;
+            if now.parcel_bytes > before { Ok(()) } else { Err(format!("{now:?}")) }
         })
         .await;
         calls
+    }
+
+    /// Like [`Self::until_carried`], for batches that are too small for a parcel of their own.
+    ///
+    /// On a busy machine, a stall can cause an election. Leaderships do not return here, and a pump ends at its first
+    /// refusal. So this gives broker 1 both topics again, and replaces the pump.
+    pub(crate) async fn until_carried_beside(
+        &self,
+        pump: &mut Pump,
+        topic: &str,
+        mut write: impl AsyncFnMut(usize),
+    ) -> usize {
+        self.until_carried(topic, async |number| {
+            for name in [pump.topic.name.as_str(), topic] {
+                if self.world.leader(1, name, 0).await != 1 {
+                    self.world.hand_over(name, 0, 1).await;
+                }
+            }
+            if pump.was_refused() {
+                *pump = Pump::start(&self.world, pump.topic.clone(), None);
+            }
+            write(number).await;
+        })
+        .await
     }
 
     /// Returns the bytes that broker 1 has sent directly for a reason.
