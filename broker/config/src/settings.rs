@@ -307,6 +307,10 @@ pub struct StorageConfig {
     pub free_bytes_min: u64,
     /// Maximum total size of the produced batches that await acknowledgement. At the limit, producers have to wait.
     pub in_flight_bytes_max: usize,
+    /// Replaces the intervals at which the shards apply retention and look for logs to compact. No key sets it: it is for
+    /// tests that wait for one of these.
+    #[doc(hidden)]
+    pub upkeep_every: Option<Duration>,
 }
 
 /// Section `[limits]` of the configuration.

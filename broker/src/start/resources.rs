@@ -125,7 +125,7 @@ pub(super) async fn start_shards(
 ) -> Result<Arc<Shards<PartitionMachine>>, StartError> {
     let shards = shard_count(config);
     let in_flight_bytes_max = (config.storage.in_flight_bytes_max / shards).max(1);
-    let shards_config = ShardsConfig {
+    let mut shards_config = ShardsConfig {
         shards,
         flush_threads: config.storage.flush_threads,
         read_threads: config.storage.read_threads,
@@ -148,6 +148,9 @@ pub(super) async fn start_shards(
         agreed_clock: Arc::clone(&clock.0),
         ..ShardsConfig::default()
     };
+    if let Some(every) = config.storage.upkeep_every {
+        (shards_config.retention_every, shards_config.compaction_every) = (every, every);
+    }
     let path = config.node.data_dir.clone();
     let starting =
         tokio::task::spawn_blocking(move || calls::start_shards(shards_config, data_dir, transport).map(Arc::new));

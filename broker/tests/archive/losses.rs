@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use flowstone_client::archive::{Archive, RestoreCluster, RestoreTopic, VerifyBackup};
 use flowstone_protocol::{ErrorCode, TopicId, pb};
+use flowstone_test_worlds::QUICK_UPKEEP;
 use flowstone_test_worlds::single::get;
 
 use crate::archive::support::{
@@ -122,6 +123,7 @@ async fn restarted_broker_keeps_the_records_of_a_lost_object_until_it_has_upload
     objects.iter().for_each(|it| fs::remove_file(it).expect("removed"));
     assert_eq!(faults(&world).await, 1);
     world.stop(1).await;
+    world.set_all(&[QUICK_UPKEEP]);
     world.start(1).await;
 
     let set = vec![pb::ConfigEntry { key: TIERED[1].0.into(), value: TIERED[1].1.into() }];
@@ -220,7 +222,7 @@ async fn backup_without_its_manifest_is_damaged_and_keeps_its_files_until_that_i
     let planned = new.restore_cluster(request.clone().skip_lost(true)).await.expect("planned");
     assert!((older..last).contains(&planned.backup.number));
     assert!(planned.warnings.iter().any(|it| it.contains(&format!("backup {last} cannot be read"))), "{planned:?}");
-    // Below feature level 4, no copy shows that the backup was finished.
+    // The oldest backups have no copy that shows that they were finished.
     let copies = archive.path().join(&old_id).join("backups/copies");
     fs::rename(&copies, archive.path().join("aside")).expect("renamed");
     let planned = new.restore_cluster(request).await.expect("planned");

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use flowstone_protocol::{Error, ErrorCode, pb};
+use flowstone_test_worlds::QUICK_UPKEEP;
 
 use super::world::{Topic, World, sequenced, soon, until};
 
@@ -38,6 +39,7 @@ async fn expired_producer_is_refused_by_later_leaders_until_new_epoch() {
     let expires = 1;
     world.stop(expires).await;
     world.set(expires, "producer.id.expiration.ms", "1 ms");
+    world.set(expires, QUICK_UPKEEP.0, QUICK_UPKEEP.1);
     world.start(expires).await;
     // The duplicate batch is not written, so it does not prolong the producer's life.
     until("it is forgotten", async || match produce(&world, expires, &topic, &first).await {

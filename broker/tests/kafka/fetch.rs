@@ -15,6 +15,7 @@ use flowstone_kafka::messages::{
 use flowstone_kafka::{ApiKey, ErrorCode};
 use flowstone_protocol::batch::{split_batches, verify_crc};
 use flowstone_protocol::{Compression, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Timestamp, pb};
+use flowstone_test_worlds::QUICK_UPKEEP;
 use uuid::Uuid;
 
 use crate::kafka::client::{Client, prepare_cluster, produce_request, start, topic_id};
@@ -294,7 +295,7 @@ async fn read_committed_ends_at_the_last_stable_offset_and_lists_aborted_transac
 
 #[tokio::test]
 async fn offsets_without_records_come_in_a_form_that_the_client_skips() {
-    let mut world = start(&[("cluster.dense_offsets", "never")]).await;
+    let mut world = start(&[("cluster.dense_offsets", "never"), QUICK_UPKEEP]).await;
     let configs = [("cleanup.policy", "compact"), ("segment.bytes", "65536"), ("max.message.bytes", "65536")];
     let topic = world.create_with("orders", 1, &configs).await.expect("created");
     for number in 1..=40 {

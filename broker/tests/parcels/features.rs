@@ -8,6 +8,7 @@ use flowstone_client::{Acks, Condition, ErrorCode, Event, NewQueue, Producer, Re
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::{Compression, pb};
 use flowstone_test_support::until_within;
+use flowstone_test_worlds::QUICK_UPKEEP;
 
 use crate::archive::support::files_below;
 use crate::parcels::racks::{ALL, Racks};
@@ -25,7 +26,7 @@ fn numbers(count: usize) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retries_are_stored_once_and_a_group_reads_what_transactions_commit() {
-    let (racks, _pump) = Racks::at_work().await;
+    let (racks, mut pump) = Racks::at_work().await;
     let retried = racks.topic("retried", &[]).await;
     let write = async |number: usize| {
         let batch = sequenced(7, 0, number as i32, &number.to_string());
@@ -33,7 +34,7 @@ async fn retries_are_stored_once_and_a_group_reads_what_transactions_commit() {
         let (first, second) = tokio::join!(attempt(), attempt());
         assert_eq!(first, second);
     };
-    let count = racks.until_carried("retried", write).await;
+    let count = racks.until_carried_beside(&mut pump, "retried", write).await;
     assert_eq!(racks.copies(&retried).await, numbers(count));
 
     let (client, orders) = (racks.client().await, racks.topic("orders", &[]).await);
@@ -45,7 +46,7 @@ async fn retries_are_stored_once_and_a_group_reads_what_transactions_commit() {
             if commits { transaction.commit().await } else { transaction.abort().await }.expect("ended");
         }
     };
-    let count = racks.until_carried("orders", transact).await;
+    let count = racks.until_carried_beside(&mut pump, "orders", transact).await;
     assert_eq!(racks.copies(&orders).await.len(), 2 * count);
     let group = client.group("billing").topic("orders").start_at(StartAt::Earliest).rack("c");
     let mut member = group.isolation(flowstone_client::Isolation::ReadCommitted).join().await.expect("a member");
@@ -56,7 +57,7 @@ async fn retries_are_stored_once_and_a_group_reads_what_transactions_commit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn weaker_acknowledgements_wait_for_the_parcel_too() {
-    let (racks, _pump) = Racks::at_work().await;
+    let (racks, mut pump) = Racks::at_work().await;
     let client = racks.client().await;
     let cases = [
         ("none", Acks::None, &[][..]),
@@ -70,7 +71,7 @@ async fn weaker_acknowledgements_wait_for_the_parcel_too() {
             send(&producer, Record::to(name).value(number.to_string())).await.expect("stored");
             until_within(PATIENCE, "the record", async || racks.world.values(&topic, 0).await.len() > number).await;
         };
-        let count = racks.until_carried(name, write).await;
+        let count = racks.until_carried_beside(&mut pump, name, write).await;
         assert_eq!(racks.copies(&topic).await, numbers(count), "{name}");
     }
 }
@@ -97,7 +98,7 @@ async fn batches(racks: &Racks, broker: i32, topic: &Topic) -> Vec<(flowstone_pr
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parcel_has_the_batch_that_the_leader_has_validated_and_rewritten() {
-    let (racks, _pump) = Racks::at_work().await;
+    let (racks, mut pump) = Racks::at_work().await;
     let client = racks.client().await;
     let schema = RegisterSchema::new("orders-value", Source::new(Format::Avro, "\"string\""));
     assert_eq!(client.schemas().register(schema).await.expect("registered").version.id, 1);
@@ -109,7 +110,7 @@ async fn parcel_has_the_batch_that_the_leader_has_validated_and_rewritten() {
     // Schema 1, and a string of 63 letters, which compression makes smaller.
     let valid = format!("\0\0\0\0\x01~{}", "a".repeat(63));
     let write = async |_| send(&producer, order(&valid)).await.expect("stored");
-    let count = racks.until_carried("orders", write).await;
+    let count = racks.until_carried_beside(&mut pump, "orders", write).await;
     send(&producer, order("no order")).await.expect_err("refused");
 
     assert_eq!(racks.copies(&orders).await.len(), count);
@@ -126,14 +127,17 @@ async fn parcel_has_the_batch_that_the_leader_has_validated_and_rewritten() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn topic_is_compacted_and_indexed_and_a_conditional_append_goes_directly() {
-    let (racks, pump) = Racks::at_work().await;
+    let mut racks = Racks::places().await;
+    racks.world.set_all(&[QUICK_UPKEEP]);
+    let racks = racks.started().await;
+    let mut pump = racks.pump().await;
     let compacted = [("cleanup.policy", "compact"), ("segment.ms", "1000"), ("min.cleanable.dirty.ratio", "0.01")];
     racks.topic("accounts", &[&INDEXED[..], &compacted].concat()).await;
     let client = racks.client().await;
     let (producer, accounts) = (client.producer().build().await.expect("a producer"), client.keys("accounts"));
     let write =
         async |value: &str| send(&producer, Record::to("accounts").key("ada").value(value)).await.expect("stored");
-    racks.until_carried("accounts", async |_| write("old").await).await;
+    racks.until_carried_beside(&mut pump, "accounts", async |_| write("old").await).await;
     let found = accounts.get_current("ada").await.expect("an answer");
     assert_eq!(found.record().expect("indexed").value_text(), "old");
 
@@ -157,7 +161,7 @@ async fn topic_is_compacted_and_indexed_and_a_conditional_append_goes_directly()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_come_in_parcels_and_locks_and_dead_letters_go_directly() {
-    let (racks, _pump) = Racks::at_work().await;
+    let (racks, mut pump) = Racks::at_work().await;
     let (jobs, dead) = (racks.topic("jobs", &[]).await, racks.topic("dead", &[]).await);
     let client = racks.client().await;
     let queue = NewQueue::new("mail").topic("jobs").config("errors.deadletterqueue.topic.name", "dead");
@@ -165,7 +169,7 @@ async fn jobs_come_in_parcels_and_locks_and_dead_letters_go_directly() {
     let write = async |number: usize| {
         racks.world.produce(&jobs, 0, &number.to_string()).await;
     };
-    let count = racks.until_carried("jobs", write).await;
+    let count = racks.until_carried_beside(&mut pump, "jobs", write).await;
 
     racks.hang(1, "put").await;
     let mut worker = client.queue("mail").start().await.expect("a worker");
@@ -181,14 +185,14 @@ async fn jobs_come_in_parcels_and_locks_and_dead_letters_go_directly() {
 #[tokio::test(flavor = "multi_thread")]
 async fn erased_record_that_came_in_a_parcel_is_in_no_file() {
     const SECRET: &str = "the secret of Ada";
-    let (racks, pump) = Racks::at_work().await;
+    let (racks, mut pump) = Racks::at_work().await;
     let people = racks.topic("people", &INDEXED).await;
     let client = racks.client().await;
     let (producer, keys) = (client.producer().build().await.expect("a producer"), client.keys("people"));
     // All parcels stay in the bucket.
     racks.stores[&1].strike(crate::archive::support::Fault::Fail, " delete");
     let write = async |_| send(&producer, Record::to("people").key("ada").value(SECRET)).await.expect("stored");
-    racks.until_carried("people", write).await;
+    racks.until_carried_beside(&mut pump, "people", write).await;
     pump.stop().await;
     racks.copies(&people).await;
     let has_secret = |folder: &Path| {

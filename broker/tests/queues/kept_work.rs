@@ -5,6 +5,7 @@ use flowstone_client::archive::RestoreTopic;
 use flowstone_protocol::pb::JobOutcome;
 use flowstone_protocol::{ErrorCode, pb};
 use flowstone_test_support::until;
+use flowstone_test_worlds::QUICK_UPKEEP;
 
 use crate::queues::holding::{moved_log_start, refusal};
 use crate::queues::monitoring::noted;
@@ -41,7 +42,7 @@ async fn work(world: &World, queue: &str, wanted: &[&str], outcome: JobOutcome) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_waits_for_a_default_queue_a_deleted_queue_a_table_and_dead_letters() {
-    let world = cluster(1, &[KEEPS]).await;
+    let world = cluster(1, &[KEEPS, QUICK_UPKEEP]).await;
     let mut topics: Vec<Topic> = Vec::new();
     for name in ["jobs", "of-deleted", "of-table", "dead"] {
         topics.push(create_topic(&world, name, 1, &[]).await);
@@ -101,7 +102,7 @@ async fn only_overdue_bytes_fill_a_default_hold_and_a_table_gives_way() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compaction_waits_for_unfinished_jobs() {
-    let world = cluster(1, &[]).await;
+    let world = cluster(1, &[QUICK_UPKEEP]).await;
     let settings = [("cleanup.policy", "compact"), ("segment.bytes", "65536"), ("max.message.bytes", "65536")];
     let jobs = create_topic(&world, "jobs", 1, &settings).await;
     let witness = create_topic(&world, "witness", 1, &settings).await;

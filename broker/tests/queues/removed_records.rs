@@ -1,6 +1,7 @@
 //! Records that the log loses before a queue has finished them.
 
 use flowstone_protocol::pb::JobOutcome;
+use flowstone_test_worlds::QUICK_UPKEEP;
 
 use crate::queues::support::*;
 use crate::queues::world::{World, until};
@@ -72,7 +73,7 @@ async fn held_lock_of_a_trimmed_record_still_blocks_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn open_record_that_compaction_has_replaced_is_counted_without_a_hold() {
-    let mut world = cluster(1, &[]).await;
+    let mut world = cluster(1, &[QUICK_UPKEEP]).await;
     let settings = [("cleanup.policy", "compact"), ("segment.bytes", "65536"), ("max.message.bytes", "65536")];
     let jobs = create_topic(&world, "jobs", 1, &settings).await;
     create_queue(&world, "mail", &["jobs"], &[("flowstone.hold.bytes", "0")]).await.expect("created");

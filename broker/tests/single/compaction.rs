@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use flowstone_protocol::{Compression, RecordBatchBuilder, Timestamp};
+use flowstone_test_worlds::QUICK_UPKEEP;
 
 use crate::single::world::*;
 
@@ -24,7 +25,7 @@ fn keyed(number: usize) -> Bytes {
 
 #[tokio::test]
 async fn compaction_keeps_last_record_of_each_key() {
-    let mut world = World::new().await;
+    let mut world = World::with(&[QUICK_UPKEEP]).await;
     let mut topics = Vec::new();
     for policy in ["compact", "compact,delete"] {
         let configs = [("cleanup.policy", policy), ("segment.bytes", "65536"), ("max.message.bytes", "65536")];
