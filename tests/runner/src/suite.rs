@@ -1,31 +1,18 @@
-//! Has cargo build the test programs, and lists their tests.
+//! Lists the selected tests, and makes the commands that run them.
 
-use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::{env, fs, io, slice};
 
-use serde_json::Value;
+use crate::building::{self, Built, Program};
+use crate::cargo::{self, SAME_FEATURES};
+use crate::selection::{DOCUMENTATION, Selection};
+use crate::workspace::Target;
 
 /// Programs whose tests share clusters. All tests of such a program run in one process.
 const SHARING: [&str; 1] = ["http"];
 /// Number of tests that run at once in such a process. A shared cluster ends whenever no test uses it.
 const SHARING_THREADS: usize = 4;
-
-/// The examples that tests start. The others are not built; clippy checks them.
-const EXAMPLES: [&str; 10] = [
-    "bank",
-    "change_capture",
-    "deliveries",
-    "hashtags_postgres",
-    "joins",
-    "large_state",
-    "queries",
-    "timers_and_patterns",
-    "windows",
-    "word_count",
-];
 
 /// What one process runs: one test, the tests of a program in [`SHARING`], or all tests of the documentation.
 #[derive(Debug)]
@@ -47,53 +34,46 @@ pub(crate) struct Suite {
     pub(crate) folder: PathBuf,
 }
 
-/// A test program that cargo has built.
-struct Program {
-    name: String,
-    file: PathBuf,
-    package: PathBuf,
-}
-
-/// What cargo has built.
-pub(crate) struct Built {
-    programs: Vec<Program>,
-    /// Path of the program `flowstone`.
-    flowstone: PathBuf,
-    /// Ids of our packages that have doc tests.
-    documented: BTreeSet<String>,
-}
-
 impl Suite {
-    /// Builds all tests. Keeps those whose label contains one of `names`, or all if there are no names.
-    pub(crate) fn build(names: &[String]) -> io::Result<Self> {
-        let Built { programs, flowstone, documented } = build_programs()?;
-        let is_wanted = |label: &str| names.is_empty() || names.iter().any(|name| label.contains(name));
+    /// Builds those of `targets` that `selection` needs, and keeps the tests that it asks for.
+    pub(crate) fn build(selection: &Selection, targets: &[Target]) -> io::Result<Self> {
+        let mut needed = Vec::new();
+        for target in targets {
+            if selection.needs(target)? {
+                needed.push(target);
+            }
+        }
+        let Built { programs, flowstone } = building::build(&needed, needed.len() == targets.len())?;
         let (mut by_program, mut ignored) = (Vec::new(), 0);
         for program in &programs {
             let (skipped, mut wanted) = (program.list(&["--ignored"])?, program.list(&[])?);
-            wanted.retain(|name| is_wanted(&format!("{} {name}", program.name)));
+            wanted.retain(|name| selection.wants(program.target, name));
             ignored += wanted.extract_if(.., |name| skipped.contains(name)).count();
-            by_program.push(program.tests(&wanted, &flowstone));
+            by_program.push(program.tests(&wanted, flowstone.as_deref()));
         }
         let mut tests = interleaved(by_program);
-        if is_wanted("documentation") {
-            let mut command = cargo();
-            // With `--workspace`, cargo would also visit the libraries that have `doctest = false`.
-            command
-                .args(["test", "--doc", "--no-fail-fast"])
-                .args(documented.iter().map(|id| format!("--package={id}")));
-            tests.insert(0, Test { program: "documentation".to_owned(), label: "documentation".to_owned(), command });
+        if selection.wants_documentation() {
+            tests.insert(0, documentation(targets));
         }
         if tests.is_empty() {
-            return Err(io::Error::other(format!("no test's program or name contains one of {names:?}")));
+            return Err(io::Error::other("no test matches: name a package's folder, or a part of a test's name"));
         }
-        let folder = flowstone.with_file_name("test-results");
+        let folder = env::current_exe()?.with_file_name("test-results");
         fs::create_dir_all(&folder)?;
         Ok(Self { tests, ignored, folder })
     }
 }
 
-impl Program {
+/// Returns the process that runs the examples in the comments of `targets`.
+fn documentation(targets: &[Target]) -> Test {
+    let mut command = cargo::command();
+    // With `--workspace`, cargo would also visit the libraries that have `doctest = false`.
+    command.args(["test", "--doc", "--no-fail-fast", SAME_FEATURES]);
+    command.args(targets.iter().filter(|it| it.has_doc_tests).map(|it| format!("--package={}", it.package)));
+    Test { program: DOCUMENTATION.to_owned(), label: DOCUMENTATION.to_owned(), command }
+}
+
+impl Program<'_> {
     fn command(&self) -> Command {
         let mut command = Command::new(&self.file);
         command.current_dir(&self.package).env("CARGO_MANIFEST_DIR", &self.package);
@@ -102,79 +82,24 @@ impl Program {
 
     /// Returns the names of the tests that `flags` select.
     fn list(&self, flags: &[&str]) -> io::Result<Vec<String>> {
-        let listed = output_of(self.command().args(["--list", "--format", "terse"]).args(flags))?;
+        let listed = cargo::output_of(self.command().args(["--list", "--format", "terse"]).args(flags))?;
         Ok(listed.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
     }
 
     /// Returns the processes that run the tests with these names.
-    fn tests(&self, names: &[String], flowstone: &Path) -> Vec<Test> {
+    fn tests(&self, names: &[String], flowstone: Option<&Path>) -> Vec<Test> {
         let test = |label: &str, flags: &[&str], names: &[String]| {
             let mut command = self.command();
             // Without the variable, each fault test would ask cargo for the program.
-            command.args(flags).arg("--exact").args(names).env("FLOWSTONE_BIN", flowstone);
-            Test { program: self.name.clone(), label: format!("{} {label}", self.name), command }
+            command.args(flags).arg("--exact").args(names).envs(flowstone.map(|it| ("FLOWSTONE_BIN", it)));
+            Test { program: self.target.name.clone(), label: format!("{} {label}", self.target.name), command }
         };
-        if SHARING.contains(&self.name.as_str()) && names.len() > 1 {
+        if SHARING.contains(&self.target.name.as_str()) && names.len() > 1 {
             let flags = ["--show-output", &format!("--test-threads={SHARING_THREADS}")];
             return vec![test(&format!("({} tests in one process)", names.len()), &flags, names)];
         }
         names.iter().map(|name| test(name, &["--nocapture"], slice::from_ref(name))).collect()
     }
-}
-
-/// Builds the test programs, and the programs that they start.
-pub(crate) fn build_programs() -> io::Result<Built> {
-    let mut command = cargo();
-    command.args([
-        "build",
-        "--workspace",
-        "--profile",
-        "test",
-        "--tests",
-        "--message-format",
-        "json-render-diagnostics",
-    ]);
-    command.args(EXAMPLES.map(|name| format!("--example={name}")));
-    let (mut programs, mut flowstone, mut documented) = (Vec::new(), None, BTreeSet::new());
-    for line in output_of(&mut command)?.lines() {
-        let message: Value = serde_json::from_str(line)?;
-        if message["target"]["doctest"] == true {
-            documented.extend(message["package_id"].as_str().filter(|id| id.starts_with("path+")).map(str::to_owned));
-        }
-        let (Some(file), Some(name), Some(manifest)) =
-            (message["executable"].as_str(), message["target"]["name"].as_str(), message["manifest_path"].as_str())
-        else {
-            continue;
-        };
-        if message["profile"]["test"] == true {
-            let package = Path::new(manifest).with_file_name("");
-            programs.push(Program { name: name.to_owned(), file: file.into(), package });
-        } else if name == "flowstone" {
-            flowstone = Some(file.into());
-        }
-    }
-    programs.sort_by(|a, b| a.file.cmp(&b.file));
-    let flowstone = flowstone.ok_or_else(|| io::Error::other("cargo has not built the program `flowstone`"))?;
-    Ok(Built { programs, flowstone, documented })
-}
-
-fn cargo() -> Command {
-    let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo")));
-    // Cargo has set these for this program. A build script that watches one of them would run again.
-    for (name, _) in env::vars_os() {
-        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
-            command.env_remove(name);
-        }
-    }
-    command
-}
-
-fn output_of(command: &mut Command) -> io::Result<String> {
-    let output = command.stderr(Stdio::inherit()).output()?;
-    if !output.status.success() {
-        return Err(io::Error::other(format!("{} ended with {}", command.get_program().display(), output.status)));
-    }
-    String::from_utf8(output.stdout).map_err(io::Error::other)
 }
 
 /// Takes one item of each list in turn. So tests that compute run beside tests that wait. Programs with few tests have
@@ -188,12 +113,15 @@ fn interleaved<T>(lists: Vec<Vec<T>>) -> Vec<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::workspace::Kind;
 
     #[test]
     fn tests_that_share_clusters_get_one_process_and_others_one_each() {
         let arguments = |program: &str, names: &[&str]| -> Vec<String> {
-            let program = Program { name: program.into(), file: "file".into(), package: ".".into() };
-            let tests = program.tests(&names.iter().map(|&it| it.into()).collect::<Vec<_>>(), Path::new("flowstone"));
+            let (package, folder, sources) = Default::default();
+            let target = Target { name: program.into(), kind: Kind::Test, package, folder, sources, has_doc_tests: false };
+            let program = Program { target: &target, file: "file".into(), package: ".".into() };
+            let tests = program.tests(&names.iter().map(|&it| it.into()).collect::<Vec<_>>(), None);
             let joined = |test: &Test| test.command.get_args().collect::<Vec<_>>().join(" ".as_ref());
             tests.iter().map(|test| joined(test).display().to_string()).collect()
         };
