@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::levels::NEWEST;
+use crate::levels::{NEWEST, OLDEST_SERVED};
 
 /// A format or behaviour that is allowed only from a feature level on. All gates are in [`gates`](crate::levels::gates).
 ///
@@ -15,7 +15,7 @@ pub struct FeatureGate {
 impl FeatureGate {
     /// Returns a gate that opens at `level`. A gate that is always open, or never, does not compile.
     pub(crate) const fn at(level: u32) -> Self {
-        assert!(level > 1 && level <= NEWEST, "a gate's level must be above the first one, and at most `NEWEST`");
+        assert!(level > OLDEST_SERVED && level <= NEWEST, "a gate's level must be above `OLDEST_SERVED`, and at most `NEWEST`");
         Self { level }
     }
 
