@@ -12,6 +12,7 @@
 mod admin;
 mod call;
 mod clients;
+mod console;
 mod document;
 mod encoding;
 mod failure;

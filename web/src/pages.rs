@@ -24,7 +24,7 @@ pub(crate) async fn answer(head: &Parts) -> Answer {
         manual::answer(head.uri.clone()).await
     } else {
         let name = path.strip_prefix("/ui/").ok_or_else(not_found)?;
-        let page = flowstone_console::file(if name.is_empty() { "index.html" } else { name }).ok_or_else(not_found)?;
+        let page = crate::console::file(if name.is_empty() { "index.html" } else { name }).ok_or_else(not_found)?;
         file(head, page.media_type, page.content)
     };
     if matches!(head.method, Method::GET | Method::HEAD) {

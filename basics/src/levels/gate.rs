@@ -15,7 +15,10 @@ pub struct FeatureGate {
 impl FeatureGate {
     /// Returns a gate that opens at `level`. A gate that is always open, or never, does not compile.
     pub(crate) const fn at(level: u32) -> Self {
-        assert!(level > OLDEST_SERVED && level <= NEWEST, "a gate's level must be above `OLDEST_SERVED`, and at most `NEWEST`");
+        assert!(
+            level > OLDEST_SERVED && level <= NEWEST,
+            "a gate's level must be above `OLDEST_SERVED`, and at most `NEWEST`"
+        );
         Self { level }
     }
 

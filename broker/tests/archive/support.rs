@@ -8,7 +8,7 @@ use std::sync::Arc;
 use flowstone_client::Client;
 use flowstone_protocol::pb::archive_client::ArchiveClient;
 use flowstone_protocol::{Error, pb};
-use flowstone_test_channels::lazy_channel;
+use flowstone_test_worlds::channels::lazy_channel;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 

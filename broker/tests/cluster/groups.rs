@@ -10,7 +10,7 @@ use flowstone_protocol::pb::groups_client::GroupsClient;
 use flowstone_protocol::pb::session_request::Request as Ask;
 use flowstone_protocol::pb::session_response::Response as Told;
 use flowstone_protocol::{Error, ErrorCode, pb};
-use flowstone_test_channels::lazy_channel;
+use flowstone_test_worlds::channels::lazy_channel;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 

@@ -5,7 +5,7 @@ use flowstone_protocol::pb::ResourceType::{Cluster, Topic};
 use flowstone_protocol::pb::admin_client::AdminClient;
 use flowstone_protocol::pb::security_client::SecurityClient;
 use flowstone_protocol::{ErrorCode, pb};
-use flowstone_test_channels::lazy_channel;
+use flowstone_test_worlds::channels::lazy_channel;
 use tonic::transport::Channel;
 
 use crate::cluster::secured::{PASSWORD, allow, change_of, local_channel, login, user_with_password, with_token};

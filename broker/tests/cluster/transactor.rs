@@ -10,7 +10,7 @@ use flowstone_protocol::pb::transactions_client::TransactionsClient;
 use flowstone_protocol::{
     Compression, Error, ErrorCode, ErrorKind, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, pb, record,
 };
-use flowstone_test_channels::lazy_channel;
+use flowstone_test_worlds::channels::lazy_channel;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;

@@ -5,7 +5,7 @@ use flowstone_client::{Condition, ErrorCode, Event, Version};
 use flowstone_protocol::pb::key_request::{Append, Call, Get, History};
 use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_protocol::{Error, pb};
-use flowstone_test_channels::lazy_channel;
+use flowstone_test_worlds::channels::lazy_channel;
 
 use crate::keys::support::*;
 use crate::keys::world::soon;

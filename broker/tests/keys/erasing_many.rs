@@ -6,7 +6,7 @@ use flowstone_protocol::erased::MARK;
 use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_protocol::record::records;
 use flowstone_protocol::{Compression, RecordBatchBuilder, pb};
-use flowstone_test_channels::lazy_channel;
+use flowstone_test_worlds::channels::lazy_channel;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 

@@ -4,7 +4,7 @@ use flowstone_client::placement::{KeyPartitioner, Verdict};
 use flowstone_client::{AlterTopic, Condition, ErrorCode, Event, Partitioner, Record};
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::keys_client::KeysClient;
-use flowstone_test_channels::lazy_channel;
+use flowstone_test_worlds::channels::lazy_channel;
 
 use crate::keys::support::*;
 use crate::keys::world::until;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use flowstone_client::Record;
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::mirrors_client::MirrorsClient;
-use flowstone_test_channels::lazy_channel;
 use flowstone_test_support::until_within;
+use flowstone_test_worlds::channels::lazy_channel;
 use futures::stream;
 
 use crate::parcels::racks::{BUCKET, Racks};

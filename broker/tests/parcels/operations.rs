@@ -3,8 +3,8 @@
 use flowstone_client::archive::RestoreCluster;
 use flowstone_client::security::{Acl, Operation, QuotaKind, Resource};
 use flowstone_client::{AlterTopic, Client, Login, NewTopic, Secret, StartAt};
-use flowstone_test_channels::lazy_channel;
 use flowstone_test_support::until_within;
+use flowstone_test_worlds::channels::lazy_channel;
 use flowstone_test_worlds::secured::{PASSWORD, login};
 use serde_json::Value;
 

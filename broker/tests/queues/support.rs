@@ -10,7 +10,7 @@ use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::pb::queues_client::QueuesClient;
 use flowstone_protocol::record::records;
 use flowstone_protocol::{Compression, Error, ErrorCode, Record, RecordBatchBuilder, pb};
-use flowstone_test_channels::lazy_channel;
+use flowstone_test_worlds::channels::lazy_channel;
 pub(crate) use flowstone_test_worlds::single::entries;
 use flowstone_test_worlds::single::get;
 use tonic::transport::Channel;

@@ -106,7 +106,10 @@ impl Report {
 
 /// Returns the part of a passing test's line that its reader must see: why it has checked less, or was slow.
 fn notice(line: &str) -> Option<&str> {
-    ["SKIPPED:", "skipped: ", "skipped, this test", "NOTE:"].iter().find_map(|start| line.find(start)).map(|at| &line[at..])
+    ["SKIPPED:", "skipped: ", "skipped, this test", "NOTE:"]
+        .iter()
+        .find_map(|start| line.find(start))
+        .map(|at| &line[at..])
 }
 
 /// Adds up a count, such as `passed`, of the lines with which Rust's test programs end.

@@ -34,7 +34,10 @@ pub(crate) enum Selection {
     /// All tests but those in [`CORE`].
     Rest,
     /// The tests of the packages in `folders`, and those whose label contains one of `names`.
-    Named { folders: Vec<String>, names: Vec<String> },
+    Named {
+        folders: Vec<String>,
+        names: Vec<String>,
+    },
 }
 
 impl Selection {

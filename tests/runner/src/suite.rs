@@ -119,7 +119,8 @@ mod tests {
     fn tests_that_share_clusters_get_one_process_and_others_one_each() {
         let arguments = |program: &str, names: &[&str]| -> Vec<String> {
             let (package, folder, sources) = Default::default();
-            let target = Target { name: program.into(), kind: Kind::Test, package, folder, sources, has_doc_tests: false };
+            let target =
+                Target { name: program.into(), kind: Kind::Test, package, folder, sources, has_doc_tests: false };
             let program = Program { target: &target, file: "file".into(), package: ".".into() };
             let tests = program.tests(&names.iter().map(|&it| it.into()).collect::<Vec<_>>(), None);
             let joined = |test: &Test| test.command.get_args().collect::<Vec<_>>().join(" ".as_ref());

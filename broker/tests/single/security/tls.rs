@@ -13,7 +13,7 @@ use flowstone_security::authority::{Authority, Issued, Validity};
 use flowstone_security::certificate::Certificate;
 use flowstone_security::rustls::ClientConnection;
 use flowstone_security::tls::{self, ALPN_H2, ALPN_HTTP1, server_name};
-use flowstone_test_channels::tls_channel;
+use flowstone_test_worlds::channels::tls_channel;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::Channel;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::channels::lazy_channel;
 use bytes::Bytes;
 use flowstone_broker::archive::Store;
 use flowstone_broker::{Broker, Config, Listeners, RunningBroker, StartError};
@@ -17,7 +18,6 @@ use flowstone_protocol::pb::log_client::LogClient;
 use flowstone_protocol::{
     Compression, Error, ErrorCode, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Timestamp, pb, record,
 };
-use flowstone_test_channels::lazy_channel;
 use flowstone_test_support::{LIGHT_SETTINGS, until_within, within};
 use tempfile::TempDir;
 use tokio::sync::mpsc;

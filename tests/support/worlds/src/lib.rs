@@ -6,6 +6,7 @@
 
 #![allow(missing_docs, reason = "only tests use this crate")]
 
+pub mod channels;
 pub mod cluster;
 pub mod registry;
 pub mod secured;

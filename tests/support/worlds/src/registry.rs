@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
+use crate::channels::lazy_channel;
 use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
 use flowstone_protocol::pb::schemas_client::SchemasClient;
 use flowstone_protocol::{Error, ErrorCode, pb};
-use flowstone_test_channels::lazy_channel;
 use tonic::transport::Channel;
 
 use crate::cluster::{error_of, soon, until};

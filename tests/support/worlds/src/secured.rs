@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::channels::tls_channel;
+pub use crate::channels::{connect_tls, local_channel};
 use flowstone_broker::{Broker, RunningBroker};
 use flowstone_protocol::pb::admin_client::AdminClient;
 use flowstone_protocol::pb::auth_client::AuthClient;
@@ -12,8 +14,6 @@ use flowstone_security::authority::{Authority, Validity};
 use flowstone_security::rustls::ClientConfig;
 use flowstone_security::scram::{self, ClientLogin, Hash, Keys};
 use flowstone_security::{Secret, tls};
-use flowstone_test_channels::tls_channel;
-pub use flowstone_test_channels::{connect_tls, local_channel};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

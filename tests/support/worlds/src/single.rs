@@ -35,7 +35,7 @@ pub fn config(dir: &TempDir, sets: &[(&str, &str)]) -> Config {
 }
 
 pub async fn channel(broker: &RunningBroker) -> Channel {
-    flowstone_test_channels::channel(broker.client_addr).await
+    crate::channels::channel(broker.client_addr).await
 }
 
 /// Sends an HTTP GET request, and returns the status code and the body.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use flowstone_client::{AlterTopic, ErrorCode, NewTopic, Record};
 use flowstone_protocol::pb::mirrors_client::MirrorsClient;
 use flowstone_protocol::{ErrorCode as Code, pb};
-use flowstone_test_channels::lazy_channel;
+use flowstone_test_worlds::channels::lazy_channel;
 
 use super::{MIRROR, copy_offset, names, report, target};
 use crate::support::{Target, assert_refused, client, cluster, records, send};

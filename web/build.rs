@@ -1,4 +1,4 @@
-//! Lists the files of `src/` for `lib.rs` to embed. The profile `dev` embeds none.
+//! Lists the files of `console/src/` for `src/console.rs` to embed. The profile `dev` embeds none.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
@@ -20,8 +20,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     if env::var("PROFILE")? == "debug" && env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some() {
         return Ok(fs::write(list, "None")?);
     }
-    println!("cargo::rerun-if-changed=src");
-    let source = Path::new(&env::var("CARGO_MANIFEST_DIR")?).join("src");
+    println!("cargo::rerun-if-changed=console/src");
+    let source = Path::new(&env::var("CARGO_MANIFEST_DIR")?).join("console/src");
     let mut files = files_below(&source)?;
     files.sort();
     let mut entries = String::new();

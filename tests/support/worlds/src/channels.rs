@@ -1,7 +1,7 @@
 //! Opens the gRPC connections of the broker's tests.
 //!
 //! Each way to connect instantiates much of hyper and h2, and Rust compiles an `async fn` in the crate that awaits it.
-//! The boxed futures keep that code in this crate, which an edit in the broker does not compile again.
+//! The boxed futures keep that code in this crate, so that it is compiled once for all test programs.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
