@@ -4,9 +4,9 @@
 use std::fs::File;
 use std::time::Duration;
 
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::log_client::LogClient;
 use flowstone_broker::{Broker, Config};
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::log_client::LogClient;
 use flowstone_protocol::{Compression, RecordBatchBuilder, Timestamp, pb};
 use flowstone_test_support::PATIENCE;
 use flowstone_test_worlds::channels::channel;

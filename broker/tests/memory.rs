@@ -37,7 +37,7 @@ async fn stalled_readers_use_bounded_memory() {
     let mut stalled = Vec::new();
     for _ in 0..16 {
         let channel = channel(&world.broker).await;
-        let mut log = pb::log_client::LogClient::new(channel);
+        let mut log = flowstone_api::log_client::LogClient::new(channel);
         let (requests, receiver) = tokio::sync::mpsc::channel(1);
         let set = (0..4).map(|partition| position(partition as u32, &topic, partition, 0)).collect();
         requests.send(pb::FetchRequest { set, credit_bytes: 64 << 20, ..Default::default() }).await.expect("room");

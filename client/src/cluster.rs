@@ -11,9 +11,9 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use flowstone_api::unary::Unary;
 use flowstone_basics::backoff::Backoff;
 use flowstone_protocol::pb;
-use flowstone_protocol::unary::Unary;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -575,7 +575,7 @@ async fn ended(alive: &mut watch::Receiver<Watched>) {
 async fn follow(
     cluster: &Weak<Cluster>,
     address: &ServerAddress,
-    mut client: pb::log_client::LogClient<BrokerChannel>,
+    mut client: flowstone_api::log_client::LogClient<BrokerChannel>,
     heard: &mut bool,
 ) -> Error {
     let mut stream = match client.watch_metadata(pb::WatchMetadataRequest { include_internal: true }).await {

@@ -18,9 +18,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use flowstone_protocol::pb::groups_client::GroupsClient;
-use flowstone_protocol::pb::keys_client::KeysClient;
-use flowstone_protocol::pb::log_client::LogClient;
+use flowstone_api::groups_client::GroupsClient;
+use flowstone_api::keys_client::KeysClient;
+use flowstone_api::log_client::LogClient;
 use http::HeaderValue;
 use tonic::transport::{Channel, Endpoint};
 

@@ -6,6 +6,7 @@ pub(crate) mod rounding;
 use std::fmt;
 use std::sync::Arc;
 
+use flowstone_api::ErrorStatus;
 use flowstone_protocol::PartitionId;
 use flowstone_protocol::pb;
 

@@ -49,8 +49,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_api::unary::Unary;
 use flowstone_protocol::pb;
-use flowstone_protocol::unary::Unary;
 use tokio::time::Instant;
 
 use self::appends::pause_after_conflict;

@@ -1,16 +1,11 @@
 //! The error type shared by all gRPC services: a stable code, a kind (retriable, abortable or fatal) and a readable
 //! message.
 
-#[cfg(feature = "grpc")]
-mod status;
-
 use std::fmt;
 
 use crate::ids::{BrokerId, PartitionId};
 use crate::pb;
 
-#[cfg(feature = "grpc")]
-pub use self::status::{STATUS_MESSAGE_BYTES_MAX, STATUS_NAME_BYTES_MAX, bare_details};
 pub use crate::pb::ErrorCode;
 
 /// What a caller may do about an error.

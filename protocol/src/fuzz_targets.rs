@@ -187,33 +187,11 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
     }
 };
 
-/// Tests decoding of every request from clients and brokers, and of error details.
+/// Tests decoding of every request from clients and brokers.
 pub fn messages(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     for (_, decode) in REQUESTS {
         decode(bytes.clone());
-    }
-    #[cfg(feature = "grpc")]
-    status_details(bytes);
-}
-
-/// Tests decoding of the details that a server may send with a status.
-#[cfg(feature = "grpc")]
-fn status_details(bytes: Bytes) {
-    use tonic::{Code, Status};
-
-    use crate::error::{Error, STATUS_NAME_BYTES_MAX};
-
-    let _ = Error::from_status(&Status::with_details(Code::Internal, "", bytes.clone()));
-    if let Ok(detail) = pb::ErrorDetail::decode(bytes.clone()) {
-        let error = Error::from_detail(&detail);
-        let told = Error::from_status(&error.to_status());
-        // Texts that are too long for a status are cut.
-        if bytes.len() <= STATUS_NAME_BYTES_MAX {
-            assert_eq!(told, Some(error));
-        } else {
-            assert_eq!(told.map(|told| (told.code, told.kind)), Some((error.code, error.kind)));
-        }
     }
 }
 

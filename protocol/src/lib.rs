@@ -1,6 +1,6 @@
 //! The wire and disk formats of Flowstone.
 //!
-//! The crate has the generated gRPC types ([`pb`]), typed ids ([`ids`]), and error codes with what a caller may do
+//! The crate has the generated messages ([`pb`]), typed ids ([`ids`]), and error codes with what a caller may do
 //! about them ([`error`]). It implements Kafka's record batch, format v2: header, CRC and validation ([`batch`]),
 //! records ([`record`]), codecs ([`compression`]), control batches ([`control`]), and the changes that a leader may
 //! make before it appends a batch ([`rewrite`]). It also has the padding of small HTTP/2 frames ([`frames`]) and
@@ -11,8 +11,7 @@
 //!
 //! The crate does not use files, sockets or clocks. Time is an argument.
 //!
-//! The default feature `grpc` adds the generated clients and servers, the module `unary`, and the conversions between
-//! [`Error`] and a gRPC status. Without it, the crate has all messages and does not depend on tonic.
+//! The services of gRPC are in `flowstone-api`.
 
 #![forbid(unsafe_code)]
 
@@ -34,12 +33,10 @@ pub mod quota_entity;
 pub mod record;
 pub mod requests;
 pub mod rewrite;
-#[cfg(feature = "grpc")]
-pub mod unary;
 mod varint;
 mod writers;
 
-/// The generated types and services of package `flowstone.v1`; their documentation is in `proto/flowstone/v1`.
+/// The generated messages of package `flowstone.v1`; their documentation is in `proto/flowstone/v1`.
 // Generated code: its documentation is in the .proto files, and its style is the generator's.
 #[allow(missing_docs, unreachable_pub, rust_2018_idioms, clippy::all)]
 pub mod pb {
@@ -59,9 +56,6 @@ pub mod internal {
 pub mod peer {
     include!(concat!(env!("OUT_DIR"), "/flowstone.peer.v1.rs"));
 }
-
-/// Encoded `FileDescriptorSet` of all services, for server reflection.
-pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/flowstone.v1.bin"));
 
 pub use batch::{Attributes, BatchError, BatchHeader, HEADER_BYTES, LOG_OVERHEAD, TimestampType, ValidationLimits};
 pub use compression::Compression;

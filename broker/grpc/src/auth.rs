@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flowstone_api::ErrorStatus;
 use flowstone_broker_net::sockets::connections::ConnectionCalls;
 use flowstone_broker_node::access::{Caller, Login, Step};
 use flowstone_broker_node::node::Node;

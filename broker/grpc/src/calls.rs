@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use flowstone_api::ErrorStatus;
 use flowstone_broker_archive::Archive;
 use flowstone_broker_copies::Copies;
 use flowstone_broker_history::Recorder;
@@ -62,8 +63,8 @@ pub(crate) enum Serve {
 /// the caller and the request.
 macro_rules! unary {
     ($api:expr, $part:ident, $request:ident, $function:path) => {{
+        use flowstone_api::unary::{Unary, decode, encode};
         use flowstone_protocol::pb::$request as Request;
-        use flowstone_protocol::unary::{Unary, decode, encode};
         let begin: $crate::calls::Begin = |parts, caller, message| {
             let request: Request = decode(message)?;
             Ok(Box::pin(async move {
@@ -96,7 +97,7 @@ impl Call {
                             Some(api) => counted(&parts.node, api, request_bytes, work).await,
                             None => work.await,
                         };
-                        Ok(only(response?))
+                        response.map(only).map_err(|error| error.to_status())
                     })
                 })
             }

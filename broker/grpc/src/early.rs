@@ -4,13 +4,14 @@
 
 use std::sync::Arc;
 
+use flowstone_api::ErrorStatus;
+use flowstone_api::unary::{Unary, decode, encode};
 use flowstone_broker_node::access::{Access, Caller};
 use flowstone_broker_node::cluster::controller_client::ControllerClient;
 use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;
 use flowstone_broker_node::cluster::{doubt, recovery};
 use flowstone_broker_node::readiness::Readiness;
 use flowstone_coordination::metadata::table::METADATA_TOPIC;
-use flowstone_protocol::unary::{Unary, decode, encode};
 use flowstone_protocol::{Error, ErrorCode, pb};
 use http::{Request, Response};
 use tonic::body::Body;
@@ -42,13 +43,22 @@ impl EarlyAdmin {
         let answer: Answer = Box::new(move |extensions, request| {
             Box::pin(async move {
                 let caller = caller(&extensions);
-                Ok(only(match is_recovery {
-                    true => encode(&early.recover(&caller, decode(request)?).await?),
-                    false => encode(&doubt::stop_waiting(&early.control()?, &caller, decode(request)?).await?),
-                }))
+                let response = match is_recovery {
+                    true => early.recover(&caller, decode(request)?).await.map(|response| encode(&response)),
+                    false => early.stop_waiting(&caller, decode(request)?).await.map(|response| encode(&response)),
+                };
+                response.map(only).map_err(|error| error.to_status())
             })
         });
         serve_one(call, SIZES, answer).await
+    }
+
+    async fn stop_waiting(
+        &self,
+        caller: &Caller,
+        request: pb::StopWaitingRequest,
+    ) -> Result<pb::StopWaitingResponse, Error> {
+        doubt::stop_waiting(&self.control()?, caller, request).await
     }
 
     async fn recover(

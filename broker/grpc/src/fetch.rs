@@ -31,6 +31,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::Bytes;
+use flowstone_api::ErrorStatus;
 use flowstone_broker_net::sockets::receiving::CallReservations;
 use flowstone_broker_node::access::{Caller, Load, Operation, Usage};
 use flowstone_broker_node::metrics::Api;

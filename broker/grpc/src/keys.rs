@@ -7,10 +7,11 @@ use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flowstone_api::ErrorStatus;
+use flowstone_api::unary::{decode, encode};
 use flowstone_broker_keys::inspect;
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::metrics::Api;
-use flowstone_protocol::unary::{decode, encode};
 use futures::{StreamExt, TryStreamExt};
 use tonic::Status;
 
@@ -44,6 +45,6 @@ pub(crate) const MANY_KEYS_CALLS: &[Call] = &[
 fn verify(parts: &Parts, caller: Caller, message: Bytes) -> Result<Responses, Status> {
     let (request_bytes, request) = (message.len(), decode(message)?);
     parts.node.metrics.received(Api::Admin, request_bytes);
-    let messages = inspect::verify(&parts.keys, &caller, &request)?;
-    Ok(messages.map_ok(|message| encode(&message)).map_err(Status::from).boxed())
+    let messages = inspect::verify(&parts.keys, &caller, &request).map_err(|error| error.to_status())?;
+    Ok(messages.map_ok(|message| encode(&message)).map_err(|error| error.to_status()).boxed())
 }

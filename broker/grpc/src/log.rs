@@ -4,12 +4,12 @@ use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flowstone_api::unary::{decode, encode};
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::producer_ids::fresh_producer;
 use flowstone_broker_node::records::list_offsets::list_offsets;
-use flowstone_protocol::unary::{decode, encode};
 use flowstone_protocol::{Error, pb};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use flowstone_api::ErrorStatus;
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::admin::brokers::{NO_BROKER, broker_message, controller};
 use flowstone_broker_node::cluster_view::{ClusterView, PartitionView, Update, Watcher};

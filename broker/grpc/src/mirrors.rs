@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use bytes::buf::Chain;
 use bytes::{Buf, Bytes};
+use flowstone_api::ErrorStatus;
 use flowstone_broker_mirror::{offsets, reports, status, topics};
 use flowstone_broker_net::sockets::receiving::CallReservations;
 use flowstone_broker_node::access::{Caller, Usage};

@@ -21,6 +21,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use flowstone_api::ErrorStatus;
 use flowstone_broker_net::sockets::busy_poll::BusyPoll;
 use flowstone_broker_net::sockets::receiving::CallReservations;
 use flowstone_broker_node::access::{Caller, Usage};

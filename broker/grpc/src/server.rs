@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
+use flowstone_api::ErrorStatus;
 use flowstone_broker_config::Config;
 use flowstone_broker_net::peer::wrong_port::{OnlyOn, Port};
 use flowstone_broker_net::sockets::buffer_space::BufferSpace;

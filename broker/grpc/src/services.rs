@@ -94,7 +94,7 @@ fn calls(request_bytes_max: usize) -> HashMap<&'static str, (&'static Call, Size
 mod tests {
     use std::collections::BTreeSet;
 
-    use flowstone_protocol::unary::PUBLIC_PATHS;
+    use flowstone_api::unary::PUBLIC_PATHS;
 
     use super::*;
 

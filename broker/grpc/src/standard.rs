@@ -1,8 +1,8 @@
 //! The standard services of gRPC: health and server reflection.
 
+use flowstone_api::FILE_DESCRIPTOR_SET;
 use flowstone_broker_net::sockets::receiving::PUBLIC_BYTES_MAX;
 use flowstone_broker_node::node::Node;
-use flowstone_protocol::FILE_DESCRIPTOR_SET;
 use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;

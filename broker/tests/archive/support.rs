@@ -5,8 +5,8 @@ mod faulty;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use flowstone_api::archive_client::ArchiveClient;
 use flowstone_client::Client;
-use flowstone_protocol::pb::archive_client::ArchiveClient;
 use flowstone_protocol::{Error, pb};
 use flowstone_test_worlds::channels::lazy_channel;
 use tempfile::TempDir;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use flowstone_api::security_client::SecurityClient;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::security_client::SecurityClient;
 use serde_json::Value;
 
 use crate::cluster::secured::{change_of, local_channel};

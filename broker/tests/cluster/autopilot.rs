@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flowstone_protocol::pb::autopilot_client::AutopilotClient;
+use flowstone_api::autopilot_client::AutopilotClient;
 use flowstone_protocol::{ErrorCode, pb};
 use flowstone_test_worlds::channels::lazy_channel;
 use flowstone_test_worlds::single::get;

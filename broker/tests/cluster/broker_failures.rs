@@ -4,7 +4,7 @@ mod restores;
 
 use std::time::Duration;
 
-use flowstone_protocol::peer::peer_client::PeerClient;
+use flowstone_api::peer_client::PeerClient;
 use flowstone_protocol::{ErrorCode, pb, peer};
 use futures::FutureExt;
 use prost::Message;

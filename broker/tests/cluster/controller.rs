@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_protocol::peer::peer_client::PeerClient;
+use flowstone_api::peer_client::PeerClient;
 use flowstone_protocol::{Error, peer};
 use tonic::transport::{Channel, Endpoint};
 

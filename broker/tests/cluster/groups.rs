@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
-use flowstone_protocol::pb::groups_client::GroupsClient;
+use flowstone_api::coordinators_client::CoordinatorsClient;
+use flowstone_api::groups_client::GroupsClient;
 use flowstone_protocol::pb::session_request::Request as Ask;
 use flowstone_protocol::pb::session_response::Response as Told;
 use flowstone_protocol::{Error, ErrorCode, pb};

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
+use flowstone_api::coordinators_client::CoordinatorsClient;
+use flowstone_api::groups_client::GroupsClient;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
-use flowstone_protocol::pb::groups_client::GroupsClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::cluster::world::*;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_protocol::peer::peer_client::PeerClient;
+use flowstone_api::peer_client::PeerClient;
 use flowstone_protocol::{DirectoryId, pb, peer};
 use flowstone_storage::{DataDir, Disk, RealDisk};
 use prost::Message;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use flowstone_api::usage_client::UsageClient;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::usage_client::UsageClient;
 use flowstone_test_worlds::single::{channel, get};
 
 use crate::cluster::world::{Topic, World, until};

@@ -1,9 +1,9 @@
 //! Tests logins and permissions across brokers.
 
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::security_client::SecurityClient;
 use flowstone_protocol::pb::AclOperation::{Alter, Create};
 use flowstone_protocol::pb::ResourceType::{Cluster, Topic};
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::security_client::SecurityClient;
 use flowstone_protocol::{ErrorCode, pb};
 use flowstone_test_worlds::channels::lazy_channel;
 use tonic::transport::Channel;

@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+use flowstone_api::ErrorStatus;
 use flowstone_protocol::peer::{Caller, HelloRequest, ReportRequest, StreamMessage};
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_security::authority::{Authority, Issued, Validity};

@@ -1,7 +1,7 @@
 //! Tests of transactions. Readers must see a transaction as a whole or not at all, even if brokers die, stall or answer
 //! late.
 
-use flowstone_protocol::pb::groups_client::GroupsClient;
+use flowstone_api::groups_client::GroupsClient;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -479,7 +479,7 @@ async fn offsets_are_committed_only_with_their_transaction() {
     until("the group's coordinator", async || {
         let kind = pb::CoordinatorKind::Group.into();
         let request = pb::FindCoordinatorsRequest { kind, keys: vec!["billing".to_owned()] };
-        let mut client = pb::coordinators_client::CoordinatorsClient::new(channel(&world, 1));
+        let mut client = flowstone_api::coordinators_client::CoordinatorsClient::new(channel(&world, 1));
         let found = client.find_coordinators(request).await.map_err(|status| status.to_string())?.into_inner();
         found.coordinators[0].broker.is_some().then_some(()).ok_or_else(|| format!("{found:?}"))
     })

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use flowstone_api::coordinators_client::CoordinatorsClient;
+use flowstone_api::transactions_client::TransactionsClient;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::control::decode_marker;
-use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
-use flowstone_protocol::pb::transactions_client::TransactionsClient;
 use flowstone_protocol::{
     Compression, Error, ErrorCode, ErrorKind, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, pb, record,
 };

@@ -1,10 +1,10 @@
 //! Tests that `__usage` keeps who has used a topic, and that a gap in it makes the use unknown.
 
+use flowstone_api::log_client::LogClient;
+use flowstone_api::spaces_client::SpacesClient;
+use flowstone_api::usage_client::UsageClient;
 use flowstone_broker::RunningBroker;
 use flowstone_protocol::pb::TopicUseVerdict::{Unknown, Unused, Used};
-use flowstone_protocol::pb::log_client::LogClient;
-use flowstone_protocol::pb::spaces_client::SpacesClient;
-use flowstone_protocol::pb::usage_client::UsageClient;
 use flowstone_protocol::{ErrorCode, pb};
 use flowstone_test_worlds::secured::{Secured, allow};
 use flowstone_test_worlds::single::{self, Topic, batch, channel, get, now, position};

@@ -4,10 +4,10 @@ mod mixed;
 mod negative_offsets;
 mod odd_values;
 
+use flowstone_api::groups_client::GroupsClient;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::groups_client::GroupsClient;
 use uuid::Uuid;
 
 use crate::kafka::client::{Client, prepare_cluster, start, topic_id};

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::spaces_client::SpacesClient;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::{
     CreatableTopic, CreatePartitionsRequest, CreatePartitionsTopic, CreateTopicsRequest, DeleteTopicsRequest,
     HeartbeatRequest, MetadataRequest, ProduceRequest, SaslAuthenticateRequest,
 };
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::spaces_client::SpacesClient;
 use flowstone_protocol::pb::{self, AclOperation, ResourceType};
 use flowstone_security::{Secret, plain};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -9,10 +9,10 @@ mod sessions;
 
 use std::ops::RangeInclusive;
 
+use flowstone_api::queues_client::QueuesClient;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::queues_client::QueuesClient;
 use tonic::transport::Channel;
 use uuid::Uuid;
 

@@ -1,9 +1,9 @@
 //! Tests of spaces through Kafka's protocol: the ACLs of an owner, and the refusals of limits.
 
+use flowstone_api::spaces_client::SpacesClient;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::spaces_client::SpacesClient;
 
 use crate::kafka::client::Client;
 use crate::kafka::secured::{Secured, allow};

@@ -1,9 +1,9 @@
 //! Tests that Kafka's clients are counted under their user and client id, and that their connections are listed.
 
+use flowstone_api::usage_client::UsageClient;
 use flowstone_kafka::encode_request;
 use flowstone_kafka::messages::{FetchRequest, ProduceResponse};
 use flowstone_protocol::ErrorCode;
-use flowstone_protocol::pb::usage_client::UsageClient;
 use flowstone_protocol::pb::{self, AclOperation, ClientActivity, ResourceType};
 
 use crate::kafka::client::{Client, produce_request};

@@ -1,9 +1,9 @@
 //! Quotas on reads and appends by key. The permissions of all calls are tested in the program `broker`.
 
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::keys_client::KeysClient;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::admin_client::AdminClient;
 use flowstone_protocol::pb::key_request::{Append, Call, Get};
-use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_test_worlds::secured::{Secured, allow};
 
 use crate::keys::support::INDEX;

@@ -1,9 +1,9 @@
 //! Requests that a broker must refuse.
 
 use bytes::Bytes;
+use flowstone_api::keys_client::KeysClient;
 use flowstone_client::{Condition, ErrorCode, Event, Version};
 use flowstone_protocol::pb::key_request::{Append, Call, Get, History};
-use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_protocol::{Error, pb};
 use flowstone_test_worlds::channels::lazy_channel;
 

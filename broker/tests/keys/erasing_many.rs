@@ -1,9 +1,9 @@
 //! The calls that find and erase many keys in a topic without an index, and what readers get before the pass has run.
 
 use bytes::Bytes;
+use flowstone_api::keys_client::KeysClient;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::erased::MARK;
-use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_protocol::record::records;
 use flowstone_protocol::{Compression, RecordBatchBuilder, pb};
 use flowstone_test_worlds::channels::lazy_channel;

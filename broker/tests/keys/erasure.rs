@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::keys_client::KeysClient;
 use flowstone_client::archive::RestoreTopic;
 use flowstone_client::keys::{Erasure, ErasureState};
 use flowstone_client::{Client, ErrorCode, Event, Keys, NewTopic, Record, StopAt};
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_test_worlds::secured::{Secured, allow};
 
 use crate::keys::support::*;

@@ -1,9 +1,9 @@
 //! Topics whose records follow another partitioner than their setting.
 
+use flowstone_api::keys_client::KeysClient;
 use flowstone_client::placement::{KeyPartitioner, Verdict};
 use flowstone_client::{AlterTopic, Condition, ErrorCode, Event, Partitioner, Record};
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_test_worlds::channels::lazy_channel;
 
 use crate::keys::support::*;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use flowstone_api::mirrors_client::MirrorsClient;
 use flowstone_client::Record;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::mirrors_client::MirrorsClient;
 use flowstone_test_support::until_within;
 use flowstone_test_worlds::channels::lazy_channel;
 use futures::stream;

@@ -1,10 +1,10 @@
 //! Permissions and quotas of a running stream. The permissions of all calls are tested in the program `broker`.
 
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::log_client::LogClient;
+use flowstone_api::queues_client::QueuesClient;
 use flowstone_protocol::pb::AclOperation::{All, AlterConfigs, Read, Write};
 use flowstone_protocol::pb::ResourceType::{Group, Topic};
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::log_client::LogClient;
-use flowstone_protocol::pb::queues_client::QueuesClient;
 use flowstone_protocol::{ErrorCode, pb};
 use flowstone_test_support::until;
 use flowstone_test_worlds::secured::{Secured, allow};

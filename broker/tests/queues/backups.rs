@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use flowstone_api::archive_client::ArchiveClient;
 use flowstone_client::archive::{RestoreCluster, RestoreTopic};
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::archive_client::ArchiveClient;
 
 use crate::cluster::transactor::Transactor;
 use crate::queues::support::{

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use flowstone_api::keys_client::KeysClient;
 use flowstone_protocol::pb::JobOutcome;
-use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_protocol::{ErrorCode, pb};
 use tonic::transport::Endpoint;
 

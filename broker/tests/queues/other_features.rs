@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use flowstone_api::mirrors_client::MirrorsClient;
 use flowstone_client::{OffsetSpec, Position};
 use flowstone_protocol::pb::JobOutcome;
-use flowstone_protocol::pb::mirrors_client::MirrorsClient;
 use flowstone_protocol::{ErrorCode, pb};
 use flowstone_test_worlds::single::now;
 

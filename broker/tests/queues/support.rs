@@ -5,9 +5,9 @@ mod worker;
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use flowstone_api::queues_client::QueuesClient;
 use flowstone_client::Client;
 use flowstone_protocol::batch::split_batches;
-use flowstone_protocol::pb::queues_client::QueuesClient;
 use flowstone_protocol::record::records;
 use flowstone_protocol::{Compression, Error, ErrorCode, Record, RecordBatchBuilder, pb};
 use flowstone_test_worlds::channels::lazy_channel;

@@ -1,7 +1,7 @@
 //! Deleted topics and queues that come back, with their records, groups, jobs and transactions.
 
+use flowstone_api::groups_client::GroupsClient;
 use flowstone_client::spaces::NewSpace;
-use flowstone_protocol::pb::groups_client::GroupsClient;
 use flowstone_protocol::pb::{DeletedTopicState, JobOutcome};
 use flowstone_protocol::{Error, ErrorCode, TopicId, pb};
 
@@ -51,7 +51,8 @@ async fn at_group<T>(world: &World, call: impl AsyncFn(GroupsClient<tonic::trans
             }
         }
         let find = pb::FindCoordinatorsRequest { kind: pb::CoordinatorKind::Group.into(), keys: vec![GROUP.into()] };
-        let mut coordinators = pb::coordinators_client::CoordinatorsClient::new(channel(world, world.ids()[0]));
+        let mut coordinators =
+            flowstone_api::coordinators_client::CoordinatorsClient::new(channel(world, world.ids()[0]));
         Err(format!("{:?}", coordinators.find_coordinators(find).await))
     })
     .await

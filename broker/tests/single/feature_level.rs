@@ -1,8 +1,8 @@
 //! Tests that every client can learn the cluster's feature level.
 
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::auth_client::AuthClient;
 use flowstone_basics::levels::NEWEST;
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::auth_client::AuthClient;
 use flowstone_protocol::{ErrorCode, pb};
 use tonic::transport::Channel;
 

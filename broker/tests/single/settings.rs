@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
-use flowstone_protocol::pb::groups_client::GroupsClient;
-use flowstone_protocol::pb::keys_client::KeysClient;
-use flowstone_protocol::pb::transactions_client::TransactionsClient;
+use flowstone_api::coordinators_client::CoordinatorsClient;
+use flowstone_api::groups_client::GroupsClient;
+use flowstone_api::keys_client::KeysClient;
+use flowstone_api::transactions_client::TransactionsClient;
 use flowstone_protocol::{Compression, ErrorCode, RecordBatchBuilder, Timestamp, pb};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

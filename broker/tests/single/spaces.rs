@@ -1,11 +1,11 @@
 //! Tests of spaces through gRPC: what owners see and may do, and the limit on disk space.
 
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::mirrors_client::MirrorsClient;
+use flowstone_api::queues_client::QueuesClient;
+use flowstone_api::security_client::SecurityClient;
+use flowstone_api::spaces_client::SpacesClient;
 use flowstone_protocol::pb::AclOperation::Read;
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::mirrors_client::MirrorsClient;
-use flowstone_protocol::pb::queues_client::QueuesClient;
-use flowstone_protocol::pb::security_client::SecurityClient;
-use flowstone_protocol::pb::spaces_client::SpacesClient;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use tonic::transport::Channel;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use flowstone_api::groups_client::GroupsClient;
 use flowstone_broker::{Broker, StartError};
-use flowstone_protocol::pb::groups_client::GroupsClient;
 use flowstone_protocol::{ErrorCode, pb};
 
 use crate::single::http::get;
@@ -158,7 +158,7 @@ async fn shutdown_cuts_off_endless_call() {
     let mut call = Box::pin(client.client_streaming(tonic::Request::new(tokio_stream::pending()), path, codec));
     assert!(futures::poll!(call.as_mut()).is_pending());
     // Makes a later call on the same connection. When it is answered, the broker has seen both calls.
-    let mut others = pb::log_client::LogClient::new(channel);
+    let mut others = flowstone_api::log_client::LogClient::new(channel);
     others.metadata(pb::MetadataRequest::default()).await.expect("told");
     drop(others);
     let topic = world.create("orders", 1).await;
@@ -249,7 +249,7 @@ async fn dropped_broker_loses_no_topics() {
         Err(error) => panic!("{error}"),
     })
     .await;
-    let mut log = pb::log_client::LogClient::new(channel(&broker).await);
+    let mut log = flowstone_api::log_client::LogClient::new(channel(&broker).await);
     let metadata = log.metadata(pb::MetadataRequest::default()).await.expect("told").into_inner();
     assert_eq!(metadata.topics[0].topic_id, topic.id);
     drop(log);

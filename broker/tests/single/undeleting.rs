@@ -1,8 +1,8 @@
 //! Tests who gets a deleted topic or queue, and how a space gets its room back.
 
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::queues_client::QueuesClient;
-use flowstone_protocol::pb::spaces_client::SpacesClient;
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::queues_client::QueuesClient;
+use flowstone_api::spaces_client::SpacesClient;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use tonic::transport::Channel;
 

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use flowstone_api::unary::Unary;
 use flowstone_protocol::pb;
-use flowstone_protocol::unary::Unary;
 use futures::future::BoxFuture;
 use serde::Serialize;
 

@@ -5,8 +5,8 @@ pub(super) mod coverage;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flowstone_api::unary::Unary;
 use flowstone_protocol::pb;
-use flowstone_protocol::unary::Unary;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;

@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flowstone_api::unary::Unary;
 use flowstone_basics::backoff::Backoff;
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::CoordinatorKind;
-use flowstone_protocol::unary::Unary;
 use tokio::time::Instant;
 
 use crate::address::ServerAddress;

@@ -3,7 +3,7 @@
 use std::any::Any;
 
 use bytes::Bytes;
-use flowstone_protocol::unary::{self, Unary};
+use flowstone_api::unary::{self, Unary};
 use futures::future::BoxFuture;
 use tonic::Status;
 use tonic::body::Body;

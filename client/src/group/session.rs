@@ -5,9 +5,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_api::groups_client::GroupsClient;
 use flowstone_basics::backoff::{Backoff, delay_after};
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::groups_client::GroupsClient;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt};

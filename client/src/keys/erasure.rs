@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_api::unary::Unary;
 use flowstone_protocol::pb;
-use flowstone_protocol::unary::Unary;
 use futures::future::{BoxFuture, join_all};
 use serde::Serialize;
 

@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
+use flowstone_api::auth_client::AuthClient;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::auth_client::AuthClient;
 use flowstone_security::scram::{self, ClientLogin, Hash, SaltedPassword, ScramError};
 use futures::channel::mpsc;
 use tonic::transport::Channel;

@@ -5,12 +5,12 @@ mod ending;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flowstone_api::groups_client::GroupsClient;
 use flowstone_client::{
     AlterTopic, Assignor, Client, ErrorCode, GroupBuilder, GroupConsumer, GroupEvent, GroupState, NewTopic, OffsetSpec,
     OnOutOfRange, Position, Record, RecordBatch, Revocation, StartAt,
 };
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::groups_client::GroupsClient;
 use flowstone_test_support::soon;
 use futures::FutureExt;
 use tokio::sync::oneshot;

@@ -109,7 +109,6 @@ fn write_seeds() {
         .with_partition(PartitionId::new(2))
         .with_leader(BrokerId::new(1), "127.0.0.1:7070");
     save("messages", "error_detail", &error.to_detail().encode_to_vec());
-    save("messages", "rpc_status", error.to_status().details());
     save("messages", "produce", b"\x08\x01\x12\x100123456789abcdef\x18\x02\x20\x03\x2a\x04batc");
     for (name, message) in requests() {
         save("messages", name, &message);

@@ -19,6 +19,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_api::ErrorStatus;
 use flowstone_broker_net::sockets::receiving::CallReservations;
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::groups::calls::members::{Joined, Membership, join};

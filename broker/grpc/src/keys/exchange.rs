@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use flowstone_api::ErrorStatus;
 use flowstone_broker_keys::{Keys, calls};
 use flowstone_broker_net::sockets::buffer_space::Reserved;
 use flowstone_broker_net::sockets::busy_poll::BusyPoll;

@@ -2,6 +2,7 @@
 
 use bytes::buf::Chain;
 use bytes::{Buf, Bytes};
+use flowstone_api::ErrorStatus;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost::{DecodeError, Message};

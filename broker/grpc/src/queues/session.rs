@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::Bytes;
+use flowstone_api::ErrorStatus;
 use flowstone_broker_net::sockets::busy_poll::BusyPoll;
 use flowstone_broker_net::sockets::receiving::CallReservations;
 use flowstone_broker_node::access::{Caller, TopicRef, Usage};

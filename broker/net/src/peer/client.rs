@@ -7,8 +7,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_api::ErrorStatus;
+use flowstone_api::unary::{self, Unary};
 use flowstone_protocol::peer as pb;
-use flowstone_protocol::unary::{self, Unary};
 use flowstone_protocol::{BrokerId, DirectoryId, Error, ErrorCode};
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;

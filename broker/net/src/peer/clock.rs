@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use flowstone_api::unary::{self, Encoded, Unary};
 use flowstone_protocol::BrokerId;
 use flowstone_protocol::peer::{ClockReport, HelloRequest, HelloResponse};
-use flowstone_protocol::unary::{self, Encoded, Unary};
 use futures::future::BoxFuture;
 use http::uri::PathAndQuery;
 use tonic::client::Grpc;

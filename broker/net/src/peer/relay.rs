@@ -11,6 +11,7 @@ pub(super) mod lanes;
 use std::future::{pending, ready};
 
 use bytes::{BufMut, BytesMut};
+use flowstone_api::ErrorStatus;
 use flowstone_protocol::peer as pb;
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
 use futures::future::BoxFuture;
@@ -48,7 +49,8 @@ impl PeerClient {
             let _entered = self.shared.runtime.enter();
             self.to(to, lane)?
         };
-        let mut peer = pb::peer_client::PeerClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let mut peer =
+            flowstone_api::peer_client::PeerClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let caller = self.shared.identity().to_caller(Some(to));
         let first = pb::RelayMessage { caller: Some(caller), client: Some(client), ..Default::default() };
         let (theirs, ours) = pipe();

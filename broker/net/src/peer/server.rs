@@ -5,10 +5,11 @@ use std::future::{Future, ready};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use flowstone_api::ErrorStatus;
+use flowstone_api::peer_server::{Peer, PeerServer};
 use flowstone_protocol::Error;
 use flowstone_protocol::peer as pb;
 use futures::stream::{self, BoxStream};
-use pb::peer_server::{Peer, PeerServer};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tonic::body::Body;

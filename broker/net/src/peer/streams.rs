@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
+use flowstone_api::ErrorStatus;
 use flowstone_protocol::peer as pb;
 use flowstone_protocol::{Error, ErrorCode};
 use http::{HeaderMap, HeaderValue, header};

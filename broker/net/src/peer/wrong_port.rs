@@ -6,6 +6,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use flowstone_api::ErrorStatus;
 use flowstone_protocol::{Error, ErrorCode};
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};

@@ -1,8 +1,8 @@
-//! Middleware for all gRPC listeners: counts open calls for the idle timeout, limits the memory of incoming requests,
-//! and encodes error details in a form that the caller can read.
+//! Middleware for all gRPC listeners: counts open calls for the idle timeout, and limits the memory of
+//! incoming requests.
 
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tonic::body::Body;
@@ -11,7 +11,6 @@ use tonic::transport::server::Connected;
 
 use super::connections::{CallGuard, ConnectionCalls, GuardedSocket, Handshake};
 use super::receiving::Receiving;
-use super::status_details::StatusDetails;
 
 /// Handshake that an HTTP/2 client must send first: the connection preface, then the header of a SETTINGS frame.
 pub const HTTP2: Handshake =
@@ -20,8 +19,8 @@ pub const HTTP2: Handshake =
 /// is a limit because the broker has to respond to each error. The value is the HTTP/2 library's default.
 pub const CALL_ERRORS_MAX: usize = 1024;
 
-/// Middleware around a gRPC service. Counts open calls for the idle timeout, limits the memory of incoming requests,
-/// and encodes error details in a form that the caller can read.
+/// Middleware around a gRPC service. Counts open calls for the idle timeout, and limits the memory of
+/// incoming requests.
 #[derive(Clone, Debug)]
 pub struct GuardedCalls<S> {
     pub inner: S,
@@ -43,18 +42,12 @@ where
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let guard = request.extensions().get::<ConnectionCalls>().map(ConnectionCalls::begin);
-        let details = StatusDetails::of(&request);
         let (parts, body) = request.into_parts();
         let (body, held) = self.receiving.meter(parts.uri.path(), body);
         let mut request = http::Request::from_parts(parts, body);
         request.extensions_mut().insert(held);
         let response = self.inner.call(request);
-        Box::pin(async move {
-            let mut response = response.await?;
-            // The status of a call that fails at once is in the response headers, not in the trailers.
-            details.apply(response.headers_mut());
-            Ok(response.map(|inner| CountedBody { inner, details, _guard: guard }))
-        })
+        Box::pin(async move { Ok(response.await?.map(|inner| CountedBody { inner, _guard: guard })) })
     }
 }
 
@@ -62,8 +55,6 @@ where
 #[derive(Debug)]
 pub struct CountedBody {
     inner: Body,
-    /// Format in which the gRPC error details are written to this response's trailers.
-    details: StatusDetails,
     // Marks the call as open until the body is dropped.
     _guard: Option<CallGuard>,
 }
@@ -73,11 +64,7 @@ impl HttpBody for CountedBody {
     type Error = tonic::Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
-        let mut frame = ready!(Pin::new(&mut self.inner).poll_frame(cx));
-        if let Some(trailers) = frame.as_mut().and_then(|frame| frame.as_mut().ok()).and_then(Frame::trailers_mut) {
-            self.details.apply(trailers);
-        }
-        Poll::Ready(frame)
+        Pin::new(&mut self.inner).poll_frame(cx)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -19,7 +19,6 @@ pub mod receiving;
 pub mod refusals;
 mod send_file;
 mod slots;
-pub(crate) mod status_details;
 pub mod stream;
 
 pub use flowstone_outgoing::{dial, names, proxy, requests as outgoing};

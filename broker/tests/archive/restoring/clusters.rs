@@ -171,7 +171,7 @@ async fn clients_wait_and_a_new_controller_finishes_the_restore() {
     let produced = asking.produce(&topic, led, batch(&["early"])).await.map(drop);
     let request = pb::FetchOffsetsRequest { group: "billing".to_owned(), ..Default::default() };
     let channel = flowstone_test_worlds::channels::lazy_channel(new.running[&controller].client_addr);
-    let fetched = pb::groups_client::GroupsClient::new(channel).fetch_offsets(request).await;
+    let fetched = flowstone_api::groups_client::GroupsClient::new(channel).fetch_offsets(request).await;
     let fetched = fetched.map(drop).map_err(crate::archive::world::error_of);
     for refused in [produced, fetched, asking.describe("unknown").await.map(drop)] {
         assert!(

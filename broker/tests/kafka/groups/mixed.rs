@@ -1,9 +1,9 @@
 //! Tests of groups that change between the classic protocol and that of KIP-848 while they have members.
 
+use flowstone_api::groups_client::GroupsClient;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::groups_client::GroupsClient;
 
 use super::{commit, consumer, list, sender};
 use crate::kafka::client::{Client, prepare_cluster};

@@ -1,9 +1,9 @@
 //! Tests of the negative offsets that Kafka's clients commit to reset a group: -2 for the start, -1 for the end.
 
+use flowstone_api::groups_client::GroupsClient;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::groups_client::GroupsClient;
 use tonic::transport::Channel;
 use uuid::Uuid;
 

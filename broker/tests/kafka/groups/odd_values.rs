@@ -1,8 +1,8 @@
 //! Tests that groups answer unusual requests as Kafka does. `tests/kafka-twin` checks the same against Kafka itself.
 
+use flowstone_api::groups_client::GroupsClient;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
-use flowstone_protocol::pb::groups_client::GroupsClient;
 use flowstone_protocol::{ErrorCode, pb};
 use uuid::Uuid;
 

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use flowstone_api::queues_client::QueuesClient;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::queues_client::QueuesClient;
 
 use super::{
     ACCEPT, Ack, LOCK, REJECT, RELEASE, RENEW, Session, acquired, configure, describe, grpc, jobs, started, write,

@@ -1,9 +1,9 @@
 //! Tests the calls of Kafka's tools for share groups: listing, deleting, offsets and settings.
 
+use flowstone_api::queues_client::QueuesClient;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::queues_client::QueuesClient;
 
 use super::{ACCEPT, LOCK, Session, beat, configure, create_group, grpc, jobs, joining, started, write};
 use crate::kafka::client::{Client, start, topic_id};

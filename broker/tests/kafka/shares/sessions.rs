@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use flowstone_api::queues_client::QueuesClient;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::queues_client::QueuesClient;
 use uuid::Uuid;
 
 use super::{ACCEPT, Session, acquired, codes, configure, create_group, grpc, jobs, started, workers_become, write};

@@ -1,9 +1,9 @@
 //! Tests what Kafka's producers and consumers find in mirrors, frozen topics and topics with a key index.
 
+use flowstone_api::mirrors_client::MirrorsClient;
 use flowstone_protocol::batch::stamped_prefix;
 use flowstone_protocol::control::encode_marker;
 use flowstone_protocol::murmur2::partition_for_key;
-use flowstone_protocol::pb::mirrors_client::MirrorsClient;
 use flowstone_protocol::record::cleaning::empty_batch;
 use flowstone_protocol::{LeaderEpoch, Marker, Offset, Timestamp, pb};
 

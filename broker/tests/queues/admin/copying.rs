@@ -1,6 +1,6 @@
 //! `CopyQueue`, with the calls that a mirror's copier makes.
 
-use flowstone_protocol::pb::mirrors_client::MirrorsClient;
+use flowstone_api::mirrors_client::MirrorsClient;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use futures::stream;
 

@@ -3,8 +3,8 @@
 use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
+use flowstone_api::queues_client::QueuesClient;
 use flowstone_protocol::pb::JobOutcome;
-use flowstone_protocol::pb::queues_client::QueuesClient;
 use flowstone_protocol::{Error, ErrorCode, Record, pb};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;

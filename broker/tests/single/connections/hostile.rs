@@ -40,7 +40,7 @@ async fn watchers_that_read_nothing_do_not_block_others() {
     for _ in 0..4 {
         let channel = channel(&world.broker).await;
         for _ in 0..8 {
-            let mut log = pb::log_client::LogClient::new(channel.clone());
+            let mut log = flowstone_api::log_client::LogClient::new(channel.clone());
             let request = pb::WatchMetadataRequest { include_internal: true };
             watchers.push(log.watch_metadata(request).await.expect("a stream").into_inner());
         }

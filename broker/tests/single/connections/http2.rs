@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use flowstone_protocol::error::bare_details;
 use flowstone_protocol::{ErrorCode, pb};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -213,16 +212,16 @@ async fn very_many_small_batches_wait_instead_of_ending_their_connection() {
 }
 
 #[tokio::test]
-async fn released_clients_get_the_bare_error_and_others_a_google_rpc_status() {
+async fn errors_in_headers_and_in_trailers_are_a_google_rpc_status() {
     let world = World::new().await;
-    for (user_agent, is_bare) in [("flowstone-client/0.1.0", true), ("somebody-else/1.0", false)] {
+    for user_agent in ["flowstone-client/0.5.0", "somebody-else/1.0"] {
         let endpoint = Endpoint::from_shared(format!("http://{}", world.broker.client_addr)).expect("an address");
         let channel = endpoint.user_agent(user_agent).expect("a name").connect().await.expect("connected");
         let request = pb::DescribeTopicRequest { name: "nowhere".to_owned() };
-        let asked = pb::admin_client::AdminClient::new(channel.clone()).describe_topic(request).await;
+        let asked = flowstone_api::admin_client::AdminClient::new(channel.clone()).describe_topic(request).await;
         // The broker answered the call above with an error only. It ends the next call after it has sent response
         // headers.
-        let mut fetching = pb::log_client::LogClient::new(channel)
+        let mut fetching = flowstone_api::log_client::LogClient::new(channel)
             .fetch(tokio_stream::once(pb::FetchRequest { remove: vec![0; 20_000], ..Default::default() }))
             .await
             .expect("a stream")
@@ -232,9 +231,8 @@ async fn released_clients_get_the_bare_error_and_others_a_google_rpc_status() {
             (soon("the end", fetching.message()).await.expect_err("refused"), ErrorCode::InvalidRequest),
         ] {
             assert_eq!(error_of(&status).code, code);
-            let standard = bare_details(status.details());
-            assert_eq!(standard.is_none(), is_bare, "{user_agent}");
-            let detail = pb::ErrorDetail::decode(standard.as_deref().unwrap_or(status.details())).expect("a detail");
+            let standard = tonic_types::pb::Status::decode(status.details()).expect("a google.rpc.Status");
+            let detail = pb::ErrorDetail::decode(&standard.details[0].value[..]).expect("a detail");
             assert_eq!((detail.code(), detail.message.as_str()), (code, status.message()));
         }
     }

@@ -29,7 +29,7 @@ async fn connections_above_limit_are_closed() {
     world.create("orders", 1).await;
     drop(second);
     until("one connection is left", async || (world.metric("flowstone_connections").await == 1).then_some(())).await;
-    let mut again = pb::log_client::LogClient::new(channel(&world.broker).await);
+    let mut again = flowstone_api::log_client::LogClient::new(channel(&world.broker).await);
     soon("served", again.metadata(pb::MetadataRequest::default())).await.expect("served");
     drop(again);
     world.stop().await;
@@ -62,7 +62,10 @@ async fn idle_connection_is_closed_unless_a_call_is_open() {
     // On a busy machine, the first connection may have been idle for too long before the fetch.
     let earlier = world.metric("flowstone_connections_timed_out_total").await;
     let idle = channel(&world.broker).await;
-    pb::log_client::LogClient::new(idle.clone()).metadata(pb::MetadataRequest::default()).await.expect("told");
+    flowstone_api::log_client::LogClient::new(idle.clone())
+        .metadata(pb::MetadataRequest::default())
+        .await
+        .expect("told");
     until("the idle one is closed", async || {
         let timed_out = world.metric("flowstone_connections_timed_out_total").await - earlier;
         (timed_out, world.metric("flowstone_connections").await) == (1, 1)

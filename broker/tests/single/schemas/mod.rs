@@ -4,8 +4,8 @@ mod calls;
 mod permissions;
 mod validation;
 
-use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
-use flowstone_protocol::pb::schemas_client::SchemasClient;
+use flowstone_api::coordinators_client::CoordinatorsClient;
+use flowstone_api::schemas_client::SchemasClient;
 use flowstone_protocol::{Error, pb};
 use tonic::transport::Channel;
 

@@ -1,8 +1,8 @@
 //! Tests what the topic `__audit` contains, and who can read it.
 
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::log_client::LogClient;
 use flowstone_protocol::pb::AclOperation::{All, Delete, Read};
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::log_client::LogClient;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
@@ -170,7 +170,7 @@ async fn promotion_and_freeze_are_recorded_for_each_topic() {
     let secured = Secured::start(&[]).await;
     secured.create_topic("orders").await;
     secured.create_user("root", &["admin"]).await;
-    let mut mirrors = pb::mirrors_client::MirrorsClient::new(secured.channel(Some("root")).await);
+    let mut mirrors = flowstone_api::mirrors_client::MirrorsClient::new(secured.channel(Some("root")).await);
     let source = Some(pb::MirrorSource { cluster_id: "far".into(), topic: "t".into(), topic_id: vec![7; 16].into() });
     let creation =
         pb::CreateMirrorTopicRequest { mirror: "edge".into(), source, name: "copy".into(), ..Default::default() };

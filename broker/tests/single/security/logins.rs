@@ -1,11 +1,11 @@
 //! Tests logins over gRPC, and what happens to open streams when a login or a permission ends.
 
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::auth_client::AuthClient;
+use flowstone_api::log_client::LogClient;
+use flowstone_api::security_client::SecurityClient;
 use flowstone_protocol::pb::AclOperation::{Alter, AlterConfigs, Read, Write};
 use flowstone_protocol::pb::ResourceType::{Cluster, Topic};
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::auth_client::AuthClient;
-use flowstone_protocol::pb::log_client::LogClient;
-use flowstone_protocol::pb::security_client::SecurityClient;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use futures::{StreamExt, stream};
 use tokio::sync::mpsc;

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::auth_client::AuthClient;
+use flowstone_api::ErrorStatus;
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::auth_client::AuthClient;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_security::authority::{Authority, Validity};
 use flowstone_security::tls::{self, ClientCertificates};

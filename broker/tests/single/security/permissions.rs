@@ -4,17 +4,18 @@
 use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut, Bytes};
+use flowstone_api::ErrorStatus;
+use flowstone_api::FILE_DESCRIPTOR_SET;
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::coordinators_client::CoordinatorsClient;
+use flowstone_api::copies_client::CopiesClient;
+use flowstone_api::mirrors_client::MirrorsClient;
+use flowstone_api::queues_client::QueuesClient;
 use flowstone_protocol::pb::AclOperation::{self, *};
 use flowstone_protocol::pb::ResourceType::{self, Cluster, Group, Subject, Topic, TransactionalId};
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
-use flowstone_protocol::pb::copies_client::CopiesClient;
-use flowstone_protocol::pb::mirrors_client::MirrorsClient;
-use flowstone_protocol::pb::queues_client::QueuesClient;
 use flowstone_protocol::pb::rehearsed_change::Change;
 use flowstone_protocol::{
-    ClusterId, Compression, Error, ErrorCode, FILE_DESCRIPTOR_SET, ProducerEpoch, ProducerId, RecordBatchBuilder,
-    Sequence, pb,
+    ClusterId, Compression, Error, ErrorCode, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, pb,
 };
 use futures::{StreamExt, stream};
 use prost::Message;

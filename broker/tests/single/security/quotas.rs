@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use flowstone_protocol::pb::auth_client::AuthClient;
-use flowstone_protocol::pb::log_client::LogClient;
-use flowstone_protocol::pb::spaces_client::SpacesClient;
+use flowstone_api::auth_client::AuthClient;
+use flowstone_api::log_client::LogClient;
+use flowstone_api::spaces_client::SpacesClient;
 use flowstone_protocol::{ErrorCode, pb};
 use futures::{StreamExt, stream};
 use tonic::transport::Channel;

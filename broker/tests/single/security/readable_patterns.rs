@@ -1,9 +1,9 @@
 //! Tests that a consumer group member that subscribes by pattern gets only the topics that it is permitted to read.
 
+use flowstone_api::coordinators_client::CoordinatorsClient;
+use flowstone_api::groups_client::GroupsClient;
 use flowstone_protocol::pb::AclOperation::{Describe, Read};
 use flowstone_protocol::pb::ResourceType::{Group, Topic};
-use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
-use flowstone_protocol::pb::groups_client::GroupsClient;
 use flowstone_protocol::pb::{self, session_request, session_response};
 use futures::{StreamExt, stream};
 

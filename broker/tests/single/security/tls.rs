@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use flowstone_api::auth_client::AuthClient;
 use flowstone_broker::{Broker, StartError};
-use flowstone_protocol::pb::auth_client::AuthClient;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_security::authority::{Authority, Issued, Validity};
 use flowstone_security::certificate::Certificate;

@@ -2,10 +2,10 @@
 
 use crate::daemon::{Daemon, Setup};
 use crate::running::Running;
+use flowstone_api::groups_client::GroupsClient;
+use flowstone_api::transactions_client::TransactionsClient;
 use flowstone_client::Client;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::groups_client::GroupsClient;
-use flowstone_protocol::pb::transactions_client::TransactionsClient;
 use flowstone_test_support::blocking::until;
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader};

@@ -6,8 +6,8 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
+use flowstone_api::unary::Unary;
 use flowstone_protocol::pb::{self, CoordinatorKind};
-use flowstone_protocol::unary::Unary;
 
 use crate::admin::Admin;
 use crate::cluster::coordinator::ask_all_coordinators;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_api::groups_client::GroupsClient;
+use flowstone_api::transactions_client::TransactionsClient;
 use flowstone_client::{Client, ErrorCode, NewTopic, Position, ResetTo, WaitFor};
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::groups_client::GroupsClient;
-use flowstone_protocol::pb::transactions_client::TransactionsClient;
 use flowstone_test_support::soon;
 use futures::FutureExt;
 

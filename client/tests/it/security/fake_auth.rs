@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use flowstone_protocol::pb::auth_server::{Auth, AuthServer};
+use flowstone_api::ErrorStatus;
+use flowstone_api::auth_server::{Auth, AuthServer};
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_security::Secret;
 use flowstone_security::scram::{self, ClientFirst, Hash, ITERATIONS, Keys};

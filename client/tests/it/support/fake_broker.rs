@@ -8,9 +8,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use flowstone_api::ErrorStatus;
+use flowstone_api::admin_server::{Admin, AdminServer};
+use flowstone_api::log_server::{Log, LogServer};
 use flowstone_protocol::batch::stamped_prefix;
-use flowstone_protocol::pb::admin_server::{Admin, AdminServer};
-use flowstone_protocol::pb::log_server::{Log, LogServer};
 use flowstone_protocol::{BatchHeader, BrokerId, Error, ErrorCode, LeaderEpoch, Offset, ProducerId, Sequence, pb};
 use futures::Stream;
 use tokio::net::TcpListener;

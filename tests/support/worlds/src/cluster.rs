@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::channels::lazy_channel;
 use bytes::Bytes;
+use flowstone_api::ErrorStatus;
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::log_client::LogClient;
 use flowstone_broker::archive::Store;
 use flowstone_broker::{Broker, Config, Listeners, RunningBroker, StartError};
 use flowstone_protocol::batch::split_batches;
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::log_client::LogClient;
 use flowstone_protocol::{
     Compression, Error, ErrorCode, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Timestamp, pb, record,
 };
@@ -23,6 +23,8 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
+
+use crate::channels::lazy_channel;
 
 /// Maximum time for every wait in these tests. After it, the test fails.
 pub const PATIENCE: Duration = Duration::from_secs(90);

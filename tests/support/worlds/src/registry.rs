@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 
-use crate::channels::lazy_channel;
-use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
-use flowstone_protocol::pb::schemas_client::SchemasClient;
+use flowstone_api::coordinators_client::CoordinatorsClient;
+use flowstone_api::schemas_client::SchemasClient;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use tonic::transport::Channel;
 
+use crate::channels::lazy_channel;
 use crate::cluster::{error_of, soon, until};
 
 /// Asks the broker at `ask` for the coordinator, which creates `__schemas`. Returns its id and a client of it.

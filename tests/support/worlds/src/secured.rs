@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::channels::tls_channel;
-pub use crate::channels::{connect_tls, local_channel};
+use flowstone_api::ErrorStatus;
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::auth_client::AuthClient;
+use flowstone_api::security_client::SecurityClient;
 use flowstone_broker::{Broker, RunningBroker};
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::auth_client::AuthClient;
-use flowstone_protocol::pb::security_client::SecurityClient;
 use flowstone_protocol::{Error, pb};
 use flowstone_security::authority::{Authority, Validity};
 use flowstone_security::rustls::ClientConfig;
@@ -18,6 +17,9 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
+
+use crate::channels::tls_channel;
+pub use crate::channels::{connect_tls, local_channel};
 
 /// Password of every user that [`Secured::create_user`] creates.
 pub const PASSWORD: &str = "correct horse";

@@ -1,10 +1,11 @@
 //! A broker for tests, and its clients.
 
 use bytes::Bytes;
+use flowstone_api::ErrorStatus;
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::log_client::LogClient;
 use flowstone_broker::{Broker, Config, Listeners, RunningBroker};
 use flowstone_protocol::batch::split_batches;
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::log_client::LogClient;
 use flowstone_protocol::{
     Compression, Error, ErrorCode, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Timestamp, pb, record,
 };

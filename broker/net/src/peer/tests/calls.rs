@@ -1,5 +1,6 @@
 //! Tests of gRPC calls and snapshot transfers between brokers.
 
+use flowstone_api::ErrorStatus;
 use flowstone_protocol::pb as client_pb;
 use flowstone_protocol::{Offset, Term};
 use flowstone_replication::{Cleanness, PullWhat};
@@ -213,7 +214,7 @@ fn range_request_is_answered_when_runtime_ends() {
 async fn client_at_peer_port_gets_client_address() {
     let node = Node::start(identity(1), config()).await;
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", node.address)).expect("an address");
-    let mut client = client_pb::log_client::LogClient::new(endpoint.connect().await.expect("connected"));
+    let mut client = flowstone_api::log_client::LogClient::new(endpoint.connect().await.expect("connected"));
     let status = client.metadata(client_pb::MetadataRequest::default()).await.expect_err("the wrong port");
     let error = Error::from_status(&status).expect("one of ours");
     assert_eq!(error.code, ErrorCode::Unsupported);

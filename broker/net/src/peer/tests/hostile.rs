@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::io::ErrorKind;
 
 use bytes::{Buf, BytesMut};
+use flowstone_api::ErrorStatus;
 use prost::Message;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -29,10 +29,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use flowstone_api::log_client::LogClient;
+use flowstone_api::log_server::{Log, LogServer};
 use flowstone_protocol::compression::Compression;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::log_client::LogClient;
-use flowstone_protocol::pb::log_server::{Log, LogServer};
 use flowstone_protocol::record::RecordBatchBuilder;
 use flowstone_protocol::{Offset, Timestamp, TopicId};
 use hdrhistogram::Histogram;

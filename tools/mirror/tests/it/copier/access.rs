@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
+use flowstone_api::security_client::SecurityClient;
 use flowstone_client::security::QuotaKind;
 use flowstone_client::{Client, ErrorCode, NewTopic, Secret};
 use flowstone_mirror::access::AccessCopier;
 use flowstone_mirror::file::MirrorFile;
+use flowstone_protocol::pb;
 use flowstone_protocol::pb::AclOperation::{Describe, DescribeConfigs, Read};
 use flowstone_protocol::pb::ResourceType::{Cluster, Topic};
-use flowstone_protocol::pb::{self, security_client::SecurityClient};
 use flowstone_test_worlds::secured::{PASSWORD, Secured, allow};
 
 use super::logins::admin;

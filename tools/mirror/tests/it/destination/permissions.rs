@@ -1,9 +1,9 @@
 //! One user cannot change the state of another user's mirror.
 
+use flowstone_api::mirrors_client::MirrorsClient;
 use flowstone_protocol::ErrorCode;
 use flowstone_protocol::pb::AclOperation::{Alter, Create, Write};
 use flowstone_protocol::pb::ResourceType::Topic;
-use flowstone_protocol::pb::mirrors_client::MirrorsClient;
 use flowstone_test_worlds::secured::{Secured, allow};
 
 use crate::support::Target;

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use flowstone_api::mirrors_client::MirrorsClient;
 use flowstone_client::{AlterTopic, ErrorCode, NewTopic, Record};
-use flowstone_protocol::pb::mirrors_client::MirrorsClient;
 use flowstone_protocol::{ErrorCode as Code, pb};
 use flowstone_test_worlds::channels::lazy_channel;
 

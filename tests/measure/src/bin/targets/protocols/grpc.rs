@@ -1,9 +1,9 @@
 //! Benchmark client that writes prebuilt record batches over gRPC and reads them back.
 
 use bytes::Bytes;
+use flowstone_api::admin_client::AdminClient;
+use flowstone_api::log_client::LogClient;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::log_client::LogClient;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};

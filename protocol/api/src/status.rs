@@ -1,13 +1,10 @@
 //! Converts an [`Error`] into a gRPC status and back.
 
+use flowstone_protocol::{Error, ErrorCode, pb};
 use prost::Message;
-use prost::bytes::Bytes;
 use prost_types::Any;
 use tonic::{Code, Status};
 use tonic_types::pb::Status as RpcStatus;
-
-use super::{Error, ErrorCode};
-use crate::pb;
 
 /// Maximum size of the error message in a gRPC status, in bytes. The status is sent in HTTP/2 headers, which together
 /// must stay below 8 KiB, the smallest limit of gRPC libraries. These headers contain the message three times: once
@@ -30,108 +27,117 @@ const _: () = assert!(
         < 8 << 10
 );
 
-impl ErrorCode {
-    /// Returns the best matching gRPC status code.
-    pub const fn status_code(self) -> Code {
-        match self {
-            Self::UnknownTopic
-            | Self::UnknownPartition
-            | Self::UnknownGroup
-            | Self::UnknownMember
-            | Self::UnknownKey
-            | Self::UnknownBackup
-            | Self::UnknownSubject
-            | Self::UnknownSchemaVersion
-            | Self::UnknownSchema
-            | Self::UnknownQueue
-            | Self::UnknownSpace
-            | Self::UnknownTransaction => Code::NotFound,
-            Self::TopicAlreadyExists
-            | Self::QueueAlreadyExists
-            | Self::SpaceAlreadyExists
-            | Self::DuplicateSequence => Code::AlreadyExists,
-            Self::PermissionDenied | Self::InternalTopic => Code::PermissionDenied,
-            Self::Unauthenticated => Code::Unauthenticated,
-            Self::Unsupported => Code::Unimplemented,
-            Self::InvalidRequest
-            | Self::InvalidTopicName
-            | Self::InvalidPartitions
-            | Self::InvalidReplicationFactor
-            | Self::InvalidConfig
-            | Self::CorruptBatch
-            | Self::InvalidRecord
-            | Self::BatchTooLarge
-            | Self::InvalidTimestamp
-            | Self::MessageTooLarge
-            | Self::UnsupportedCompression
-            | Self::InvalidGroup
-            | Self::InvalidPattern
-            | Self::InvalidSchema
-            | Self::SchemaTooLarge
-            | Self::InvalidSubject
-            | Self::OffsetMetadataTooLarge
-            | Self::InvalidTransactionalId
-            | Self::InvalidTransactionTimeout => Code::InvalidArgument,
-            Self::OffsetOutOfRange => Code::OutOfRange,
-            Self::LogDiverged | Self::CorruptLog | Self::Quarantined => Code::DataLoss,
-            Self::NotLeader
-            | Self::LeaderNotReady
-            | Self::NoLeader
-            | Self::ShuttingDown
-            | Self::StorageFailed
-            | Self::NotCoordinator
-            | Self::IndexNotReady
-            | Self::UnstableOffsets => Code::Unavailable,
-            Self::TimedOut => Code::DeadlineExceeded,
-            Self::Overloaded | Self::DiskFull | Self::SpaceFull | Self::GroupFull => Code::ResourceExhausted,
-            Self::OutOfOrderSequence
-            | Self::UnknownProducer
-            | Self::ProducerExpired
-            | Self::GroupNotEmpty
-            | Self::NotAssigned
-            | Self::TopicReadOnly
-            | Self::NotAMirror
-            | Self::SubjectDeleted
-            | Self::SubjectNotDeleted
-            | Self::SchemaVersionDeleted
-            | Self::SchemaVersionNotDeleted
-            | Self::IncompatibleSchema
-            | Self::SchemaChangeRefused
-            | Self::SchemaReferenced
-            | Self::LockLost
-            | Self::QueueFull
-            | Self::PolicyViolation
-            | Self::TopicProtected
-            | Self::TopicDeletionDisabled
-            | Self::InvalidTransactionState => Code::FailedPrecondition,
-            Self::ProducerFenced
-            | Self::StaleMemberEpoch
-            | Self::FencedInstance
-            | Self::ConcurrentTransactions
-            | Self::UnexpectedOffset
-            | Self::RecordsLost
-            | Self::KeyChanged
-            | Self::TransactionAborted => Code::Aborted,
-            Self::Unspecified | Self::Internal => Code::Internal,
+/// Returns the best matching gRPC status code.
+const fn status_code(code: ErrorCode) -> Code {
+    match code {
+        ErrorCode::UnknownTopic
+        | ErrorCode::UnknownPartition
+        | ErrorCode::UnknownGroup
+        | ErrorCode::UnknownMember
+        | ErrorCode::UnknownKey
+        | ErrorCode::UnknownBackup
+        | ErrorCode::UnknownSubject
+        | ErrorCode::UnknownSchemaVersion
+        | ErrorCode::UnknownSchema
+        | ErrorCode::UnknownQueue
+        | ErrorCode::UnknownSpace
+        | ErrorCode::UnknownTransaction => Code::NotFound,
+        ErrorCode::TopicAlreadyExists
+        | ErrorCode::QueueAlreadyExists
+        | ErrorCode::SpaceAlreadyExists
+        | ErrorCode::DuplicateSequence => Code::AlreadyExists,
+        ErrorCode::PermissionDenied | ErrorCode::InternalTopic => Code::PermissionDenied,
+        ErrorCode::Unauthenticated => Code::Unauthenticated,
+        ErrorCode::Unsupported => Code::Unimplemented,
+        ErrorCode::InvalidRequest
+        | ErrorCode::InvalidTopicName
+        | ErrorCode::InvalidPartitions
+        | ErrorCode::InvalidReplicationFactor
+        | ErrorCode::InvalidConfig
+        | ErrorCode::CorruptBatch
+        | ErrorCode::InvalidRecord
+        | ErrorCode::BatchTooLarge
+        | ErrorCode::InvalidTimestamp
+        | ErrorCode::MessageTooLarge
+        | ErrorCode::UnsupportedCompression
+        | ErrorCode::InvalidGroup
+        | ErrorCode::InvalidPattern
+        | ErrorCode::InvalidSchema
+        | ErrorCode::SchemaTooLarge
+        | ErrorCode::InvalidSubject
+        | ErrorCode::OffsetMetadataTooLarge
+        | ErrorCode::InvalidTransactionalId
+        | ErrorCode::InvalidTransactionTimeout => Code::InvalidArgument,
+        ErrorCode::OffsetOutOfRange => Code::OutOfRange,
+        ErrorCode::LogDiverged | ErrorCode::CorruptLog | ErrorCode::Quarantined => Code::DataLoss,
+        ErrorCode::NotLeader
+        | ErrorCode::LeaderNotReady
+        | ErrorCode::NoLeader
+        | ErrorCode::ShuttingDown
+        | ErrorCode::StorageFailed
+        | ErrorCode::NotCoordinator
+        | ErrorCode::IndexNotReady
+        | ErrorCode::UnstableOffsets => Code::Unavailable,
+        ErrorCode::TimedOut => Code::DeadlineExceeded,
+        ErrorCode::Overloaded | ErrorCode::DiskFull | ErrorCode::SpaceFull | ErrorCode::GroupFull => {
+            Code::ResourceExhausted
         }
+        ErrorCode::OutOfOrderSequence
+        | ErrorCode::UnknownProducer
+        | ErrorCode::ProducerExpired
+        | ErrorCode::GroupNotEmpty
+        | ErrorCode::NotAssigned
+        | ErrorCode::TopicReadOnly
+        | ErrorCode::NotAMirror
+        | ErrorCode::SubjectDeleted
+        | ErrorCode::SubjectNotDeleted
+        | ErrorCode::SchemaVersionDeleted
+        | ErrorCode::SchemaVersionNotDeleted
+        | ErrorCode::IncompatibleSchema
+        | ErrorCode::SchemaChangeRefused
+        | ErrorCode::SchemaReferenced
+        | ErrorCode::LockLost
+        | ErrorCode::QueueFull
+        | ErrorCode::PolicyViolation
+        | ErrorCode::TopicProtected
+        | ErrorCode::TopicDeletionDisabled
+        | ErrorCode::InvalidTransactionState => Code::FailedPrecondition,
+        ErrorCode::ProducerFenced
+        | ErrorCode::StaleMemberEpoch
+        | ErrorCode::FencedInstance
+        | ErrorCode::ConcurrentTransactions
+        | ErrorCode::UnexpectedOffset
+        | ErrorCode::RecordsLost
+        | ErrorCode::KeyChanged
+        | ErrorCode::TransactionAborted => Code::Aborted,
+        ErrorCode::Unspecified | ErrorCode::Internal => Code::Internal,
     }
 }
 
-impl Error {
+/// Converts an [`Error`] into a gRPC status and back.
+pub trait ErrorStatus: Sized {
     /// Converts the error into a gRPC status: the matching status code, the message, and details. As gRPC libraries
     /// expect, the details are a `google.rpc.Status` with the same code and message and a [`pb::ErrorDetail`].
     ///
     /// A status is sent in HTTP/2 headers, and a peer closes the whole connection if they are too large. So the message
     /// is truncated to [`STATUS_MESSAGE_BYTES_MAX`], and a topic name or address to [`STATUS_NAME_BYTES_MAX`]. These
     /// texts can be longer because they may quote what the client sent.
-    pub fn to_status(&self) -> Status {
+    fn to_status(&self) -> Status;
+
+    /// Converts a gRPC status into an error. Returns `None` if the status has no [`pb::ErrorDetail`], for example
+    /// because the gRPC library or a proxy created the status.
+    fn from_status(status: &Status) -> Option<Self>;
+}
+
+impl ErrorStatus for Error {
+    fn to_status(&self) -> Status {
         let mut detail = self.to_detail();
         cut(&mut detail.message, STATUS_MESSAGE_BYTES_MAX);
         cut(&mut detail.topic, STATUS_NAME_BYTES_MAX);
         if let Some(hint) = &mut detail.leader_hint {
             cut(&mut hint.address, STATUS_NAME_BYTES_MAX);
         }
-        let code = self.code.status_code();
+        let code = status_code(self.code);
         let status = RpcStatus {
             code: code.into(),
             message: detail.message.clone(),
@@ -140,35 +146,20 @@ impl Error {
         Status::with_details(code, detail.message, status.encode_to_vec().into())
     }
 
-    /// Converts a gRPC status into an error. Returns `None` if the status has no [`pb::ErrorDetail`], for example
-    /// because the gRPC library or a proxy created the status. The detail may be wrapped in a `google.rpc.Status`
-    /// ([`Self::to_status`]) or unwrapped ([`bare_details`]).
-    pub fn from_status(status: &Status) -> Option<Self> {
+    fn from_status(status: &Status) -> Option<Self> {
         if status.details().is_empty() {
             return None;
         }
-        let bare = bare_details(status.details());
-        // COMPAT(0.1.0): Its brokers send the detail unwrapped, and later ones do so for Flowstone's own clients.
+        // A broker of release 0.5.0 sends the detail to Flowstone's own clients without the `google.rpc.Status`.
         // The two forms cannot be confused: their second fields are always set and have different wire types.
-        pb::ErrorDetail::decode(bare.as_deref().unwrap_or(status.details()))
-            .ok()
-            .map(|detail| Self::from_detail(&detail))
+        let detail = match RpcStatus::decode(status.details()) {
+            Ok(outer) => {
+                pb::ErrorDetail::decode(&outer.details.iter().find(|it| it.type_url == DETAIL_TYPE)?.value[..])
+            }
+            Err(_) => pb::ErrorDetail::decode(status.details()),
+        };
+        detail.ok().map(|detail| Self::from_detail(&detail))
     }
-}
-
-impl From<Error> for Status {
-    fn from(error: Error) -> Self {
-        error.to_status()
-    }
-}
-
-/// Extracts the encoded [`pb::ErrorDetail`] from `details`, an encoded `google.rpc.Status` made by
-/// [`Error::to_status`]. Returns `None` for any other input. Clients and brokers of Flowstone's first release
-/// understand only the `ErrorDetail` alone, without the `google.rpc.Status` around it.
-// COMPAT(0.1.0): Its clients and brokers cannot unwrap the detail.
-pub fn bare_details(details: &[u8]) -> Option<Bytes> {
-    let status = RpcStatus::decode(details).ok()?;
-    status.details.into_iter().find(|detail| detail.type_url == DETAIL_TYPE).map(|detail| detail.value.into())
 }
 
 /// Truncates a text to `bytes_max` bytes at a character boundary. A truncated text ends with the suffix [`CUT_MARK`].
@@ -181,8 +172,10 @@ fn cut(text: &mut String, bytes_max: usize) {
 
 #[cfg(test)]
 mod tests {
+    use flowstone_protocol::{BrokerId, PartitionId};
+    use prost::bytes::Bytes;
+
     use super::*;
-    use crate::ids::{BrokerId, PartitionId};
 
     fn all_codes() -> impl Iterator<Item = ErrorCode> {
         (0..100).filter_map(|number| ErrorCode::try_from(number).ok())
@@ -220,14 +213,18 @@ mod tests {
     }
 
     #[test]
-    fn bare_detail_of_first_release_is_read() {
+    fn detail_without_a_google_rpc_status_is_read() {
         for code in all_codes() {
             for message in ["", "what is wrong"] {
                 let error = Error::new(code, message).with_topic("orders").with_partition(PartitionId::new(3));
-                let bare = bare_details(error.to_status().details()).expect("ours");
-                assert_eq!(bare, error.to_detail().encode_to_vec());
-                assert_eq!(bare_details(&bare), None, "it is bare already");
-                assert_eq!(Error::from_status(&Status::with_details(code.status_code(), message, bare)), Some(error));
+                assert_eq!(
+                    Error::from_status(&Status::with_details(
+                        status_code(code),
+                        message,
+                        Bytes::from(error.to_detail().encode_to_vec())
+                    )),
+                    Some(error)
+                );
             }
         }
     }
