@@ -10,48 +10,6 @@ use std::path::Path;
 use crate::packages::packages;
 use crate::page::root;
 
-/// The circles that have a reason: the first file of the crate, and all modules of the circle.
-///
-/// These lists may only shrink. Do not add a module or a circle: move what the files share into a file below them, or
-/// pass it as an argument. The test fails if a listed module has left its circle, until it is struck out here.
-const ALLOWED: [(&str, &str); 4] = [
-    // The types are recursive: a plan holds the functions that a task calls, and they get a `Scope`, which reads the
-    // plan.
-    (
-        "streams/src/lib.rs",
-        "engine engine::changelog engine::input engine::keyed engine::marks engine::scope engine::shuffle engine::start
-         engine::task engine::times layout plan",
-    ),
-    // These public types create their operators, which call the user's code with them.
-    ("streams/src/lib.rs", "api::pattern operators::pattern"),
-    ("streams/src/lib.rs", "api::processor operators::processor"),
-    // `World` holds every simulated actor, and each actor handles its events in methods of `World`, since an event can
-    // affect any other actor.
-    (
-        "tests/simulator/src/lib.rs",
-        "archive archive::archiver archive::losses archive::needed archive::operator archive::plan archive::scenario
-         archive::store archive::writers autopilot autopilot::judge autopilot::pilot autopilot::plan autopilot::state
-         broker broker::host broker::outbox broker::process clients
-         clients::appending clients::callers clients::keyed
-         clients::members clients::transactors controller faults group_coordinators groups index index::batches
-         index::indexes mirror mirror::destination plan queues queues::connections queues::judge
-         queues::ledger queues::producers queues::server queues::workers
-         transactions transcript world world::queue world::transfers",
-    ),
-];
-
-/// Number of modules in each circle of [`ALLOWED`]. Lower it when you strike out a module. Never raise it.
-const SIZES: [usize; 4] = [12, 2, 2, 46];
-
-#[test]
-fn allowed_circles_have_not_grown() {
-    let sizes = ALLOWED.map(|(_, modules)| modules.split_whitespace().count());
-    assert_eq!(
-        sizes, SIZES,
-        "a circle may only shrink: add no module to `ALLOWED`, and lower `SIZES` for one that left"
-    );
-}
-
 /// Path of a module within the crate, such as `["groups", "led"]`.
 type Module = Vec<String>;
 type Sources = BTreeMap<Module, String>;
@@ -60,7 +18,7 @@ type Imports = BTreeMap<Module, BTreeSet<Module>>;
 type Circle = (String, BTreeSet<String>);
 
 #[test]
-fn files_import_each_other_only_in_the_allowed_circles() {
+fn files_never_import_each_other() {
     let (mut found, mut import_count) = (BTreeSet::<Circle>::new(), 0);
     for first_file in first_files() {
         let (path, mut sources) = (root().join(&first_file), Sources::new());
@@ -70,23 +28,9 @@ fn files_import_each_other_only_in_the_allowed_circles() {
         found.extend(circles(&imports).into_iter().map(|modules| (first_file.clone(), modules)));
     }
     assert!(import_count > 3_000, "the `mod` and `use` lines were not understood: {import_count} imports");
-
-    let circle = |(file, modules): (&str, &str)| (file.into(), modules.split_whitespace().map(String::from).collect());
-    let allowed: BTreeSet<Circle> = ALLOWED.map(circle).into();
-    let mut problems = Vec::new();
-    for (file, modules) in found.difference(&allowed) {
-        let is_allowed = |module| allowed.iter().any(|circle| circle.0 == *file && circle.1.contains(module));
-        let new: Vec<_> = modules.iter().filter(|module| !is_allowed(*module)).collect();
-        problems.push(format!("{file}: {modules:?} import each other; {new:?} are in no allowed circle"));
-    }
-    for (file, modules) in allowed.difference(&found) {
-        problems.push(format!("{file}: the allowed circle {modules:?} has changed or is gone"));
-    }
     assert!(
-        problems.is_empty(),
-        "{}\nMove what the files share into a file below them. `ALLOWED` may only shrink: add nothing to it, and \
-         remove what has left a circle",
-        problems.join("\n")
+        found.is_empty(),
+        "move what these modules share into a file below them, or pass it as an argument: {found:#?}"
     );
 }
 

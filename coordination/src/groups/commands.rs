@@ -84,7 +84,6 @@ pub enum GroupCommand {
         /// this for transactional commits. It also sets this if it has already checked the commit with
         /// [`ClassicGroup::admit_commit`](super::classic::ClassicGroup::admit_commit).
         is_admitted: bool,
-        negative: NegativeOffsets,
     },
     /// Removes the committed and pending offsets of partitions, even if the group has members.
     DeleteOffsets { group: Arc<str>, partitions: Vec<TopicPartition> },
@@ -203,15 +202,6 @@ pub struct NewOffset {
     pub metadata: String,
 }
 
-/// What a commit does with a negative offset.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum NegativeOffsets {
-    #[default]
-    Refuse,
-    /// Stores the offset like any other, as Kafka does.
-    Store,
-}
-
 /// Request to commit offsets of a group.
 #[derive(Clone, Debug)]
 pub struct Commit {
@@ -268,9 +258,12 @@ pub fn decide(table: &GroupTable, command: GroupCommand, now: Timestamp) -> Resu
         GroupCommand::JoinClassic(wanted) => mixed::join(table, *wanted, now),
         GroupCommand::EndClassicJoin(end) => Ok(mixed::end_join(table, &end, now)),
         GroupCommand::Commit(commit) => offsets::commit(table, commit, CommitRules::default(), now),
-        GroupCommand::KafkaCommit { commit, is_admitted, negative } => {
-            offsets::commit(table, commit, CommitRules { is_admitted, negative, counts_characters: true }, now)
-        }
+        GroupCommand::KafkaCommit { commit, is_admitted } => offsets::commit(
+            table,
+            commit,
+            CommitRules { is_admitted, stores_negative: true, counts_characters: true },
+            now,
+        ),
         GroupCommand::DeleteOffsets { group, partitions } => offsets::delete_offsets(table, &group, &partitions),
         GroupCommand::EndPending { producer, epoch, number, commit } => {
             Ok(offsets::end_pending(table, producer, TransactionEnd { epoch, number }, commit, now))

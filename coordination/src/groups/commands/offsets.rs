@@ -11,8 +11,8 @@ use super::super::records::{GroupLogRecord, show_ended, show_group, show_member,
 use super::super::state::{CommittedOffset, Group, GroupTable, Member, PendingOffset, TransactionEnd};
 use super::super::unread::ExpiredTopics;
 use super::{
-    Commit, Decided, GroupReply, METADATA_BYTES_MAX, NegativeOffsets, NewOffset, RestoredGroup, check_new_group, find,
-    stale, unknown_group,
+    Commit, Decided, GroupReply, METADATA_BYTES_MAX, NewOffset, RestoredGroup, check_new_group, find, stale,
+    unknown_group,
 };
 use crate::coordinator::PIECE_BYTES;
 use crate::transactions::state::Owner;
@@ -59,7 +59,8 @@ impl Piece {
 pub(super) struct CommitRules {
     /// Whether a commit without a member id is accepted even if the group has members.
     pub(super) is_admitted: bool,
-    pub(super) negative: NegativeOffsets,
+    /// Whether a negative offset is stored like any other, as Kafka does. Otherwise it is refused.
+    pub(super) stores_negative: bool,
     /// Whether the length of metadata is counted in UTF-16 characters instead of bytes.
     pub(super) counts_characters: bool,
 }
@@ -192,7 +193,7 @@ pub(super) fn check(wanted: &NewOffset, rules: CommitRules) -> Option<Error> {
         );
         return Some(Error::new(ErrorCode::OffsetMetadataTooLarge, what));
     }
-    if wanted.offset.get() < 0 && rules.negative != NegativeOffsets::Store {
+    if wanted.offset.get() < 0 && !rules.stores_negative {
         let what = format!("offset {} is below zero; commit the next offset to read", wanted.offset);
         return Some(Error::new(ErrorCode::InvalidRequest, what));
     }

@@ -48,7 +48,7 @@ pub(super) fn decide(table: &MetadataTable, command: RecoverEmpty, now: Timestam
     // The log may have been longer than anything that is left shows, so a lost end follows the hole.
     let mut lost = Vec::from_iter(LostRange::hole(Offset::ZERO..start, LossCause::Recovery, now));
     lost.push(LostRange::end_at(start, LossCause::Recovery, now));
-    let mut records = Vec::from_iter(lost_ranges::recovered(table, topic, tp.partition, &lost));
+    let mut records = Vec::from_iter(lost_ranges::recovered(topic, tp.partition, &lost));
     records.push(show_recovered(&recovery, &next));
     Ok((records, MetadataReply::Recovered { given_up }))
 }

@@ -31,7 +31,7 @@ pub(super) fn decide(table: &MetadataTable, command: LossCommand) -> Result<Deci
     match command {
         LossCommand::Found { tp, range } => Ok((Vec::from_iter(found(table, tp, range)), MetadataReply::Done)),
         LossCommand::Copied { tp, ranges } => {
-            let record = changed(table, copy_target(table, tp)?, tp.partition, &table.lost(tp).with(ranges));
+            let record = changed(copy_target(table, tp)?, tp.partition, &table.lost(tp).with(ranges));
             Ok((Vec::from_iter(record), MetadataReply::Done))
         }
         LossCommand::Acknowledge { topic, partition, validate_only } => {
@@ -40,14 +40,14 @@ pub(super) fn decide(table: &MetadataTable, command: LossCommand) -> Result<Deci
                 return Err(unknown_partition(topic, unknown.get()));
             }
             let chosen = topic.lost.iter().filter(|(of, _)| !validate_only && partition.is_none_or(|it| it == **of));
-            let records = chosen.filter_map(|(of, lost)| changed(table, topic, *of, &lost.acknowledged()));
+            let records = chosen.filter_map(|(of, lost)| changed(topic, *of, &lost.acknowledged()));
             Ok((records.collect(), MetadataReply::Topic(Arc::clone(topic))))
         }
     }
 }
 
 /// Returns the record that gives a partition the ranges `lost`; `None` if it has them, or its topic is internal.
-fn changed(_: &MetadataTable, topic: &Topic, partition: PartitionId, lost: &LostRanges) -> Option<Kind> {
+fn changed(topic: &Topic, partition: PartitionId, lost: &LostRanges) -> Option<Kind> {
     (!topic.internal && topic.lost(partition) != *lost).then(|| {
         let (topic_id, lost) = (show_topic(topic.id), Some(show_lost((&partition, lost))));
         Kind::LostRangesChanged(LostRangesChanged { topic_id, lost })
@@ -66,18 +66,13 @@ fn found(table: &MetadataTable, tp: TopicPartition, new: LostRange) -> Option<Ki
                 || known.iter().any(|range| (range.first, range.end) == (new.first, None) && !range.is_acknowledged)
         }
     };
-    if is_named { None } else { changed(table, topic, tp.partition, &known.with([new])) }
+    if is_named { None } else { changed(topic, tp.partition, &known.with([new])) }
 }
 
 /// Returns the record for a recovery that loses `new`. It must precede the record that lets the new replica open.
-pub(super) fn recovered(
-    table: &MetadataTable,
-    topic: &Topic,
-    partition: PartitionId,
-    new: &[LostRange],
-) -> Option<Kind> {
+pub(super) fn recovered(topic: &Topic, partition: PartitionId, new: &[LostRange]) -> Option<Kind> {
     let lost = after_loss(topic.lost(partition), new, topic.live_mirror().is_some());
-    changed(table, topic, partition, &lost).filter(|_| !is_injected(Bug::RecoverWithoutLoss))
+    changed(topic, partition, &lost).filter(|_| !is_injected(Bug::RecoverWithoutLoss))
 }
 
 /// Returns the ranges of a partition that had `known`, and now loses `new`. A mirror that `is_copied` gets a lost end

@@ -417,7 +417,7 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
     if tp != METADATA_PARTITION {
         next = next.giving_up(table.feature_level(), entry);
     }
-    records.extend(super::lost_ranges::recovered(table, topic, tp.partition, &lost));
+    records.extend(super::lost_ranges::recovered(topic, tp.partition, &lost));
     records.push(show_recovered(&recovery, &next));
     if validate_only {
         records.clear();

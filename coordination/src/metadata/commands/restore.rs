@@ -290,7 +290,7 @@ fn recover(table: &MetadataTable, restore: RestorePartition, now: Timestamp) -> 
     let reason = format!("an operator asked to recover the partition, and it continues from backup {backup}");
     let recovery = Recovery { tp, survivor: first, given_up: given_up.clone(), at: now, reason, backup };
     let next = Assignment::restored(first, cut, others).succeeding(entry).giving_up(table.feature_level(), entry);
-    let lost = lost_ranges::recovered(table, topic, tp.partition, &lost_end(end, known_end, now));
+    let lost = lost_ranges::recovered(topic, tp.partition, &lost_end(end, known_end, now));
     let records = lost.into_iter().chain([held(table, hold)?, show_recovered(&recovery, &next)]).collect();
     Ok((records, MetadataReply::Recovered { given_up }))
 }

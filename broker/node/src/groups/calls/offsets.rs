@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_coordination::groups::classic::{Refusal, Sender};
 use flowstone_coordination::groups::commands::{
-    Commit, GroupCommand, GroupReply, NegativeOffsets, NewOffset, stale, unknown_group, unknown_member,
+    Commit, GroupCommand, GroupReply, NewOffset, stale, unknown_group, unknown_member,
 };
 use flowstone_coordination::groups::state::Group;
 use flowstone_coordination::internal_topics::InternalTopic;
@@ -146,7 +146,6 @@ pub async fn commit_as(
         well_named(&wanted.group)?;
     }
     let (partition, mut commit, refused) = prepared(node, caller, wanted).await?;
-    let negative = NegativeOffsets::Store;
     let (group, count, in_transaction) =
         (Arc::clone(&commit.group), commit.offsets.len(), commit.transaction.is_some());
     // The command is submitted while the classic group is locked. So it is in the log before the next generation, and
@@ -162,7 +161,7 @@ pub async fn commit_as(
             _ => false,
         };
         commit.member = (!is_admitted && needs_member).then(|| (sender.member.into(), sender.generation));
-        let command = PartitionCommand::Groups(GroupCommand::KafkaCommit { commit, is_admitted, negative });
+        let command = PartitionCommand::Groups(GroupCommand::KafkaCommit { commit, is_admitted });
         Ok::<_, Refusal>(submit(node, InternalTopic::Groups, &partition, command))
     })??;
     let is_classic = || {
