@@ -18,6 +18,7 @@ use crate::access::Caller;
 use crate::cluster::broker_calls::{NameLoss, Running, Runs};
 use crate::cluster::report::Reports;
 use crate::node::Node;
+use crate::partitions::open::LocalReplica;
 use crate::routing::parse_tp;
 
 /// Time between two looks for new losses.
@@ -34,7 +35,12 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
                 if !node.table.with(|table| gates::SKIPPED_OFFSETS.is_open_at(table.feature_level())) {
                     break;
                 }
-                match name(&node, loss).await {
+                let named = match is_real(&node, loss) {
+                    Some(true) => name(&node, loss).await,
+                    Some(false) => Ok(()),
+                    None => continue,
+                };
+                match named {
                     Ok(()) => doubt.forget_loss(loss),
                     Err(error) => tracing::debug!(tp = %loss.tp, %error, "cannot store a lost range; trying again"),
                 }
@@ -42,6 +48,18 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
             beat::sleep(PAUSE).await;
         }
     })
+}
+
+/// Returns whether records are lost; `None` if that is not known yet. Missing first segments are no loss if an entry
+/// after the checkpoint has trimmed them, and a replica has applied its entries only once it leads.
+fn is_real(node: &Node, loss: FoundLoss) -> Option<bool> {
+    match (loss.end, node.replicas.get(loss.tp)) {
+        (None, _) | (_, None) => Some(true),
+        (_, Some(LocalReplica::Open(open))) if open.replica.status().is_ready() => {
+            Some(open.replica.lacks_first_segments())
+        }
+        _ => None,
+    }
 }
 
 async fn name(node: &Node, FoundLoss { tp, first, end }: FoundLoss) -> Result<(), Error> {

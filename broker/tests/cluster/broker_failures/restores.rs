@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use flowstone_client::NewTopic;
 use flowstone_protocol::lost::LostRange;
 use flowstone_protocol::peer::SoftStateFile;
 use flowstone_protocol::{Offset, TopicId, pb};
@@ -393,13 +394,65 @@ async fn missing_first_segment_of_an_only_replica_becomes_a_lost_range() {
     let topic = world.any().create("orders", 1, 1).await.expect("created");
     world.produce(&topic, 0, "lost").await;
     world.stop(1).await;
-    let id = TopicId::from_slice(&topic.id).expect("an id");
-    let files = std::fs::read_dir(world.places[&1].dir.join(format!("topics/{id}/0"))).expect("a folder").flatten();
-    for segment in files.map(|it| it.path()).filter(|it| it.extension().is_some_and(|it| it == "log")) {
-        std::fs::remove_file(segment).expect("removed");
-    }
+    remove_files(&world, &topic, "log");
     world.start(1).await;
     assert_eq!(lost_ranges(&world, 1).await, [(0, Some(1))]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn segments_that_were_trimmed_after_the_checkpoint_are_no_lost_range() {
+    let admin = async |world: &World| {
+        let address = world.running[&1].client_addr.to_string();
+        flowstone_client::Client::connect(&address).await.expect("connected").admin()
+    };
+    let mut world = World::of(1).await;
+    let orders = world.any().create("orders", 1, 1).await.expect("created");
+    world.produce(&orders, 0, "lost").await;
+    let small = NewTopic::new("trimmed").partitions(1).replicas(1).config("segment.bytes", "65536");
+    admin(&world).await.create_topic(small).await.expect("created");
+    let described = world.described(1, "trimmed").await;
+    let trimmed = Topic { name: described.name, id: described.topic_id };
+    let (value, mut last) = ("x".repeat(40_000), 0);
+    for _ in 0..6 {
+        last = world.produce(&trimmed, 0, &value).await;
+    }
+    world.stop(1).await;
+    world.ended(1).await;
+    let read = |file: PathBuf| (std::fs::read(&file).expect("a checkpoint"), file);
+    let checkpoints: Vec<_> = files(&world, &trimmed, "state").into_iter().map(read).collect();
+    let first_segment = files(&world, &trimmed, "log").into_iter().min().expect("a segment");
+
+    world.start(1).await;
+    admin(&world).await.trim("trimmed", 0, last).await.expect("trimmed");
+    until("the deletion", async || if first_segment.exists() { Err("it exists".to_owned()) } else { Ok(()) }).await;
+    world.stop(1).await;
+    world.ended(1).await;
+    // A damaged checkpoint leaves these files, if the broker is killed before it has written another one.
+    remove_files(&world, &trimmed, "state");
+    for (bytes, file) in checkpoints {
+        std::fs::write(file, bytes).expect("written");
+    }
+    // The range of this real loss shows that the broker has gone through its findings.
+    remove_files(&world, &orders, "log");
+
+    world.start(1).await;
+    world.produce(&trimmed, 0, "later").await;
+    assert_eq!(lost_ranges(&world, 1).await, [(0, Some(1))]);
+    let described = world.described(1, "trimmed").await;
+    assert!(described.partitions[0].lost.is_empty(), "{described:?}");
+}
+
+/// Returns the files with this extension that broker 1 has of the first partition of `topic`.
+fn files(world: &World, topic: &Topic, extension: &str) -> Vec<PathBuf> {
+    let id = TopicId::from_slice(&topic.id).expect("an id");
+    let all = std::fs::read_dir(world.places[&1].dir.join(format!("topics/{id}/0"))).expect("a folder").flatten();
+    all.map(|it| it.path()).filter(|it| it.extension().is_some_and(|it| it == extension)).collect()
+}
+
+fn remove_files(world: &World, topic: &Topic, extension: &str) {
+    for file in files(world, topic, extension) {
+        std::fs::remove_file(file).expect("removed");
+    }
 }
 
 /// Reboots all brokers. Returns the folder in which broker 3 has the partition of `topic`.
