@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use flowstone_basics::levels::NEWEST;
 use flowstone_client::archive::RestoreCluster;
-use flowstone_client::{Client, Record};
+use flowstone_client::{Client, Record, UndeleteTopic};
 use flowstone_test_support::stores::{self, Store, assert_records, fields, text};
 use flowstone_test_support::until;
 use serde_json::{Value, json};
@@ -103,6 +103,45 @@ async fn compaction_of_0_1_0_goes_on() {
     })
     .await;
     assert_records("table", &json!({"read_committed": whole, "is_compacted": true}), "read_committed", left);
+    brokers.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_letters_of_0_3_0_are_retried_once() {
+    let store = Store::unpack("0.3.0/features-killed");
+    let brokers = Brokers::start(&store.brokers()).await;
+    let client = brokers.client(&store.expected).await;
+    let admin = client.admin();
+    for queue in ["mail-early", "mail-late"] {
+        // A partition refuses its letters until it has a leader.
+        let plan = until("both letters in a plan", async || {
+            admin.plan_retry(queue, |_| true).await.ok().filter(|plan| plan.expected.retried == 2)
+        })
+        .await;
+        for counts in [(2, 0), (0, 2)] {
+            let result = admin.retry_dead_letters(&plan).await.expect("an answer");
+            assert_eq!((result.retried, result.retried_before), counts, "{result:?}");
+        }
+
+        let mut jobs = store.expected["jobs"][queue].clone();
+        for retried in ["rejected", "failed for good"] {
+            jobs[retried] = json!(1);
+        }
+        working::take_jobs(&client, &json!({queue: jobs})).await;
+    }
+    brokers.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn migrated_cluster_keeps_a_deleted_topic() {
+    let store = Store::unpack("0.3.0/features-killed");
+    let brokers = Brokers::start(&store.brokers()).await;
+    let client = brokers.client(&store.expected).await;
+    let before = reading::records(&client, "invoices", "read_committed").await;
+    client.admin().delete_topic("invoices").await.expect("deleted");
+    client.admin().undelete_topic(UndeleteTopic::new("invoices")).await.expect("the topic comes back");
+    assert_eq!(before.len(), 2);
+    assert_eq!(reading::records(&client, "invoices", "read_committed").await, before);
     brokers.stop().await;
 }
 
