@@ -188,8 +188,13 @@ impl Joining {
             upgrade_wait: self.config.upgrade.wait,
             undelete_window: self.config.undelete.window,
         };
-        if let Some(shards) = shards.upgrade() {
-            shards.set_feature_level(identity.bootstrap_record.feature_level.unsigned_abs().max(OLDEST_SERVED));
+        // A single broker makes its bootstrap record anew at each start, with the level of its release. So only a record
+        // with several voters shows a level that the cluster has reached.
+        let record = &identity.bootstrap_record;
+        if let Some(shards) = shards.upgrade()
+            && record.voters.len() > 1
+        {
+            shards.set_feature_level(record.feature_level.unsigned_abs().max(OLDEST_SERVED));
         }
         let (machine, table) = PartitionMachine::metadata(MetadataTable::new(rules).supporting(self.me.feature_level));
         let Some(replica_id) = identity.metadata_replica else {

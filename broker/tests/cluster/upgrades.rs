@@ -202,6 +202,20 @@ async fn single_broker_with_older_release_refuses_newer_metadata() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn held_cluster_of_one_broker_stores_its_metadata_at_the_held_level() {
+    let mut world = World::places(1).await;
+    world.install(1, 6);
+    world.start(1).await;
+    hold(&world, false).await;
+    restart_as(&mut world, 1, 7).await;
+    // A new replica shows the level at which a starting broker opens the metadata.
+    world.add_place(2).await;
+    world.start(2).await;
+    level_is(&world, 6).await;
+    assert_eq!(made_under(&world, 2), [6].into());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn new_cluster_starts_at_lowest_level_of_its_seeds() {
     let mut world = World::places(3).await;
     world.set_all(&[("cluster.upgrade_wait", "0s")]);
