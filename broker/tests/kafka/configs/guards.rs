@@ -1,11 +1,14 @@
 //! Tests Kafka's settings that guard records: they hold, or they are refused, or the health names them.
 
+use flowstone_api::peer_client::PeerClient;
 use flowstone_kafka::ErrorCode as Code;
+use flowstone_protocol::{pb, peer};
+use prost::Message as _;
 
 use super::*;
 use crate::kafka::client::{prepare_cluster, produce_request};
 use crate::kafka::cluster;
-use crate::kafka::world::{batch_at, now};
+use crate::kafka::world::{batch_at, entries, now};
 
 const BEFORE_MAX: &str = "message.timestamp.before.max.ms";
 const OF_BROKERS: &str = "log.message.timestamp.before.max.ms";
@@ -36,6 +39,30 @@ async fn notes(world: &cluster::World) -> Vec<String> {
 async fn in_effect(client: &mut Client) -> Option<String> {
     let entry = describe(client, ORDERS, &["flowstone.guards.in.effect"]).await.configs.pop()?;
     entry.value.map(|names| names.to_string())
+}
+
+/// Has the only broker create `orders` as release 0.4.0 did: with only the given text of a guard. No client can do that.
+async fn create_with_dormant(world: &cluster::World, guard: &str, text: &str) {
+    let mut broker = PeerClient::connect(format!("http://{}", world.places[&1].peer)).await.expect("it listens");
+    let stranger = peer::Caller {
+        protocol_version: 1,
+        broker_id: 9,
+        directory_id: vec![9; 16].into(),
+        to_broker_id: -1,
+        ..peer::Caller::default()
+    };
+    let hello = peer::HelloRequest { caller: Some(stranger), is_probe: true, ..peer::HelloRequest::default() };
+    let itself = broker.hello(hello).await.expect("it answers").into_inner().answerer;
+    let key = format!("{guard}:given");
+    let configs = entries(&[(key.as_str(), text)]);
+    let topic = pb::CreateTopicRequest { name: "orders".into(), configs, ..pb::CreateTopicRequest::default() };
+    let call = peer::ForwardRequest {
+        caller: itself,
+        method: "CreateTopic".to_owned(),
+        request: topic.encode_to_vec().into(),
+        ..peer::ForwardRequest::default()
+    };
+    broker.forward(call).await.expect("created");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,5 +103,25 @@ async fn guard_of_one_broker_is_named_until_it_is_set_for_all() {
     assert_eq!(change(client, BROKER, &[(DELETE, FLUSH, "")]).await, Code::NONE);
     assert_eq!(change(client, CLUSTER, &[(SET, FLUSH, "5")]).await, Code::NONE);
     assert_eq!(in_effect(client).await.as_deref(), Some("flush.ms"));
+    assert_eq!(notes(&world).await, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dormant_guard_of_a_topic_reads_back_and_takes_effect_once_it_is_set_again() {
+    let mut world = prepare_cluster(1).await;
+    world.start(1).await;
+    create_with_dormant(&world, BEFORE_MAX, HOUR).await;
+    let client = &mut Client::of_broker(&world, 1).await;
+    let stored = [format!("{BEFORE_MAX}={HOUR}")];
+    assert_eq!(settings(client, ORDERS, FROM_TOPIC).await, stored);
+    assert_eq!(in_effect(client).await, None);
+    seconds_get(client, Code::NONE).await;
+    let [note] = &notes(&world).await[..] else { panic!("one note") };
+    assert!(note.contains("topics: orders") && note.contains("Kafka's tools show the value"), "{note}");
+
+    assert_eq!(change(client, ORDERS, &[(SET, BEFORE_MAX, HOUR)]).await, Code::NONE);
+    assert_eq!(settings(client, ORDERS, FROM_TOPIC).await, stored);
+    assert_eq!(in_effect(client).await.as_deref(), Some(BEFORE_MAX));
+    seconds_get(client, Code::INVALID_TIMESTAMP).await;
     assert_eq!(notes(&world).await, [""; 0]);
 }

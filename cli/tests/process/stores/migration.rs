@@ -1,4 +1,4 @@
-//! Kills the brokers of each earlier release's cluster in the middle of its migration.
+//! Migrates the clusters of earlier releases, and kills their brokers in the middle of that.
 
 use std::fs;
 use std::ops::Range;
@@ -38,6 +38,18 @@ fn migration_from_0_3_0_survives_kills() {
 #[test]
 fn migration_from_0_4_0_survives_kills() {
     survives_kills("0.4.0/moves-killed");
+}
+
+#[test]
+fn upgraded_cluster_keeps_deleted_topics() {
+    let store = Store::unpack("0.1.0/one");
+    let brokers = Brokers::start(&store.brokers());
+    brokers.run("topic create later").ok();
+    brokers.feed("produce later", "written later\n").ok();
+    brokers.run("topic delete later --dry-run").fails(0, &["could be undone for up to 1d"]);
+    brokers.run("topic delete later --yes").ok();
+    brokers.run("topic undelete later").ok();
+    assert_eq!(brokers.records("later").len(), 1);
 }
 
 fn survives_kills(name: &str) {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use flowstone_basics::levels::gates;
 use flowstone_basics::random::Random;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
-use flowstone_protocol::internal::{ClusterConfigChanged, MetadataRecord};
+use flowstone_protocol::internal::{ClusterConfigChanged, ClusterFounded, MetadataRecord};
 use flowstone_protocol::{BrokerId, ClusterId, DirectoryId, ErrorCode, ReplicaId, Timestamp};
 
 use super::stored::{self, HOLD, Release, WAITED};
@@ -16,7 +16,7 @@ use crate::config::guards::{BEFORE_MAX, FLUSH_MS, Guard};
 use crate::config::topic::TopicOverrides;
 use crate::coordinator::StateMachine;
 use crate::metadata::commands::{AlterClusterConfig, MetadataCommand, MetadataRules, Registration};
-use crate::metadata::records::show_configs;
+use crate::metadata::records::{show_configs, show_place};
 use crate::metadata::table::{MetadataTable, ReplicaLocation};
 use crate::metadata::testing::{registration, rules};
 
@@ -42,7 +42,14 @@ impl World {
         let mut world = Self { table, stopwatch, hung: Vec::new(), now: Instant::now(), random };
         let voter =
             ReplicaLocation { broker: BrokerId::new(1), directory: DirectoryId::new(1), replica: ReplicaId::new(1) };
-        world.run(MetadataCommand::Found { cluster: ClusterId::new(9), voters: vec![voter], feature_level: level });
+        let founded = ClusterFounded {
+            cluster_id: ClusterId::new(9).to_bytes().to_vec().into(),
+            feature_level: level,
+            voters: vec![show_place(&voter)],
+            // Releases before 0.5.0 stored no window.
+            undelete_window_ms: (level >= 6).then_some(DAY.as_millis() as u64),
+        };
+        world.apply(MetadataRecord { record: Some(Kind::ClusterFounded(founded)) });
         (1..=brokers).for_each(|id| world.start(id, level));
         world
     }
@@ -220,6 +227,7 @@ fn migration_waits_for_no_broker_and_no_hold_and_ends_the_old_sessions() {
         world.store(&[(HOLD.to_owned(), "1".to_owned())].into());
         world.fence(3);
         let before: Vec<u64> = world.table.brokers().map(|broker| broker.incarnation).collect();
+        assert_eq!(world.table.default_undelete_window(), None);
         world.migrate();
         assert_eq!((world.table.feature_level(), summary(&world.table, &[])), (7, None), "from level {level}");
         assert_eq!(world.table.default_undelete_window(), Some(DAY));
