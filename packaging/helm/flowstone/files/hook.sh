@@ -29,9 +29,22 @@ find_leaving() {
     done
 }
 
+# Refuses a cluster beside which a broker of this image would exit. A cluster that does not answer passes, as above.
+check_can_roll() {
+    said=$(flowstone cluster upgrade -o name --timeout 30s 2>&1) || true
+    finish="run 'flowstone cluster upgrade finish' in one of its pods, and repeat this upgrade"
+    # This image's client refuses an older release, and so cannot tell its level.
+    if echo "$said" | grep -q 'runs Flowstone 0\.[1-4]\.'; then
+        refuse "brokers roll only from release 0.5.0; upgrade the cluster to that chart and image first, $finish"
+    elif echo "$said" | grep -qx '[1-5]'; then
+        refuse "brokers roll only from feature level 6, and the cluster is below it; $finish"
+    fi
+}
+
 case $1 in
 check)
     flowstone config check /etc/flowstone/broker.toml
+    if resolves "$BROKERS_DOMAIN"; then check_can_roll; fi
     if [ "$REQUIRE_HEALTHY" = true ] && resolves "$BROKERS_DOMAIN"; then
         # --wait also fails for unfinished moves, such as the drain of an earlier attempt. They hold up no upgrade.
         flowstone cluster health --wait 30s || flowstone cluster health ||
