@@ -122,7 +122,10 @@ impl Starting {
             feature_level,
         };
         let refused = |reason: String| StartError::DataDir { path: self.config.node.data_dir.clone(), reason };
-        let known = ClusterIdentity::load(&data_dir, me.broker, &me.peer_address, feature_level).map_err(refused)?;
+        // A single broker makes its bootstrap record anew at each start. From level 7 on, its directory is anchored. So
+        // one that never was may be held at level 6, and its record must not claim more.
+        let level = if standing == Standing::NeverAnchored { OLDEST_SERVED.cast_signed() } else { feature_level };
+        let known = ClusterIdentity::load(&data_dir, me.broker, &me.peer_address, level).map_err(refused)?;
         let book = PeerBook::new();
         let mut soft_state = SoftStateFile::load(&data_dir, book.clone());
         let joined = JoinedCluster::new(me.clone(), self.config.cluster.seeds.clone(), book.clone());

@@ -188,8 +188,8 @@ impl Joining {
             upgrade_wait: self.config.upgrade.wait,
             undelete_window: self.config.undelete.window,
         };
-        // A single broker makes its bootstrap record anew at each start, with the level of its release. So only a record
-        // with several voters shows a level that the cluster has reached.
+        // A single broker makes its bootstrap record anew at each start, and guesses the level. So only a record with
+        // several voters shows a level that the cluster has reached.
         let record = &identity.bootstrap_record;
         if let Some(shards) = shards.upgrade()
             && record.voters.len() > 1

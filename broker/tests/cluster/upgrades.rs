@@ -213,6 +213,10 @@ async fn held_cluster_of_one_broker_stores_its_metadata_at_the_held_level() {
     world.start(2).await;
     level_is(&world, 6).await;
     assert_eq!(made_under(&world, 2), [6].into());
+    for id in [1, 2] {
+        // Only a bootstrap record of level 7 would have let the broker cast its anchor.
+        assert!(!world.config(id).node.data_dir.join("progress").exists(), "broker {id} is anchored");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -100,7 +100,7 @@ impl ClusterIdentity {
     }
 
     /// Reads the cluster identity from the data directory. Returns `None` if the directory belongs to no cluster yet.
-    /// `level` is the newest feature level that this release supports. A single-broker cluster starts at that level.
+    /// A single-broker cluster stores no bootstrap record, and gets one with the feature level `level`.
     ///
     /// # Errors
     /// The identity file cannot be read or is damaged. The error message says what to do.
