@@ -76,10 +76,16 @@ async fn recover(node: &Node, partition: &OpenPartition) {
     };
     let tp = partition.tp;
     match node.control.run(node, &Caller::broker(node.id), RecoverPartition(request)).await {
-        Ok(recovered) => tracing::warn!(
-            %tp, topic = &*partition.topic, detail = recovered.detail,
-            "recovered a partition without the broker that an operator has given up: it may have lost records"
-        ),
+        Ok(recovered) => {
+            // A recovery that has begun goes on by itself, so this is the only warning of it.
+            let done = if recovered.is_pending { "began to recover" } else { "recovered" };
+            tracing::warn!(
+                %tp, topic = &*partition.topic, detail = recovered.detail,
+                "{done} a partition without the broker that an operator has given up: it may have lost records"
+            );
+            // The replica stays due until this broker's metadata has the recovery.
+            node.control.caught_up_soon().await;
+        }
         Err(error) => {
             tracing::debug!(%tp, %error, "cannot recover a partition after the end of its wait; trying again")
         }
