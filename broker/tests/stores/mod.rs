@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use flowstone_basics::levels::NEWEST;
 use flowstone_client::archive::RestoreCluster;
-use flowstone_client::{Client, Record, UndeleteTopic};
+use flowstone_client::{Client, NewTopic, Record, UndeleteTopic};
 use flowstone_test_support::stores::{self, Store, assert_records, fields, text};
 use flowstone_test_support::until;
 use serde_json::{Value, json};
@@ -103,6 +103,21 @@ async fn compaction_of_0_1_0_goes_on() {
     })
     .await;
     assert_records("table", &json!({"read_committed": whole, "is_compacted": true}), "read_committed", left);
+    brokers.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_topic_in_a_cluster_of_0_1_0_has_dense_offsets() {
+    let store = Store::unpack("0.1.0/cluster");
+    // That release has no Kafka listener, which would turn them on.
+    let settings = [stores::SETTINGS.as_slice(), ["cluster.dense_offsets=always"].as_slice()].concat();
+    let brokers = Brokers::start_with(&store.brokers(), &settings).await;
+    let client = brokers.client(&store.expected).await;
+    client.admin().create_topic(NewTopic::new("dense").partitions(1)).await.expect("the name is free");
+    let producer = client.producer().build().await.expect("a producer");
+    let sent = producer.send(Record::to("dense").value("first")).await.expect("it is sent");
+    let offset = sent.await.expect("it is stored").offset;
+    assert_eq!(json!(offset), json!(0), "the first leader's control batch takes no offset");
     brokers.stop().await;
 }
 
