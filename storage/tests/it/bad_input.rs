@@ -784,13 +784,13 @@ fn data_directory_of_newer_format_is_refused() {
     drop(open_dir(&disk, folder.path()).expect("made"));
     let path = folder.path().join("manifest");
     let mut bytes = std::fs::read(&path).expect("there");
-    bytes[8] = 4;
+    bytes[8] = 5;
     let covered = bytes.len() - 4;
     let crc = crc32fast::hash(&bytes[..covered]);
     bytes[covered..].copy_from_slice(&crc.to_le_bytes());
     std::fs::write(&path, &bytes).expect("written");
     let error = open_dir(&disk, folder.path()).expect_err("newer");
-    assert!(matches!(error, DataDirError::Newer { found: 4, known: 3, .. }), "{error}");
+    assert!(matches!(error, DataDirError::Newer { found: 5, known: 4, .. }), "{error}");
     bytes[20] ^= 1;
     std::fs::write(&path, &bytes).expect("written");
     let error = open_dir(&disk, folder.path()).expect_err("rotten");

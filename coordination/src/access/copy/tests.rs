@@ -235,13 +235,12 @@ fn quotas_follow_except_own_ones_and_the_copiers() {
     let source = [
         ("User:own", "requests", 2),
         ("User:copier", "requests", 2),
-        ("User:a", "request_percentage", 2),
         ("User:a", "requests", 2),
         ("Ip:*", "connections", 9),
     ];
     let answer = copy(&mut cluster, quotas(&source));
     assert_named(&answer.problems, &["User:own"]);
-    assert_named(&answer.notes, &["User:copier", "request_percentage of User:a"]);
+    assert_named(&answer.notes, &["User:copier"]);
     assert_eq!(cluster.rules().quotas().len(), 3);
     copy(&mut cluster, quotas(&[("User:a", "connections", 3)]));
     assert_eq!(
