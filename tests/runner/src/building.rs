@@ -43,11 +43,11 @@ pub(crate) struct Program<'a> {
 }
 
 /// Builds the `wanted` targets. `is_all` says that the workspace has no others.
-pub(crate) fn build<'a>(wanted: &[&'a Target], is_all: bool) -> io::Result<Built<'a>> {
+pub(crate) fn build<'a>(wanted: &[&'a Target], is_all: bool, variables: &[(&str, &str)]) -> io::Result<Built<'a>> {
     let mut built = Built::default();
     for arguments in commands(wanted, is_all) {
         let mut command = cargo::command();
-        command.args(arguments).arg("--message-format=json-render-diagnostics");
+        command.args(arguments).arg("--message-format=json-render-diagnostics").envs(variables.iter().copied());
         for line in cargo::output_of(&mut command)?.lines() {
             let message: Value = serde_json::from_str(line)?;
             let (Some(file), Some(name), Some(manifest)) =
@@ -71,7 +71,7 @@ pub(crate) fn build<'a>(wanted: &[&'a Target], is_all: bool) -> io::Result<Built
 /// Returns cargo's arguments for each command of the build.
 ///
 /// Cargo selects the tests inside libraries only by package, and the flag applies to all selected packages. So they
-/// need a command of their own, unless all tests are wanted.
+/// need a command of their own, unless they are wanted in each package. One command keeps the cores busier.
 fn commands(wanted: &[&Target], is_all: bool) -> Vec<Vec<String>> {
     let command = |start: &str, flags: Vec<String>| {
         (!flags.is_empty()).then(|| start.split(' ').map(str::to_owned).chain(flags).collect())
@@ -88,8 +88,13 @@ fn commands(wanted: &[&Target], is_all: bool) -> Vec<Vec<String>> {
     if wanted.iter().any(|target| target.name == "streams") {
         programs.extend(EXAMPLES.map(|name| format!("--example={name}")));
     }
+    let mut libraries: Vec<String> = packages(Kind::Library);
+    let has_library = |target: &&Target| of(Kind::Library).any(|library| library.package == target.package);
+    if wanted.iter().all(has_library) && programs.iter().all(|flag| flag.starts_with("--test=")) {
+        libraries.append(&mut programs);
+    }
     let commands = [
-        command(&format!("test --no-run --lib {SAME_FEATURES}"), packages(Kind::Library)),
+        command(&format!("test --no-run --lib {SAME_FEATURES}"), libraries),
         command(&format!("test --no-run --bins {SAME_FEATURES}"), packages(Kind::Binary)),
         command("build --workspace --profile=test", programs),
     ];

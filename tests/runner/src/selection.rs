@@ -5,20 +5,19 @@ use std::io;
 use crate::workspace::Target;
 
 /// The test programs of `cargo test-core`. Where modules are named, only their tests belong to the core.
-const CORE: [(&str, &[&str]); 14] = [
+const CORE: [(&str, &[&str]); 13] = [
     ("flowstone_protocol", &[]),
     ("protocol", &[]),
-    ("flowstone_kafka", &[]),
     ("flowstone_storage", &[]),
     ("storage", &[]),
     ("flowstone_replication", &[]),
     ("replication", &[]),
     ("flowstone_coordination", &[]),
-    ("flowstone_broker_grpc", &[]),
-    ("flowstone_broker_kafka", &[]),
+    ("flowstone_broker", &[]),
     ("broker", &["single", "cluster", "kafka", "stores"]),
     ("flowstone_client", &[]),
     ("client", &[]),
+    ("flowstone_simulator", &[]),
     ("simulator", &["simulator", "scenarios"]),
 ];
 
@@ -76,6 +75,15 @@ impl Selection {
                 let label = format!("{} {test}", target.name);
                 folders.contains(&target.folder) || names.iter().any(|name| label.contains(name))
             }
+        }
+    }
+
+    /// Returns the variables for cargo. A whole tier is mostly built once, which takes the least time in one unit for each
+    /// crate, and without files for building it again. Named tests are run after each edit, and keep those files.
+    pub(crate) fn variables(&self) -> &'static [(&'static str, &'static str)] {
+        match self {
+            Self::Named { .. } => &[],
+            _ => &[("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")],
         }
     }
 

@@ -43,7 +43,8 @@ impl Suite {
                 needed.push(target);
             }
         }
-        let Built { programs, flowstone } = building::build(&needed, needed.len() == targets.len())?;
+        let Built { programs, flowstone } =
+            building::build(&needed, needed.len() == targets.len(), selection.variables())?;
         let (mut by_program, mut ignored) = (Vec::new(), 0);
         for program in &programs {
             let (skipped, mut wanted) = (program.list(&["--ignored"])?, program.list(&[])?);
@@ -53,7 +54,7 @@ impl Suite {
         }
         let mut tests = interleaved(by_program);
         if selection.wants_documentation() {
-            tests.insert(0, documentation(targets));
+            tests.insert(0, documentation(targets, selection.variables()));
         }
         if tests.is_empty() {
             return Err(io::Error::other("no test matches: name a package's folder, or a part of a test's name"));
@@ -65,10 +66,10 @@ impl Suite {
 }
 
 /// Returns the process that runs the examples in the comments of `targets`.
-fn documentation(targets: &[Target]) -> Test {
+fn documentation(targets: &[Target], variables: &[(&str, &str)]) -> Test {
     let mut command = cargo::command();
     // With `--workspace`, cargo would also visit the libraries that have `doctest = false`.
-    command.args(["test", "--doc", "--no-fail-fast", SAME_FEATURES]);
+    command.args(["test", "--doc", "--no-fail-fast", SAME_FEATURES]).envs(variables.iter().copied());
     command.args(targets.iter().filter(|it| it.has_doc_tests).map(|it| format!("--package={}", it.package)));
     Test { program: DOCUMENTATION.to_owned(), label: DOCUMENTATION.to_owned(), command }
 }
