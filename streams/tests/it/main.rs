@@ -6,6 +6,7 @@ mod compiler;
 mod event_sourcing;
 mod examples;
 mod faults;
+mod owners;
 mod parcels;
 mod postgres;
 mod racks;
