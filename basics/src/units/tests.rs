@@ -99,7 +99,7 @@ fn random_text_is_refused_or_has_one_meaning() {
 #[test]
 fn fuzz_targets_accept_their_corpus() {
     for (name, target) in TARGETS {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fuzz/corpus").join(name);
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/corpus").join(name);
         let inputs: Vec<_> = folder.read_dir().expect("a corpus").map(|entry| entry.expect("a file").path()).collect();
         assert!(!inputs.is_empty(), "no corpus for {name}");
         for path in inputs {
