@@ -314,11 +314,9 @@ impl Plan {
     }
 
     fn check_names(&mut self) {
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
         let mut mistakes = Vec::new();
-        if self.name.is_empty() || !self.name.chars().all(is_plain) || self.name.starts_with("__") {
-            let rule =
-                "its name may have only letters, digits, `-` and `_`, because its topics begin with it and a dot";
+        if !is_app_name(&self.name) || self.name.starts_with("__") {
+            let rule = "its name may have only letters, digits, `-`, `_`, and dots between them, because its topics begin with it";
             mistakes.push(rule.to_owned());
         }
         let stores = self.stores().map(|(_, store)| ("steps", &store.name, self.changelog_topic(store)));
@@ -359,6 +357,15 @@ impl Plan {
         ];
         self.mistakes.extend(rules.into_iter().filter(|(is_broken, _)| *is_broken).map(|(_, rule)| rule.to_owned()));
     }
+}
+
+fn is_plain(character: char) -> bool {
+    character.is_ascii_alphanumeric() || character == '-' || character == '_'
+}
+
+/// Returns whether an app can have this name. Dots are allowed, so that it can begin with the prefix of a space.
+pub(crate) fn is_app_name(name: &str) -> bool {
+    name.split('.').all(|part| !part.is_empty() && part.chars().all(is_plain))
 }
 
 /// Returns the topic with the positions and times of an app's tasks.

@@ -7,7 +7,7 @@ use futures::{StreamExt, TryStreamExt};
 use super::{Access, Exit, Failure, Outcome};
 use crate::engine::{Extent, Ledger, OwnedRecord};
 use crate::manifest::Manifest;
-use crate::plan::{manifest_topic, sink_group, tasks_topic};
+use crate::plan::{is_app_name, manifest_topic, sink_group, tasks_topic};
 
 const LEDGERS_AT_ONCE: usize = 8;
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -20,16 +20,11 @@ pub(super) struct StoredApp<'a> {
     pub(super) generation_at: i64,
 }
 
-/// Returns whether an app can have this name.
-pub(super) fn is_name(name: &str) -> bool {
-    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
-}
-
 impl<'a> StoredApp<'a> {
     pub(super) async fn open(access: &'a Access, name: &'a str) -> Outcome<Self> {
         let remedy = "`flowstone-streams list` shows the apps";
-        if !is_name(name) {
-            let message = format!("`{name}` is no name of an app, which has only letters, digits, `-` and `_`");
+        if !is_app_name(name) {
+            let message = format!("`{name}` is no name of an app, which has only letters, digits, `-`, `_` and dots");
             return Err(Failure::new(Exit::Usage, message).advising(remedy));
         }
         let topic = manifest_topic(name);

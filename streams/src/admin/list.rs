@@ -2,9 +2,9 @@
 
 use serde::Serialize;
 
-use super::app::{StoredApp, is_name};
+use super::app::StoredApp;
 use super::{Access, Exit, Outcome, lag};
-use crate::plan::{manifest_topic, sink_group};
+use crate::plan::{is_app_name, manifest_topic, sink_group};
 
 #[derive(Debug, Serialize)]
 pub struct Summary {
@@ -19,7 +19,7 @@ pub struct Summary {
 pub async fn list(access: &Access) -> Outcome<Vec<Summary>> {
     let (mut apps, suffix) = (Vec::new(), manifest_topic(""));
     for topic in access.client.admin().list_topics().await? {
-        let Some(name) = topic.name.strip_suffix(suffix.as_str()).filter(|name| is_name(name)) else { continue };
+        let Some(name) = topic.name.strip_suffix(suffix.as_str()).filter(|name| is_app_name(name)) else { continue };
         match summary(access, name).await {
             Ok(summary) => apps.push(summary),
             Err(failure) if failure.exit == Exit::NotFound => {}

@@ -32,7 +32,7 @@ pub struct App {
 }
 
 impl App {
-    /// Creates an app without steps. The name may have letters, digits, `-` and `_`.
+    /// Creates an app without steps. The name may have letters, digits, `-`, `_`, and dots between them.
     pub fn new(name: &str) -> Self {
         let plan = Arc::new(Mutex::new(Plan { name: name.to_owned(), ..Plan::default() }));
         Self { plan, code: Arc::default(), sinks: Mutex::default() }

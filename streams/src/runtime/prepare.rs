@@ -60,6 +60,7 @@ async fn attempt(client: &Client, plan: &Arc<Plan>, instance: &str) -> Result<Ar
         topics.extend(existing(client, topic).await?.map(|found| (topic.clone(), found)));
     }
     let mut layout = Layout::new(plan.clone(), topics.clone(), 0)?;
+    check_new_name(client, &plan.name).await?;
     // The manifest names a topic before that exists, so that a reset finds them all.
     ensure(client, &manifest_topic(&plan.name), Purpose::Tasks, 1, KeyPartitioner::default()).await?;
     upgrade::take_over(client, &mut layout, instance).await?;
@@ -81,6 +82,23 @@ async fn attempt(client: &Client, plan: &Arc<Plan>, instance: &str) -> Result<Ar
         layout.record_bytes_max.extend(record_bytes_max(client, topic).await.map(|bytes| (topic.to_owned(), bytes)));
     }
     Ok(Arc::new(layout))
+}
+
+/// Refuses a new app whose name continues that of another app, or the other way round. The store `words` of `ads.count`
+/// would share its changelog with the store `count.words` of `ads`.
+async fn check_new_name(client: &Client, app: &str) -> Result<()> {
+    if existing(client, &manifest_topic(app)).await?.is_some() {
+        return Ok(());
+    }
+    let continues = |long: &str, short: &str| long.strip_prefix(short).is_some_and(|rest| rest.starts_with('.'));
+    let (topics, suffix) = (client.admin().list_topics().await?, manifest_topic(""));
+    let mut others = topics.iter().filter_map(|topic| topic.name.strip_suffix(suffix.as_str()));
+    let Some(other) = others.find(|other| continues(app, other) || continues(other, app)) else { return Ok(()) };
+    let message = format!(
+        "app `{app}` could share topics with app `{other}`, whose manifest is `{other}{suffix}`: choose a name so that \
+         neither begins with the other and a dot"
+    );
+    Err(Error::new(ErrorKind::Setup, message))
 }
 
 /// Returns whether the topic for dead letters is compacted.

@@ -72,6 +72,11 @@ async fn owner_runs_an_app_as_itself_and_as_its_own_user_but_not_on_foreign_topi
         running.stop().await.unwrap();
     }
 
+    let app = App::new("ads.count.words").state_dir(path("nested"));
+    drop(app.stream(LINES).count("lines"));
+    let refusal = app.start(&owner).await.err().expect("a refusal").to_string();
+    assert!(refusal.contains("could share topics with app `ads.count`"), "{refusal}");
+
     let app = App::new("ads.spy").state_dir(path("spy"));
     drop(app.stream(Topic::<String, String>::new("billing.lines", text())).count("lines"));
     let refusal = app.start(&owner).await.err().expect("a refusal").to_string();

@@ -33,7 +33,7 @@ fn count_windows(stream: &Texts, window: Window) {
 #[test]
 fn setting_or_app_name_out_of_range_is_refused() {
     let rows = [
-        (App::new("a.b"), "its name may have only"),
+        (App::new("a..b"), "its name may have only"),
         (App::new(""), "its name may have only"),
         (App::new("__a"), "its name may have only"),
         (app().commit_every(ms(0)), "`commit_every` must be longer than zero"),
