@@ -304,7 +304,15 @@ pub(crate) mod tests {
 
     /// Returns the metadata of a cluster with brokers 1 to 3, which support the newest level.
     pub(crate) fn of_three_brokers(feature_level: i32) -> MetadataTable {
-        let mut table = MetadataTable::new(MetadataRules::default());
+        let (topics_max, partitions_per_topic_max, partitions_max, batch_bytes_max) = (10, 10, 100, 16 << 20);
+        let rules = MetadataRules {
+            topics_max,
+            partitions_per_topic_max,
+            partitions_max,
+            batch_bytes_max,
+            ..Default::default()
+        };
+        let mut table = MetadataTable::new(rules);
         let voter =
             ReplicaLocation { broker: BrokerId::new(1), directory: DirectoryId::new(1), replica: ReplicaId::new(1) };
         let found = MetadataCommand::Found { cluster: ClusterId::new(9), voters: vec![voter], feature_level };

@@ -123,7 +123,7 @@ fn gap_above_one_batch_is_filled_with_several() {
 }
 
 #[test]
-fn offsets_of_groups_wait_for_the_records_of_all_topics() {
+fn offsets_of_groups_pass_a_new_topic_with_an_open_transaction_only_with_a_mark() {
     let mut world = World::new(1);
     world.job.prefix = "p.".to_owned();
     world.log().write(9);
@@ -139,11 +139,12 @@ fn offsets_of_groups_wait_for_the_records_of_all_topics() {
     output.write(1);
     world.source.offsets.insert(("g", "t"), 7);
     let changed_at = world.clock_ms();
-    world.pass(SECOND * 30);
-    assert!(copied(&world) == 2 && world.destination.topics["p.t"].synced_at_ms <= changed_at);
+    world.until("the offset", |world| copied(world) == 7);
+    let output = &world.destination.topics["p.out"];
+    assert!(output.passed_at_ms > output.caught_up_at_ms && output.synced_at_ms <= changed_at);
     world.source.topic("out").logs[0].end_transaction(1, true);
     world.sync();
-    assert_eq!(copied(&world), 7);
+    assert!(copied(&world) == 7 && world.destination.topics["p.out"].synced_at_ms > changed_at);
 }
 
 #[test]
