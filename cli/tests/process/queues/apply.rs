@@ -52,7 +52,7 @@ fn queues_follow_the_file_and_lose_only_what_is_pruned() {
     site.run("queue alter mail.eu --unset share.auto.offset.reset").ok();
     let exported = export();
     assert!(exported.contains("config.share.auto.offset.reset = \"latest\""), "{exported}");
-    apply(&site, &empty, "--prune queues").fails(2, &["needs the section [queues]"]);
+    apply(&site, &empty.replace("[queues]", ""), "--prune queues").fails(2, &["needs the section [queues]"]);
     apply(&site, "[queues]", "").fails(0, &["queues (1)", "nothing to change"]);
     apply(&site, "[queues]", "--prune queues").fails(2, &["--yes", "the queue mail.eu"]);
     apply(&site, "[queues]", "--prune queues --yes").ok();
