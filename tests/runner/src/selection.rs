@@ -14,7 +14,18 @@ const CORE: [(&str, &[&str]); 13] = [
     ("replication", &[]),
     ("flowstone_coordination", &[]),
     ("flowstone_broker", &[]),
-    ("broker", &["single", "cluster", "kafka", "stores"]),
+    (
+        "broker",
+        &[
+            "single",
+            "kafka",
+            "stores",
+            "cluster::bootstrap",
+            "cluster::groups",
+            "cluster::operations",
+            "cluster::upgrades",
+        ],
+    ),
     ("flowstone_client", &[]),
     ("client", &[]),
     ("flowstone_simulator", &[]),
@@ -63,9 +74,9 @@ impl Selection {
 
     /// Returns whether the test with the path `test` in `target` is asked for.
     pub(crate) fn wants(&self, target: &Target, test: &str) -> bool {
+        let is_in = |module: &&str| test.strip_prefix(module).is_some_and(|rest| rest.starts_with("::"));
         let is_core = || {
-            let module = test.split("::").next().unwrap_or(test);
-            CORE.iter().any(|(name, modules)| *name == target.name && (modules.is_empty() || modules.contains(&module)))
+            CORE.iter().any(|(name, modules)| *name == target.name && (modules.is_empty() || modules.iter().any(is_in)))
         };
         match self {
             Self::All => true,
@@ -122,7 +133,8 @@ mod tests {
             let target = targets.iter().find(|target| target.name == program).expect(program);
             let words = target.words().unwrap();
             for module in modules {
-                assert!(words.split(' ').any(|word| word == *module), "{program} has no module {module}");
+                let exists = |name| words.split(' ').any(|word| word == name);
+                assert!(module.split("::").all(exists), "{program} has no module {module}");
                 let test = format!("{module}::test");
                 assert!(Selection::Core.wants(target, &test) && !Selection::Rest.wants(target, &test));
             }
