@@ -1,0 +1,3 @@
+//! Pipes between Flowstone and other systems.
+
+#![forbid(unsafe_code)]

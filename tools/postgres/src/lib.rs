@@ -1,0 +1,3 @@
+//! A connection to PostgreSQL.
+
+#![forbid(unsafe_code)]

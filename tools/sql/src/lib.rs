@@ -1,0 +1,3 @@
+//! SQL over topics.
+
+#![forbid(unsafe_code)]
