@@ -592,6 +592,7 @@ impl Consumer {
                     .filter(|_| partition.role == Role::Unchecked)
                     .unwrap_or(-1),
                 isolation: self.settings.isolation.to_pb().into(),
+                end_offset: if partition.until == i64::MAX { 0 } else { partition.until },
             });
         }
         for (broker, set) in sets {
@@ -676,6 +677,7 @@ impl Consumer {
         let wanted = WantedOffsets {
             from: partition.fetch_position,
             until: partition.until,
+            has_whole_batches: partition.has_whole_batches,
             decompressed_bytes_max: self.settings.decompressed_bytes_max,
         };
         let decoded = batch::decode(

@@ -87,6 +87,10 @@ pub struct OffsetInfo {
     pub last_stable_offset: i64,
     /// Number of records that the partition stores, including those of aborted transactions, without control records.
     pub records: u64,
+    /// Changes whenever the partition erases records; `None` if the broker is too old to tell.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub erasures_version: Option<u64>,
 }
 
 pub(crate) fn known_partition(topic: &TopicInfo, partition: i32) -> Result<()> {
@@ -227,6 +231,7 @@ fn look_up<'a>(
                         high_watermark: answer.high_watermark,
                         last_stable_offset: answer.last_stable_offset,
                         records: answer.records,
+                        erasures_version: answer.erasures_version,
                     });
                 }
             }

@@ -13,7 +13,7 @@
 //!
 //! At any time, each partition of the session is in one of two states. Either its shard has a read request, which is
 //! running or waits ("parked") until new records are committed. Or the partition waits in the session's queue for
-//! buffer space.
+//! buffer space. Only a partition that has reached the client's `end_offset` is in neither.
 //!
 //! A read that waits for the archive counts as parked, so that a slow archive does not hold up the other partitions.
 //!
@@ -314,7 +314,8 @@ impl FetchSession {
             committed,
         };
         let tally = self.node.tally_reads(&self.caller, &partition);
-        let reader = PartitionReader::new(partition, from).counting(tally);
+        let end = (wanted.end_offset > 0).then(|| Offset::new(wanted.end_offset));
+        let reader = PartitionReader::new(partition, from).counting(tally).ending_at(end);
         Ok(Position { generation, session: wanted.session, reader, read: None, in_line: 0 })
     }
 
@@ -452,7 +453,7 @@ impl FetchSession {
         while self.credit > 0 && self.ready_bytes + self.reading_bytes < READY_BYTES_MAX {
             let Some((fetch_id, generation)) = self.waiting.pop_front() else { return };
             let Some(position) = self.positions.get_mut(&fetch_id) else { continue };
-            if position.read.is_some() || position.generation != generation {
+            if position.read.is_some() || position.generation != generation || position.reader.is_at_end() {
                 continue;
             }
             self.count += 1;
@@ -524,7 +525,7 @@ impl FetchSession {
     /// Returns whether the session can send nothing more. Call this only after the client has closed its sending half,
     /// when no further flow control credit can arrive.
     fn is_done(&self) -> bool {
-        self.credit <= 0 || (self.positions.is_empty() && self.ready.is_empty())
+        self.credit <= 0 || (self.ready.is_empty() && self.positions.values().all(|at| at.reader.is_at_end()))
     }
 }
 

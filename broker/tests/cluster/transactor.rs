@@ -211,6 +211,7 @@ pub(crate) fn position(topic: &Topic, partition: i32, any: bool, isolation: i32)
         from_any_replica: any,
         known_high_watermark: -1,
         isolation,
+        end_offset: 0,
     }
 }
 

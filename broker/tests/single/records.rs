@@ -143,6 +143,26 @@ async fn records_read_for_old_position_are_not_sent_for_new_one() {
 }
 
 #[tokio::test]
+async fn nothing_is_sent_after_the_batch_that_reaches_the_end_offset() {
+    let mut world = World::new().await;
+    let topic = world.create("orders", 2).await;
+    for _ in 0..3 {
+        world.produce(&topic, 0, batch(&["a", "b"])).await.expect("stored");
+    }
+    let mut fetcher = world.fetcher().await;
+    let set = vec![pb::FetchPartition { end_offset: 3, ..position(0, &topic, 0, 0) }, position(1, &topic, 1, 0)];
+    fetcher.send(pb::FetchRequest { set, credit_bytes: 1 << 20, ..Default::default() }).await;
+    let mut seen = Vec::new();
+    while seen.len() < 3 {
+        seen.extend(records(&fetcher.response().await.expect("pushed").batches, 0).into_iter().map(|(offset, _)| offset));
+    }
+    assert_eq!(seen, [0, 1, 2, 3]);
+    world.produce(&topic, 1, batch(&["c"])).await.expect("stored");
+    assert_eq!(fetcher.response().await.expect("pushed").fetch_id, 1);
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn one_fetch_stream_serves_many_partitions_fairly() {
     let mut world = World::new().await;
     let topic = world.create("orders", 8).await;

@@ -304,6 +304,8 @@ pub(crate) struct WantedOffsets {
     pub(crate) from: i64,
     /// First offset to drop. Decoding discards the fetched records at or above this offset.
     pub(crate) until: i64,
+    /// Whether a batch that has some of these offsets keeps all of its records.
+    pub(crate) has_whole_batches: bool,
     /// Largest size of one batch after decompression, in bytes.
     pub(crate) decompressed_bytes_max: usize,
 }
@@ -413,6 +415,9 @@ pub(crate) fn decode(
                 add_records(&mut batch, bytes, wanted, is_aborted)?;
                 decoded_bytes += batch.chunks.last().map_or(0, Bytes::len);
             }
+            if wanted.has_whole_batches {
+                batch.start_offset = batch.start_offset.min(header.base_offset.get());
+            }
             last_epoch = header.leader_epoch.get();
             batch.next_offset = header.next_offset().get();
             Ok(())
@@ -451,7 +456,7 @@ fn add_records(
             }
         };
         let offset = layout.offset.get();
-        if offset < wanted.from || offset >= wanted.until {
+        if (offset < wanted.from || offset >= wanted.until) && !wanted.has_whole_batches {
             continue;
         }
         let (key_at, key_bytes) = span(layout.key);
@@ -533,7 +538,7 @@ mod tests {
     }
 
     fn wanted(from: i64, until: i64) -> WantedOffsets {
-        WantedOffsets { from, until, decompressed_bytes_max: 1 << 20 }
+        WantedOffsets { from, until, has_whole_batches: false, decompressed_bytes_max: 1 << 20 }
     }
 
     fn read(bytes: Vec<u8>, wanted: WantedOffsets) -> Decoded {
@@ -572,6 +577,8 @@ mod tests {
         let mut bytes = values(0, &["a", "b", "c"], Compression::None);
         bytes.extend(values(3, &["d", "e", "f"], Compression::Lz4));
         bytes.extend(values(6, &["g"], Compression::None));
+        let whole = read(bytes.clone(), WantedOffsets { has_whole_batches: true, ..wanted(2, 5) }).batch;
+        assert_eq!((whole.start_offset(), whole.len(), whole.next_offset()), (0, 6, 6));
         let decoded = read(bytes, wanted(2, 5));
         assert_eq!(texts(&decoded.batch), [(2, "c".into()), (3, "d".into()), (4, "e".into())]);
         assert!(decoded.batch.next_offset() >= 5);

@@ -22,6 +22,8 @@ pub(super) struct Partition {
     pub(super) fetch_position: i64,
     /// Offset at which reading of the partition ends.
     pub(super) until: i64,
+    /// Whether the program also gets the records outside its range that a batch has.
+    pub(super) has_whole_batches: bool,
     /// Counter that is incremented whenever fetching restarts, for example after a seek. Fetch responses echo it, so
     /// outdated ones can be ignored.
     pub(super) session: u32,
@@ -84,6 +86,7 @@ impl Partition {
             position: start,
             fetch_position: start,
             until,
+            has_whole_batches: false,
             session: 0,
             last_epoch: -1,
             paused: false,

@@ -1,5 +1,6 @@
 //! A consumer whose partitions the program adds and removes while it runs.
 
+use std::ops::Range;
 use std::task::{Context, Poll, ready};
 
 use flowstone_protocol::pb;
@@ -72,6 +73,21 @@ impl Reader {
         let topic = cluster.topic(topic).await?;
         known_partition(&topic, partition)?;
         self.consumer.assign(&topic, partition, from.offset, from.leader_epoch);
+        Ok(())
+    }
+
+    /// Like [`add`](Self::add), but reads only the batches that have these `offsets`. It returns those whole, so that
+    /// the program can keep the records that it would otherwise have to fetch again.
+    ///
+    /// # Errors
+    /// As [`add`](Self::add).
+    #[doc(hidden)]
+    pub async fn add_batches(&mut self, topic: &str, partition: i32, offsets: Range<i64>) -> Result<()> {
+        self.add(topic, partition, Cursor { offset: offsets.start, leader_epoch: -1 }).await?;
+        let index = self.consumer.index(topic, partition)?;
+        let partition = &mut self.consumer.partitions[index];
+        (partition.until, partition.has_whole_batches) = (offsets.end, true);
+        partition.check_done();
         Ok(())
     }
 

@@ -161,6 +161,7 @@ fn leases(client: Client, at: Cursor) {
         let mut reader = client.consumer().reader()?;
         for lease in holder.changed().await? {
             reader.add(lease.topic(), lease.partition(), at).await?;
+            reader.add_batches(lease.topic(), lease.partition(), 0..1).await?;
             lease.commit(reader.next().await?.next).await?;
         }
         holder.leave(SOON).await

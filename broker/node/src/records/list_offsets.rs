@@ -99,6 +99,7 @@ async fn answer(
             records: 0,
             error: Some(error.to_detail()),
             last_stable_offset: -1,
+            erasures_version: None,
         })
     });
     Ok(pb::ListOffsetsResponse { answers: answers.collect() })
@@ -131,6 +132,7 @@ async fn one(
         records: found.records,
         error: None,
         last_stable_offset: found.last_stable_offset.get(),
+        erasures_version: Some(partition.replica.erasures().changed_at().get()),
     })
 }
 

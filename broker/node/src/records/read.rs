@@ -7,7 +7,7 @@ use bytes::Bytes;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, RaftIndex, TopicPartition};
 use flowstone_replication::{ReadAnswer, ReadRequest, Reply};
-use flowstone_storage::ReadError;
+use flowstone_storage::{ReadBytes, ReadError};
 use flowstone_usage::Tally;
 use futures::future::Either;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -66,6 +66,10 @@ pub struct PartitionReader {
     /// read. The epoch shows whether the client has diverged from the log. That check is needed only once, so the epoch
     /// is cleared after a read returns records.
     from: ReadFrom,
+    /// Offset before which the client stops, if it has named one.
+    end: Option<Offset>,
+    /// Whether a finished read had the batch that reaches `end`.
+    is_at_end: bool,
     /// Token that lives as long as the reader. Dropping it cancels a read that is waiting for new records.
     alive: Arc<()>,
     one_by_one: bool,
@@ -118,6 +122,8 @@ impl PartitionReader {
         Self {
             partition,
             from,
+            end: None,
+            is_at_end: false,
             alive,
             one_by_one: false,
             bytes_max: 1,
@@ -135,6 +141,17 @@ impl PartitionReader {
     #[must_use]
     pub fn counting(self, tally: Tally) -> Self {
         Self { tally: Some(tally), ..self }
+    }
+
+    /// Makes the reader leave out the batches after the one that reaches `end`.
+    #[must_use]
+    pub fn ending_at(self, end: Option<Offset>) -> Self {
+        Self { end, ..self }
+    }
+
+    /// Returns whether the reader has reached the offset of [`Self::ending_at`], so that no further read is needed.
+    pub fn is_at_end(&self) -> bool {
+        self.is_at_end
     }
 
     pub fn tp(&self) -> TopicPartition {
@@ -267,6 +284,9 @@ impl PartitionReader {
             let error = if is_repairable { being_repaired(&damage) } else { corrupt(&damage) };
             return Err(node.explain(error, &self.partition));
         }
+        if self.end.is_some_and(|end| cut_after(&mut answer.bytes, end)) {
+            (self.is_at_end, self.turn) = (true, None);
+        }
         self.hide_erased(&mut answer)?;
         if let Some((_, bytes)) = &mut self.turn {
             *bytes += answer.bytes.len();
@@ -325,6 +345,26 @@ fn complete(node: &Node, mut answer: ReadAnswer, bytes_max: usize) -> Result<Att
         return Ok(Attempt::Loading(loading));
     }
     Ok(Attempt::Read(answer))
+}
+
+/// Drops the verified batches after the first one that reaches `end`. Returns whether there is such a batch.
+fn cut_after(read: &mut ReadBytes, end: Offset) -> bool {
+    if read.next < end {
+        return false;
+    }
+    for number in 0..read.chunks.len() {
+        let mut length = 0;
+        for (header, batch) in split_batches(read.chunks[number].clone()).flatten() {
+            length += batch.len();
+            if header.next_offset() >= end {
+                read.chunks[number].truncate(length);
+                read.chunks.truncate(number + 1);
+                read.next = header.next_offset();
+                return true;
+            }
+        }
+    }
+    false
 }
 
 /// Returns whether the batches of a read only fill offsets, and pass their checks. A damaged batch must not be skipped.

@@ -851,6 +851,7 @@ impl Log for Service {
                 records: (part.next - part.log_start) as u64,
                 error: None,
                 last_stable_offset: part.next,
+                erasures_version: None,
             }
         });
         Ok(Response::new(pb::ListOffsetsResponse { answers: answers.collect() }))
