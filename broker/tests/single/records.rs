@@ -154,7 +154,9 @@ async fn nothing_is_sent_after_the_batch_that_reaches_the_end_offset() {
     fetcher.send(pb::FetchRequest { set, credit_bytes: 1 << 20, ..Default::default() }).await;
     let mut seen = Vec::new();
     while seen.len() < 3 {
-        seen.extend(records(&fetcher.response().await.expect("pushed").batches, 0).into_iter().map(|(offset, _)| offset));
+        seen.extend(
+            records(&fetcher.response().await.expect("pushed").batches, 0).into_iter().map(|(offset, _)| offset),
+        );
     }
     assert_eq!(seen, [0, 1, 2, 3]);
     world.produce(&topic, 1, batch(&["c"])).await.expect("stored");

@@ -31,7 +31,7 @@ pub use self::search::Offloaded;
 use self::table::{Content, Load, Miss, Table};
 use crate::env::{Env, timeout};
 use crate::noticed::Noticed;
-use crate::read::{ReadFault, copy_batches, fill, read_index};
+use crate::read::{ReadFault, copy_batches, fill, read_index, read_whole};
 use crate::store::{Store, StoreError};
 
 /// First and longest pause between the attempts of a load.
@@ -162,6 +162,12 @@ impl Cache {
                 let result = match (&load.block, joined.take()) {
                     (Some(place), Some(joined)) => joined.block(place).await.map(Content::Block),
                     (Some(place), None) => place.read(&*self.store, &load.object).await.map(Content::Block),
+                    (None, _) if load.is_whole => {
+                        read_whole(&*self.store, &load.object).await.map(|(index, block)| match block {
+                            Some(block) => Content::Whole(Arc::new(index), block),
+                            None => Content::Index(Arc::new(index)),
+                        })
+                    }
                     (None, _) => read_index(&*self.store, &load.object).await.map(Arc::new).map(Content::Index),
                 };
                 match result {

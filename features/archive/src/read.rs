@@ -69,11 +69,30 @@ impl From<Damage> for ReadFault {
 
 /// Reads the index of `object`.
 pub async fn read_index(store: &dyn Store, object: &ArchivedObject) -> Result<Index, ReadFault> {
+    Ok(read_from(store, object, object.index_position).await?.0)
+}
+
+/// Reads a small `object` with one request. Returns its index, and its block if it has only one and that is intact.
+pub(crate) async fn read_whole(
+    store: &dyn Store,
+    object: &ArchivedObject,
+) -> Result<(Index, Option<Bytes>), ReadFault> {
+    let (index, bytes) = read_from(store, object, 0).await?;
+    let block = (index.blocks.len() == 1).then(|| BlockPlace::of(&index, 0)).and_then(|place| {
+        let block = bytes.get(place.range.start as usize..place.range.end as usize)?;
+        place.checked(bytes.slice_ref(block)).ok()
+    });
+    Ok((index, block))
+}
+
+/// Reads `object` from `position` on, which is not behind its index. Returns that index with all bytes.
+async fn read_from(store: &dyn Store, object: &ArchivedObject, position: u64) -> Result<(Index, Bytes), ReadFault> {
     if object.index_position >= object.bytes {
         return Err(Damage::Index("there is none").into());
     }
-    let bytes = store.get_range(&names::object(&object.name), object.index_position..object.bytes).await?;
-    Ok(Index::decode(object, &bytes)?)
+    let bytes = store.get_range(&names::object(&object.name), position..object.bytes).await?;
+    let index = bytes.get((object.index_position - position) as usize..).unwrap_or_default();
+    Ok((Index::decode(object, index)?, bytes))
 }
 
 /// Reads the block `number` of `object`, and checks its checksum.

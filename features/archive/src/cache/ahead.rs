@@ -26,7 +26,7 @@ impl Table {
                 return;
             }
             let Some(index) = self.loaded_index(object, now) else {
-                if !self.load_ahead(Load { object: *object, block: None }, window, now) {
+                if !self.load_ahead(self.load_of_index(object), window, now) {
                     return;
                 }
                 bytes += object.index_position;
@@ -40,7 +40,7 @@ impl Table {
                 if number % JOINED_MAX == 0 && 2 * run <= window as u64 && bytes + run > window as u64 {
                     return;
                 }
-                let load = Load { object: *object, block: Some(place) };
+                let load = Load::of_block(object, place);
                 if bytes >= window as u64 || blocks >= BLOCKS_MAX || !self.load_ahead(load, window, now) {
                     return;
                 }

@@ -37,7 +37,7 @@ pub(super) fn join<'a>(store: &'a dyn Store, loads: &[Load]) -> Vec<(Load, Optio
     let mut paired = Vec::with_capacity(loads.len());
     for run in loads.chunk_by(is_next).flat_map(|run| run.chunks(JOINED_MAX)) {
         let joined = match run {
-            [Load { object, block: Some(first) }, .., Load { block: Some(last), .. }] => {
+            [Load { object, block: Some(first), .. }, .., Load { block: Some(last), .. }] => {
                 let (key, start, end) = (names::object(&object.name), first.range.start, last.range.end);
                 Some(Joined { start, bytes: async move { store.get_range(&key, start..end).await }.boxed().shared() })
             }

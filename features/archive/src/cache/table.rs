@@ -26,6 +26,8 @@ const ENTRY_BYTES: usize = 512;
 const REST_KEPT: Duration = Duration::from_millis(100);
 /// Time for which a fault is repeated to further readers, before the store is asked again.
 const FAULT_KEPT: Duration = Duration::from_secs(1);
+/// Size up to which an object is loaded whole in place of its index. A second request would take longer than these bytes.
+const WHOLE_BYTES_MAX: usize = 512 << 10;
 
 /// An object, and the first offset of one of its blocks, or `None` for its index.
 type Key = (ObjectName, Option<Offset>);
@@ -37,12 +39,16 @@ type Turn = (Duration, u64);
 pub(super) struct Load {
     pub(super) object: ArchivedObject,
     pub(super) block: Option<BlockPlace>,
+    /// Whether a request for the index covers the whole object.
+    pub(super) is_whole: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Content {
     Index(Arc<Index>),
     Block(Bytes),
+    /// The index and the only block of a small object. The table keeps them as two entries.
+    Whole(Arc<Index>, Bytes),
 }
 
 /// Why a reader gets no content.
@@ -91,6 +97,10 @@ pub(super) struct Table {
 }
 
 impl Load {
+    pub(super) fn of_block(object: &ArchivedObject, place: BlockPlace) -> Self {
+        Self { object: *object, block: Some(place), is_whole: false }
+    }
+
     fn key(&self) -> Key {
         (self.object.name, self.block.as_ref().map(|place| place.offsets.start))
     }
@@ -99,7 +109,16 @@ impl Load {
         // A decoded index is up to three times as large as a stored one.
         let index = || self.object.bytes.saturating_sub(self.object.index_position).saturating_mul(3);
         let content = self.block.as_ref().map_or_else(index, |place| place.range.end - place.range.start);
-        ENTRY_BYTES + content.min(u32::MAX.into()) as usize
+        let block = if self.is_whole { ENTRY_BYTES + self.object.bytes as usize } else { 0 };
+        ENTRY_BYTES + content.min(u32::MAX.into()) as usize + block
+    }
+}
+
+impl Entry {
+    fn wanted(load: &Load, now: Duration) -> Self {
+        let end = load.block.as_ref().map_or(Offset::ZERO, |place| place.offsets.end);
+        let state = State::Wanted { ended: watch::Sender::new(()), asked_at: now };
+        Self { bytes: load.bytes(), end, window: 0, state }
     }
 }
 
@@ -127,11 +146,17 @@ impl Table {
         !self.queue.is_empty()
     }
 
+    pub(super) fn load_of_index(&self, object: &ArchivedObject) -> Load {
+        // All loads that run at once take at most a quarter of the memory.
+        let bytes_max = WHOLE_BYTES_MAX.min(self.settings.bytes_max / (4 * self.settings.loads_max).max(1));
+        Load { object: *object, block: None, is_whole: object.bytes <= bytes_max as u64 }
+    }
+
     /// Returns the index of `object`, or queues it.
     pub(super) fn index(&mut self, object: &ArchivedObject, now: Duration) -> Result<Arc<Index>, Miss> {
         let key = (object.name, None);
         if !self.entries.contains_key(&key) {
-            self.enqueue(Load { object: *object, block: None }, now)?;
+            self.enqueue(self.load_of_index(object), now)?;
         }
         let Content::Index(index) = self.content(key, now)? else { unreachable!("the key is that of an index") };
         self.release(key, Duration::ZERO, now);
@@ -153,7 +178,7 @@ impl Table {
             Some(key) => key,
             None => {
                 let index = self.index(object, now)?;
-                let load = Load { object: *object, block: Some(BlockPlace::of(&index, index.block_of(offset))) };
+                let load = Load::of_block(object, BlockPlace::of(&index, index.block_of(offset)));
                 self.enqueue(load, now)?
             }
         };
@@ -255,8 +280,27 @@ impl Table {
                 self.keep(queued.key(), result.clone(), now);
             }
         }
+        let result = match result {
+            Ok(Content::Whole(index, block)) => {
+                self.keep_unasked(&Load::of_block(&load.object, BlockPlace::of(&index, 0)), block, now);
+                Ok(Content::Index(index))
+            }
+            other => other,
+        };
+        self.entries
+            .entry(load.key())
+            .and_modify(|entry| entry.bytes = Load { is_whole: false, ..load.clone() }.bytes());
         self.keep(load.key(), result, now);
         self.evict();
+    }
+
+    /// Stores a block that has come with its index. It is kept only briefly, since a lookup may need only the index.
+    fn keep_unasked(&mut self, load: &Load, block: Bytes, now: Duration) {
+        if !self.entries.contains_key(&load.key()) {
+            self.entries.insert(load.key(), Entry::wanted(load, now));
+            self.keep(load.key(), Ok(Content::Block(block)), now);
+            self.release(load.key(), REST_KEPT, now);
+        }
     }
 
     /// Makes the entries spare whose time to be kept has ended, and forgets such faults.
@@ -284,9 +328,7 @@ impl Table {
             return Err(Miss::QueueFull);
         }
         let (key, bytes) = (load.key(), load.bytes());
-        let end = load.block.as_ref().map_or(Offset::ZERO, |place| place.offsets.end);
-        let state = State::Wanted { ended: watch::Sender::new(()), asked_at: now };
-        let replaced = self.entries.insert(key, Entry { bytes, end, window: 0, state });
+        let replaced = self.entries.insert(key, Entry::wanted(&load, now));
         assert!(replaced.is_none(), "{key:?} is queued a second time");
         self.queued_bytes += bytes;
         self.queue.push_back(load);

@@ -146,6 +146,17 @@ fn readers_of_one_block_share_its_request() {
 }
 
 #[test]
+fn small_object_is_loaded_with_one_request() {
+    let bench = Bench::filled(1024, 2, 1);
+    assert_eq!(bench.run(bench.read(5, 1)), Ok(5..6));
+    assert_eq!((bench.store.count("get"), bench.env.elapsed()), (1, LATENCY));
+    assert!(bench.cache.bytes() < BLOCK + BLOCK / 4, "{}", bench.cache.bytes());
+
+    bench.change_file(|file| file[BLOCK / 2] ^= 1);
+    assert!(bench.run(bench.read(0, 1)).is_err_and(|error| error.code == ErrorCode::CorruptLog));
+}
+
+#[test]
 fn read_takes_whole_batches_within_its_limits_from_several_blocks() {
     let bench = Bench::filled(32, 2, 4);
     bench.run(bench.read_through(0..32, 1));
