@@ -35,7 +35,7 @@
 //!   [acknowledged](crate::Admin::acknowledge_loss) the loss.
 //! - `KEY_CHANGED` means that the append was not stored, even if it had to be sent again.
 
-mod appends;
+pub(crate) mod appends;
 mod calls;
 mod dead_letters;
 pub(crate) mod erasure;
@@ -51,9 +51,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_api::unary::Unary;
 use flowstone_protocol::pb;
+use futures::TryFutureExt;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use self::appends::pause_after_conflict;
+use self::appends::{Appended, pause_after_conflict};
 pub use self::appends::{APPEND_ID_HEADER, append_id};
 use self::calls::Target;
 pub use self::erasure::{Erased, Erasure, ErasureState, ReplicaErasure};
@@ -187,6 +189,18 @@ impl Keys {
         events: impl IntoIterator<Item = Event<'a>>,
         id: [u8; 16],
     ) -> impl Future<Output = Result<Version>> + Send {
+        self.append_telling(key.as_ref(), version, events.into_iter().collect(), id).map_ok(|it| it.version)
+    }
+
+    /// Like [`append_with_id`](Self::append_with_id), with more of the answer. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub fn append_telling(
+        &self,
+        key: &[u8],
+        version: Version,
+        events: Vec<Event<'_>>,
+        id: [u8; 16],
+    ) -> BoxFuture<'_, Result<Appended>> {
         appends::append(&self.target, owned(key), version, event::to_pb(events), Some(id))
     }
 
@@ -238,7 +252,7 @@ impl Keys {
                     conflicts += 1;
                     pause_after_conflict(conflicts, deadline, error).await?;
                 }
-                result => return result,
+                result => return result.map(|appended| appended.version),
             }
             history = reads::refreshed(target, &key, history).await?;
         }

@@ -23,7 +23,7 @@ use bytes::Bytes;
 pub use self::builder::RecordBatchBuilder;
 pub(crate) use self::builder::seal;
 pub use self::error::RecordError;
-pub use self::iter::{RecordIter, RecordLayout, RecordView, headers_at, records};
+pub use self::iter::{RecordIter, RecordLayout, RecordView, headers_at, records, records_through};
 pub(crate) use self::parser::walk;
 pub use self::parts::ERASED_HEADER;
 pub use self::selection::batch_of;

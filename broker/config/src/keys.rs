@@ -1086,6 +1086,16 @@ pub const KEYS: &[Key] = &[
          smaller files and merge them more often."
     ),
     key!(
+        "limits.key_cache_bytes",
+        since = "0.6.0",
+        "128 MiB",
+        key_index.cache_bytes,
+        size,
+        size_usize,
+        "Memory for what reads by key have found in the log: decompressed batches, and the ids of requests that are \
+         stored. With less memory, such reads and writes with an `Idempotency-Key` take longer."
+    ),
+    key!(
         "limits.queue_cache_bytes",
         since = "0.3.0",
         "64 MiB",

@@ -176,6 +176,8 @@ pub struct UpgradeConfig {
 pub struct KeyIndexConfig {
     /// Key `limits.key_index_bytes`: memory for the newest entries of all indexes, in bytes.
     pub bytes: usize,
+    /// Key `limits.key_cache_bytes`: memory for what reads by key have found in the log, in bytes.
+    pub cache_bytes: usize,
 }
 
 /// Settings that all queues of a broker share.

@@ -7,7 +7,7 @@ use flowstone_broker_node::records::write::REQUEST_BYTES_MIN;
 use flowstone_coordination::config::topic::TopicConfig;
 use flowstone_keys::{APPEND_ID_HEADER, Appended, Version};
 use flowstone_protocol::pb::{self, key_request};
-use flowstone_protocol::{Compression, Error, ErrorCode, Offset, RecordBatchBuilder, Timestamp};
+use flowstone_protocol::{Compression, Error, ErrorCode, Offset, RecordBatchBuilder, Timestamp, TimestampType};
 use flowstone_replication::Reply;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
@@ -69,17 +69,18 @@ impl Append {
         self.batch.as_ref().map_or(0, Bytes::len)
     }
 
-    /// Stores the events if the condition holds, and returns the key's new version.
-    pub(crate) async fn run(self, keys: &Keys, indexed: &Indexed, key: &[u8]) -> Result<Version, Error> {
+    /// Stores the events if the condition holds, and returns the key's new version. Also returns whether this attempt
+    /// has stored them, with their own timestamps.
+    pub(crate) async fn run(self, keys: &Keys, indexed: &Indexed, key: &[u8]) -> Result<(Version, bool), Error> {
         let appended = self.store(keys, indexed, key).await;
         let counter = match &appended {
-            Ok(appended) if appended.is_duplicate => &keys.counters.duplicates,
+            Ok((appended, _)) if appended.is_duplicate => &keys.counters.duplicates,
             Ok(_) => &keys.counters.stored,
             Err(error) if error.code == ErrorCode::KeyChanged => &keys.counters.conflicts,
             Err(_) => &keys.counters.failed,
         };
         counter.inc();
-        appended.map(|appended| appended.version)
+        appended.map(|(appended, timestamps)| (appended.version, !appended.is_duplicate && timestamps == Some(TimestampType::CreateTime)))
     }
 
     async fn store(
@@ -87,7 +88,7 @@ impl Append {
         keys: &Keys,
         Indexed { partition, index, .. }: &Indexed,
         key: &[u8],
-    ) -> Result<Appended, Error> {
+    ) -> Result<(Appended, Option<TimestampType>), Error> {
         let Self { caller, version, id, is_resent, deletes, ignores_losses, batch } = self;
         let checked = match batch {
             Ok(batch) => check_append(&keys.node, &caller, partition, batch).await,
@@ -111,7 +112,8 @@ impl Append {
             })
         };
         let append = flowstone_keys::Append { key, version, id: id.as_bytes(), is_resent, deletes, ignores_losses };
-        index.append(append, &submit).await
+        let timestamps = checked.as_ref().ok().map(|(_, header)| header.attributes.timestamp_type());
+        Ok((index.append(append, &submit).await?, timestamps))
     }
 }
 

@@ -126,13 +126,14 @@ fn check_place(keys: &Keys, partition: &OpenPartition, key: &[u8], knows_partiti
     Err(Error::new(ErrorCode::UnknownPartition, message))
 }
 
-fn page_request(History { from, records_max, until, newest_first }: History) -> Result<PageRequest, Error> {
+fn page_request(History { from, records_max, until, newest_first, sought }: History) -> Result<PageRequest, Error> {
     if from < 0 || until.is_some_and(|until| until < 0) {
         return Err(Error::new(ErrorCode::InvalidRequest, "`from` or `until` is negative; offsets begin at 0"));
     }
     let records_max = if records_max == 0 { usize::MAX } else { records_max as usize };
     let (from, until) = (Offset::new(from), until.map(Offset::new));
-    Ok(PageRequest { from, until, is_newest_first: newest_first, records_max, bytes_max: PAGE_BYTES_MAX })
+    let sought = sought.map(|ids| [ids.request, ids.append]);
+    Ok(PageRequest { from, until, is_newest_first: newest_first, records_max, bytes_max: PAGE_BYTES_MAX, sought })
 }
 
 /// With `looks_elsewhere`, the key counts as absent, and its history as complete, only if no other partition has it.
@@ -175,8 +176,8 @@ async fn run(
             if looks_elsewhere && append.expects_absence() {
                 Box::pin(check_absent(keys, partition.tp, key)).await?;
             }
-            let version = append.run(keys, &indexed, key).await?;
-            return Ok(pb::KeyResult { version: Some(version_to_pb(version)), ..Default::default() });
+            let (version, keeps_timestamps) = append.run(keys, &indexed, key).await?;
+            return Ok(pb::KeyResult { version: Some(version_to_pb(version)), keeps_timestamps, ..Default::default() });
         }
     };
     keys.counters.lookups.inc();

@@ -88,7 +88,7 @@ impl Keys {
         let keys = Arc::new(Self {
             node: Arc::clone(node),
             indexes: RwLock::default(),
-            budget: Budget::new(node.config.key_index.bytes),
+            budget: Budget::new(node.config.key_index.bytes, node.config.key_index.cache_bytes),
             counters: Counters::new(&node.metrics),
             verifications: Semaphore::new(VERIFICATIONS_MAX),
             searches: Semaphore::new(std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1))),

@@ -73,6 +73,7 @@ impl Collector for Gauges {
             ("key_indexes_not_ready", "Key indexes that are being built", None, sum(|it| u64::from(!it.is_ready))),
             ("key_index", "Size of the key indexes' files", bytes, sum(|it| it.disk_bytes)),
             ("key_index_memory", "Memory of the key indexes", bytes, keys.budget.bytes() as u64),
+            ("key_cache", "Memory of what reads by key have found", bytes, keys.budget.cache_bytes() as u64),
             ("key_misplaced", "Records outside their key's partition", None, sum(|it| it.misplaced)),
         ] {
             let gauge = ConstGauge::new(value.cast_signed());
@@ -81,6 +82,7 @@ impl Collector for Gauges {
         for (name, help, value) in [
             ("key_index_rebuilds", "Times that a key index was built again", retired.0 + sum(|it| it.rebuilds)),
             ("key_index_copies", "Key indexes copied from another broker", retired.1 + sum(|it| it.copies)),
+            ("key_decompressed_bytes", "Bytes that reads by key have decompressed", keys.budget.decompressed_bytes()),
         ] {
             let counter = ConstCounter::new(value);
             counter.encode(encoder.encode_descriptor(name, help, None, counter.metric_type())?)?;

@@ -8,9 +8,10 @@ use flowstone_basics::backoff::delay_after;
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::key_request::{Append, Call};
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
 use tokio::time::Instant;
 
-use super::calls::{Target, call};
+use super::calls::{Answer, Target, call};
 use super::misplaced;
 use super::reads::{current, newest};
 use super::version::{Condition, Version};
@@ -21,6 +22,15 @@ use crate::error::{Error, ErrorCode, Result};
 pub const APPEND_ID_HEADER: &str = "flowstone-append-id";
 /// Upper limits of the random pauses after conflicts.
 const CONFLICT_DELAYS: RangeInclusive<Duration> = Duration::from_millis(4)..=Duration::from_millis(64);
+
+/// A stored append.
+#[derive(Clone, Copy, Debug)]
+pub struct Appended {
+    /// The version that it gave the key.
+    pub version: Version,
+    /// Whether its records are known to have the timestamps of this call's events.
+    pub keeps_timestamps: bool,
+}
 
 /// Returns the id of the append whose last event is `record`; `None` for other records.
 pub fn append_id(record: &ConsumerRecord) -> Option<[u8; 16]> {
@@ -38,7 +48,7 @@ pub(super) fn append_if(
     events: Vec<pb::KeyEvent>,
 ) -> BoxFuture<'_, Result<Version>> {
     let last_offset = match condition {
-        Condition::Unchanged(version) => return append(target, key, version, events, None),
+        Condition::Unchanged(version) => return append(target, key, version, events, None).map_ok(|it| it.version).boxed(),
         Condition::LastOffset(offset) => Some(offset),
         Condition::Any => None,
     };
@@ -68,7 +78,7 @@ pub(super) fn append_if(
                     conflicts += 1;
                     pause_after_conflict(conflicts, deadline, error).await?;
                 }
-                result => return follow_deletion(target, &key, &events, result?).await,
+                result => return follow_deletion(target, &key, &events, result?.version).await,
             }
         }
     })
@@ -83,10 +93,11 @@ pub(super) fn append(
     version: Version,
     events: Vec<pb::KeyEvent>,
     id: Option<[u8; 16]>,
-) -> BoxFuture<'_, Result<Version>> {
+) -> BoxFuture<'_, Result<Appended>> {
     Box::pin(async move {
-        let version = append_in_partition(target, &key, version, &events, id).await?;
-        follow_deletion(target, &key, &events, version).await
+        let Answer { version, result, .. } = append_in_partition(target, &key, version, &events, id).await?;
+        let version = follow_deletion(target, &key, &events, version).await?;
+        Ok(Appended { version, keeps_timestamps: result.keeps_timestamps })
     })
 }
 
@@ -105,7 +116,7 @@ async fn append_in_partition(
     version: Version,
     events: &[pb::KeyEvent],
     id: Option<[u8; 16]>,
-) -> Result<Version> {
+) -> Result<Answer> {
     let append_id = Bytes::copy_from_slice(&id.unwrap_or_else(rand::random));
     let make = |topic_id: &[u8], in_doubt: bool| {
         let resent = in_doubt || id.is_some();
@@ -117,9 +128,8 @@ async fn append_in_partition(
     };
     let mut in_doubt = false;
     match call(target, key, &mut in_doubt, &make).await {
-        Ok(answer) => Ok(answer.version),
         Err(error) if in_doubt && error.code() != ErrorCode::KeyChanged => Err(unknown_outcome(error)),
-        Err(error) => Err(error),
+        answered => answered,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use flowstone_protocol::pb::KeyLoss;
-use flowstone_protocol::pb::key_request::{Call, Get, History};
+use flowstone_protocol::pb::key_request::{Call, Get, History, SoughtIds};
 use futures::future::BoxFuture;
 
 use super::calls::{Answer, Target, call};
@@ -177,6 +177,14 @@ impl HistoryPage {
     /// Sets the most records that the page has; 0 is no limit.
     pub fn limit(self, records: u32) -> Self {
         Self(History { records_max: records, ..self.0 })
+    }
+
+    /// Lets the broker leave out records that have neither of these ids, of a request and of an append. The page's
+    /// completeness then says nothing about those. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub fn seeking(self, request_id: [u8; 16], append_id: [u8; 16]) -> Self {
+        let [request, append] = [request_id, append_id].map(|id| u128::from_be_bytes(id) as u64);
+        Self(History { sought: Some(SoughtIds { request, append }), ..self.0 })
     }
 }
 

@@ -13,10 +13,9 @@ use futures::future::BoxFuture;
 
 use crate::entry::{Entry, KeyHash, OFFSET_MAX, Wanted};
 use crate::lookup::{Call, Found, Version};
+use crate::requests::APPEND_ID_HEADER;
 use crate::shared::Shared;
 
-/// Name of the header that has an append's id, on its last record.
-pub const APPEND_ID_HEADER: &str = "flowstone-append-id";
 /// Why the outcome of an earlier attempt may be unknown.
 const REMOVED: &str = "retention or compaction has removed records since its version";
 

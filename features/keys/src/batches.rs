@@ -7,7 +7,7 @@ use bytes::Bytes;
 use flowstone_archive::env::timeout;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::control::{decode_marker, is_marker};
-use flowstone_protocol::record::{headers_at, records};
+use flowstone_protocol::record::{RecordIter, headers_at, records};
 use flowstone_protocol::{
     BatchError, BatchHeader, Compression, Error, ErrorCode, LeaderEpoch, Offset, PartitionId, Record,
 };
@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 
 use crate::entry::{Entry, KeyHash};
 use crate::parts::Topic;
+use crate::requests::id_in;
 use crate::shared::Shared;
 use crate::strays::Strays;
 
@@ -87,7 +88,7 @@ impl Shared {
         parse: impl FnOnce(&ReadAnswer) -> Result<T, BatchError> + Send + 'static,
     ) -> Result<T, Error> {
         let first = answer.bytes.first;
-        let is_quick = answer.bytes.len() <= INLINE_BYTES_MAX && answer.bytes.chunks.iter().all(|it| is_plain(it));
+        let is_quick = is_quick_to_parse(&answer.bytes.chunks);
         let work = move || answer.bytes.verify().map(|()| parse(&answer));
         let parsed = if is_quick { work() } else { self.parts.budget.parsing.run(&*self.parts.env, work).await };
         let damage = match parsed {
@@ -107,6 +108,11 @@ impl Shared {
         let message = format!("{damage}; restore the topic from a backup with `flowstone topic restore`");
         Err(self.error(ErrorCode::CorruptLog, message))
     }
+}
+
+/// Returns whether parsing these batches takes less than handing them to another thread.
+pub fn is_quick_to_parse(chunks: &[Bytes]) -> bool {
+    chunks.iter().map(Bytes::len).sum::<usize>() <= INLINE_BYTES_MAX && chunks.iter().all(|it| is_plain(it))
 }
 
 /// Returns whether `chunk` consists of uncompressed batches.
@@ -135,6 +141,8 @@ pub(crate) struct Digest {
     pub(crate) last_epoch: LeaderEpoch,
     /// Offset after the last batch that has offsets without records.
     pub(crate) holes_to: Option<Offset>,
+    /// Offset of the first record that has the id of a request or an append.
+    pub(crate) first_with_id: Option<Offset>,
     pub(crate) misplaced: u64,
     pub(crate) partitions: i32,
     pub(crate) strays: Strays,
@@ -157,6 +165,7 @@ impl Digest {
             first_epoch,
             last_epoch,
             holes_to: None,
+            first_with_id: None,
             misplaced: 0,
             partitions,
             strays: Strays::by(partitioner, false),
@@ -194,15 +203,19 @@ impl Digest {
                 continue;
             }
             let mut records = records(batch, DECOMPRESSED_BYTES_MAX)?;
-            while let Some(record) = records.next_view().transpose()? {
+            let bytes = records.record_bytes().clone();
+            while let Some(record) = records.next_layout().transpose()? {
                 if record.offset >= from {
-                    let is_stray = record
-                        .key
-                        .is_some_and(|key| partitions > 1 && partitioner.partition(key, partitions) != partition);
+                    let key = record.key.map(|(at, length)| &bytes[at..at + length]);
+                    let is_stray =
+                        key.is_some_and(|key| partitions > 1 && partitioner.partition(key, partitions) != partition);
                     digest.strays.are_possible |= is_stray;
-                    digest.misplaced += u64::from(is_stray || record.key.is_none());
-                    let entry = |key| Entry::new(KeyHash::of(key), record.offset, record.value.is_none());
-                    in_batch.extend(record.key.map(entry));
+                    digest.misplaced += u64::from(is_stray || key.is_none());
+                    in_batch.extend(key.map(|key| Entry::new(KeyHash::of(key), record.offset, record.value.is_none())));
+                    let mut headers = headers_at(&bytes, record.headers_at, record.header_count);
+                    if digest.first_with_id.is_none() && headers.any(|(name, value)| id_in(name, value).is_some()) {
+                        digest.first_with_id = Some(record.offset);
+                    }
                 }
             }
             in_batch.sort_unstable_by(|a, b| b.cmp(a));
@@ -226,12 +239,14 @@ pub(crate) struct Picked {
 }
 
 impl Picked {
-    /// Picks the records of `key` within `offsets` from the answer to a read of `entry`'s batch.
+    /// Picks the records of `key` within `offsets` from the answer to a read of `entry`'s batch. `open` returns
+    /// that batch's records, at least up to the entry's.
     pub(crate) fn of(
         answer: &ReadAnswer,
         key: &Bytes,
         entry: Entry,
         offsets: Range<Offset>,
+        open: impl FnOnce((BatchHeader, Bytes)) -> Result<RecordIter, BatchError>,
     ) -> Result<Self, BatchError> {
         let mut picked = Self { records: Vec::new(), is_gone: true, is_thinned: false, batch_bytes: 0 };
         let Some((header, batch)) = batches(answer).next().transpose()? else { return Ok(picked) };
@@ -239,9 +254,10 @@ impl Picked {
         if header.data_records() == 0 {
             return Ok(picked);
         }
-        let mut records = records(batch, DECOMPRESSED_BYTES_MAX)?;
+        let stored_bytes = batch.len();
+        let mut records = open((header, batch))?;
         let bytes = records.record_bytes().clone();
-        picked.batch_bytes = bytes.len();
+        picked.batch_bytes = bytes.len().max(stored_bytes);
         let part = |(at, length): (usize, usize)| &bytes[at..at + length];
         while let Some(record) = records.next_layout().transpose()?.filter(|record| record.offset <= entry.offset()) {
             if record.key.map(part) != Some(&key[..]) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
+use crate::cache::Cache;
 use crate::pool::Pool;
 
 /// Maximum number of indexes that make a large read of their log at the same time.
@@ -24,6 +25,7 @@ pub struct Budget {
     ledger: Mutex<Ledger>,
     /// Notified when the tables fall below the limit.
     freed: Notify,
+    pub(crate) cache: Arc<Cache>,
     pub(crate) reads: Semaphore,
     pub(crate) parsing: Pool,
     pub(crate) searching: Pool,
@@ -54,12 +56,13 @@ pub(crate) struct Usage {
 }
 
 impl Budget {
-    /// Creates the budget of a broker with `limits.key_index_bytes`.
-    pub fn new(bytes_max: usize) -> Arc<Self> {
+    /// Creates the budget of a broker with `limits.key_index_bytes` and `limits.key_cache_bytes`.
+    pub fn new(bytes_max: usize, cache_bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
             bytes_max: bytes_max.max(1),
             ledger: Mutex::default(),
             freed: Notify::new(),
+            cache: Cache::new(cache_bytes_max),
             reads: Semaphore::new(READS_MAX),
             parsing: Pool::new(PARSING_MAX),
             searching: Pool::new(SEARCHING_MAX),
@@ -71,6 +74,16 @@ impl Budget {
     pub fn bytes(&self) -> usize {
         let total = self.ledger.lock().total;
         total.tables + total.roots
+    }
+
+    /// Returns the memory that the cache takes.
+    pub fn cache_bytes(&self) -> usize {
+        self.cache.bytes()
+    }
+
+    /// Returns the bytes that calls have decompressed, because the cache lacked them.
+    pub fn decompressed_bytes(&self) -> u64 {
+        self.cache.decompressed_bytes()
     }
 
     pub(crate) fn is_full(&self) -> bool {

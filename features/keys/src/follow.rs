@@ -39,6 +39,8 @@ pub(crate) struct Follower<'a> {
     copy_at: Duration,
     /// The generation of the index that is known to fit the log, and the term in which that was seen.
     fitted: Option<(u64, Term)>,
+    /// The log start at the last step.
+    log_start: Offset,
 }
 
 /// What the reader does next.
@@ -49,7 +51,7 @@ enum Next {
 
 impl<'a> Follower<'a> {
     pub(crate) fn new(shared: &'a Arc<Shared>) -> Self {
-        Self { shared, is_behind: false, copy_at: Duration::ZERO, fitted: None }
+        Self { shared, is_behind: false, copy_at: Duration::ZERO, fitted: None, log_start: Offset::ZERO }
     }
 
     /// Follows the log. Never ends.
@@ -91,6 +93,9 @@ impl<'a> Follower<'a> {
 
     async fn step(&mut self, status: &ReplicaStatus) -> Result<Next, Error> {
         let shared = self.shared;
+        if std::mem::replace(&mut self.log_start, status.log_start) != status.log_start {
+            shared.cache.forget_below(status.log_start);
+        }
         if matches!(status.role, Role::Opening | Role::Pulling) {
             // A snapshot transfer replaces the replica's folder. Calls that wait learn that it no longer leads.
             shared.change(|state| state.is_untidy |= status.role == Role::Pulling);
@@ -294,6 +299,9 @@ fn add(shared: &Shared, state: &mut State, digest: &Digest, log: Cleanness, last
     }
     if !digest.entries.is_empty() {
         span.clean_to = log.clean_to.max(log.dropped_to);
+    }
+    if state.without_ids.end == indexed.to {
+        state.without_ids.end = digest.first_with_id.unwrap_or(digest.to);
     }
     let was_empty = state.table.begun_at.is_none();
     state.table.add(&digest.entries, span, digest.log_bytes, shared.parts.env.elapsed());

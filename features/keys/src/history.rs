@@ -6,9 +6,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use flowstone_protocol::{Error, Offset, Record};
 
+use crate::cache::Era;
 use crate::entry::{Entry, KeyHash, Wanted};
 use crate::lookup::{ATTEMPTS_MAX, Call, Version};
 use crate::losses::KeyLosses;
+use crate::requests::SoughtIds;
 use crate::shared::Shared;
 
 /// Size after which a page ends. Its last record may reach beyond.
@@ -36,6 +38,8 @@ pub struct PageRequest {
     pub records_max: usize,
     /// Size after which the page ends; at most [`PAGE_BYTES_MAX`] is used.
     pub bytes_max: usize,
+    /// If set, a page that begins with the newest record may leave out those that are known to have none of these ids.
+    pub sought: Option<SoughtIds>,
 }
 
 /// A part of a key's history.
@@ -71,15 +75,34 @@ struct Plan {
 pub(crate) async fn page(shared: &Shared, key: &[u8], request: PageRequest) -> Result<Page, Error> {
     let mut call = Call::on_leader(shared).await?;
     let (hash, key) = (KeyHash::of(key), Bytes::copy_from_slice(key));
+    let request = PageRequest { sought: request.sought.filter(|_| request.is_newest_first), ..request };
     for _ in 0..ATTEMPTS_MAX {
         if let Some((plan, empty)) = plan(&mut call, hash, &request).await?
-            && let Some(mut page) = fill(&mut call, &key, &request, plan, empty).await?
+            && let Some(mut page) = fill(&mut call, &key, &request, &plan, empty).await?
         {
+            if request.sought.is_some() && !page.records.is_empty() {
+                let (offsets, era) = (page.next.unwrap_or(plan.offsets.start)..plan.offsets.end, (plan.generation, call.term));
+                shared.cache.extend_searched(call.ticket, hash, era, |searched| searched.add(offsets, &page.records));
+            }
             page.complete_from = page.losses.limit(page.complete_from);
             return Ok(page);
         }
     }
     Err(call.outrun())
+}
+
+/// Returns the part of `offsets` that a search for ids must read, if it covers the key's newest `records_max` records.
+fn unsearched(
+    shared: &Shared,
+    (hash, era): (KeyHash, Era),
+    sought: SoughtIds,
+    offsets: Range<Offset>,
+    records_max: usize,
+) -> Range<Offset> {
+    let without_ids = shared.state.lock().without_ids.clone();
+    let start = if without_ids.contains(&offsets.start) { without_ids.end } else { offsets.start };
+    let known_to = shared.cache.searched(hash, era, |it| it.rules_out_to(sought, &(start..offsets.end), records_max));
+    known_to.map_or(start, |to| to.max(start)).min(offsets.end)..offsets.end
 }
 
 /// Finds the entries of a page, and returns them with the empty page. Returns `None` if the log start has moved, or
@@ -91,7 +114,11 @@ async fn plan(call: &mut Call<'_>, hash: KeyHash, request: &PageRequest) -> Resu
     let end = newest.span.to;
     let erased_to = call.shared.erased_to(hash);
     let start = log_start.max(erased_to);
-    let offsets = request.from.max(start)..request.until.map_or(end, |until| until.min(end));
+    let mut offsets = request.from.max(start)..request.until.map_or(end, |until| until.min(end));
+    if let Some(sought) = request.sought {
+        // If this is of a later generation, the next search is too, and the page is planned again.
+        offsets = unsearched(call.shared, (hash, (newest.generation, call.term)), sought, offsets, request.records_max.max(1));
+    }
 
     let count = request.records_max.clamp(1, PAGE_BATCHES_MAX);
     let wanted =
@@ -127,7 +154,7 @@ async fn fill(
     call: &mut Call<'_>,
     key: &Bytes,
     request: &PageRequest,
-    plan: Plan,
+    plan: &Plan,
     mut page: Page,
 ) -> Result<Option<Page>, Error> {
     let (shared, is_newest_first) = (call.shared, request.is_newest_first);

@@ -1,6 +1,7 @@
 //! What all calls share: waiting for the index, searching it, and confirming the leader. Also a key's newest record.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 use futures::future::{self, BoxFuture};
 
 use crate::batches::{Picked, Reading};
+use crate::cache::Ticket;
 use crate::entry::{Entry, KeyHash, Wanted};
 use crate::losses::KeyLosses;
 use crate::run::Fault;
@@ -67,7 +69,8 @@ impl Found {
 pub(crate) struct Call<'a> {
     pub(crate) shared: &'a Shared,
     /// The term in which the replica must lead throughout; `None` if it need not lead.
-    term: Option<Term>,
+    pub(crate) term: Option<Term>,
+    pub(crate) ticket: Ticket,
     /// Set at the first wait.
     deadline: Option<Duration>,
     /// The newest entry of the key, if its record was gone in the previous attempt.
@@ -76,7 +79,7 @@ pub(crate) struct Call<'a> {
 
 impl<'a> Call<'a> {
     pub(crate) fn on_any_replica(shared: &'a Shared) -> Self {
-        Self { shared, term: None, deadline: None, gone: None }
+        Self { shared, term: None, ticket: shared.cache.ticket(), deadline: None, gone: None }
     }
 
     pub(crate) async fn on_leader(shared: &'a Shared) -> Result<Self, Error> {
@@ -227,7 +230,10 @@ impl<'a> Call<'a> {
         let key = key.clone();
         // In a log that was never compacted, a batch has lost only the records of erased keys.
         let is_compacted = answer.clean_to > answer.bytes.first || self.shared.state.lock().topic.is_compacted;
-        let mut picked = self.shared.parse(answer, move |answer| Picked::of(answer, &key, entry, offsets)).await?;
+        let (cache, replica, ticket) = (Arc::clone(&self.shared.cache), &self.shared.parts.replica, self.ticket);
+        let erasures = replica.erasures();
+        let open = move |batch| cache.records(ticket, batch, entry.offset(), &erasures);
+        let mut picked = self.shared.parse(answer, move |answer| Picked::of(answer, &key, entry, offsets, open)).await?;
         picked.is_thinned &= is_compacted;
         // Another term's log may have other records at these offsets.
         self.status().map(|_| Some(picked))

@@ -12,7 +12,7 @@ use flowstone_protocol::partitioner::KeyPartitioner;
 use flowstone_protocol::{BrokerId, Error, Offset, PartitionId, RaftIndex, Writers};
 use flowstone_replication::{Machine, ReadAnswer, ReadRequest, ReplicaHandle, ReplicaStatus, Reply};
 use flowstone_storage::{Disk, Erasures};
-use futures::future::BoxFuture;
+use futures::future::{self, BoxFuture};
 use tokio::sync::oneshot;
 
 use crate::budget::Budget;
@@ -133,7 +133,11 @@ impl<M: Machine> Replica for ReplicaHandle<M> {
     }
 
     fn read_index(&self) -> BoxFuture<'static, Result<Offset, Error>> {
-        ask(|reply| self.read_index(reply))
+        match self.leader_offsets() {
+            // Nobody can have replaced such a leader, so its shard need not wake up.
+            Some(offsets) if offsets.is_only_voter => Box::pin(future::ok(offsets.high_watermark)),
+            _ => ask(|reply| self.read_index(reply)),
+        }
     }
 
     fn skipped_to(&self) -> BoxFuture<'static, Result<Offset, Error>> {

@@ -29,14 +29,15 @@ impl Shared {
         self.parts.replica.erasures().last_index() > self.purged_to()
     }
 
-    /// Purges the table, and returns the oldest run that has entries of erased keys. If there is none, notes that the
-    /// index is purged. No table may be frozen. Blocks on disk I/O.
+    /// Purges the cache and the table, and returns the oldest run that has entries of erased keys. If there is none,
+    /// notes that the index is purged. No table may be frozen. Blocks on disk I/O.
     pub(crate) fn purge(&self) -> io::Result<Option<Arc<Run>>> {
         let (erasures, generation) = (self.parts.replica.erasures(), self.state.lock().generation);
         let done = self.purged_to();
         if erasures.last_index() <= done {
             return Ok(None);
         }
+        self.cache.forget();
         let begun = erasures.all().iter().filter(|erasure| erasure.index > done);
         let searches: Vec<_> = begun.map(|erasure| Wanted::first_in(erasure.key, Offset::ZERO..erasure.end)).collect();
         let runs = self.change(|state| {

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::budget::Share;
+use crate::cache;
 use crate::entry::KeyHash;
 use crate::folder::{Folder, run_name};
 use crate::parts::Parts;
@@ -24,6 +25,7 @@ pub(crate) struct Shared {
     /// A generation of the state, and the index up to which that has no entries of erased keys. Locked only for a copy.
     pub(crate) purged: Mutex<(u64, RaftIndex)>,
     pub(crate) share: Share,
+    pub(crate) cache: Arc<cache::Own>,
     /// Wakes all who wait for a change of the state.
     pub(crate) changed: Notify,
     /// Wakes the reader of the log when entries were discarded, or the topic has changed.
@@ -45,6 +47,7 @@ impl Shared {
             folder: Arc::new(tokio::sync::Mutex::new(folder)),
             purged: Mutex::default(),
             share: Share::new(&parts.budget, Arc::clone(&has_work)),
+            cache: cache::Own::new(&parts.budget.cache),
             changed: Notify::new(),
             log_work: Notify::new(),
             asked: Notify::new(),
@@ -64,6 +67,7 @@ impl Shared {
         drop(state);
         self.changed.notify_waiters();
         if has_discarded {
+            self.cache.forget();
             self.log_work.notify_one();
             self.has_work.notify_one();
         }

@@ -5,6 +5,7 @@
 //!        ^ log start                                             ^ end          ^ last stable offset
 //! ```
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use flowstone_protocol::{Offset, Term};
@@ -44,6 +45,8 @@ pub(crate) struct State {
     pub(crate) cleanness: Cleanness,
     /// The leader's last answer about a mirror's skipped offsets, after the term and the `sound_from` of that time.
     pub(crate) skipped_to: Option<((Option<Term>, Offset), Offset)>,
+    /// Offsets at which no record has the id of a request or an append. They begin where this generation began to read.
+    pub(crate) without_ids: Range<Offset>,
     pub(crate) is_open: bool,
     /// Whether the index has reached the last stable offset in this generation.
     pub(crate) has_caught_up: bool,
@@ -67,6 +70,7 @@ impl State {
             checked_in: None,
             cleanness: Cleanness { clean_to: Offset::ZERO, dropped_to: Offset::ZERO },
             skipped_to: None,
+            without_ids: Offset::ZERO..Offset::ZERO,
             is_open: false,
             has_caught_up: false,
             is_untidy: false,
@@ -94,6 +98,7 @@ impl State {
     pub(crate) fn reset(&mut self, runs: Arc<[Arc<Run>]>, start: Offset) {
         self.table = Table::new(runs.last().map_or(Span::at(start), |last| last.span.after()));
         (self.runs, self.frozen) = (runs, None);
+        self.without_ids = self.table.span.to..self.table.span.to;
         self.generation += 1;
         (self.has_caught_up, self.is_untidy) = (false, true);
     }

@@ -1,5 +1,7 @@
 //! Iterates over the records of a batch: as owned records, as borrowed views, or as positions in the batch's bytes.
 
+use std::io::Read;
+
 use bytes::Bytes;
 
 use super::Record;
@@ -7,8 +9,11 @@ use super::parser::{Slice, Source, header, more_records};
 use super::parts::{Parts, Span};
 use crate::batch::error::BatchError;
 use crate::batch::header::{BatchHeader, HEADER_BYTES, TimestampType};
-use crate::compression::Compression;
+use crate::compression::{Compression, CompressionError};
 use crate::ids::{Offset, Timestamp};
+
+/// Bytes that [`records_through`] decompresses at a time. A step that ends with one of zstd's blocks would begin the next.
+const STEP_BYTES: usize = 50_000;
 
 /// Returns the records of one batch. Checks header and length, but not the CRC.
 ///
@@ -16,16 +21,59 @@ use crate::ids::{Offset, Timestamp};
 /// at most `max_decompressed` bytes. The records of a control batch are returned too. A consumer must check the batch
 /// header to skip them.
 pub fn records(batch: Bytes, max_decompressed: usize) -> Result<RecordIter, BatchError> {
-    let header = BatchHeader::parse(&batch)?;
-    if batch.len() < header.total_bytes() {
-        return Err(BatchError::NeedMore { bytes: header.total_bytes() });
-    }
-    let records = batch.slice(HEADER_BYTES..header.total_bytes());
+    let (header, records) = header_and_body(&batch)?;
     let records = match header.attributes.compression()? {
         Compression::None => records,
         codec => Bytes::from(codec.decompress(&records, max_decompressed)?),
     };
     Ok(RecordIter { header, records, at: 0, next: 0 })
+}
+
+/// Like [`records`], but may stop decompressing once it has the records up to the offset `last`. The iterator's
+/// [`header`](RecordIter::header) then has the count and the last offset of the records that it returns.
+pub fn records_through(batch: Bytes, last: Offset, max_decompressed: usize) -> Result<RecordIter, BatchError> {
+    let (mut header, body) = header_and_body(&batch)?;
+    let codec = header.attributes.compression()?;
+    if codec == Compression::None {
+        return records(batch, max_decompressed);
+    }
+    let records = codec.with_reader(&body, max_decompressed, |reader| {
+        let mut out = Vec::with_capacity(body.len().saturating_mul(6).min(max_decompressed).min(16 << 20));
+        // The end of the whole records in `out`, their number, and the offset of the last.
+        let (mut end, mut count, mut offset_delta) = (0, 0, 0);
+        loop {
+            // A large record is parsed again after each step, so the steps double.
+            let step = STEP_BYTES.max(out.len() - end).min(max_decompressed.saturating_add(1) - out.len());
+            let read = reader.take(step as u64).read_to_end(&mut out);
+            let read = read.map_err(|error| codec.read_error(error, max_decompressed))?;
+            if out.len() > max_decompressed {
+                return Err(CompressionError::TooLarge { bytes_max: max_decompressed });
+            }
+            if read < step {
+                break;
+            }
+            let mut source = Slice { bytes: &out, at: end };
+            while let Ok(parts) = source.record() {
+                (end, count, offset_delta) = (source.at, count + 1, parts.offset_delta);
+            }
+            if (1..header.record_count).contains(&count) && header.base_offset.plus(offset_delta.into()) >= last {
+                (header.record_count, header.last_offset_delta) = (count, offset_delta);
+                out.truncate(end);
+                break;
+            }
+        }
+        // The copy has no spare capacity, so a caller that keeps it knows its memory.
+        Ok(Bytes::copy_from_slice(&out))
+    })?;
+    Ok(RecordIter { header, records, at: 0, next: 0 })
+}
+
+fn header_and_body(batch: &Bytes) -> Result<(BatchHeader, Bytes), BatchError> {
+    let header = BatchHeader::parse(batch)?;
+    if batch.len() < header.total_bytes() {
+        return Err(BatchError::NeedMore { bytes: header.total_bytes() });
+    }
+    Ok((header, batch.slice(HEADER_BYTES..header.total_bytes())))
 }
 
 /// Iterator returned by [`records`]. It ends after the header's record count, or after the first error.

@@ -13,7 +13,7 @@ use crate::broker_calls::{Answers, KeyStrays, Question, Told};
 
 const SEARCHES_AT_ONCE: usize = 32;
 const NEWEST: PageRequest =
-    PageRequest { from: Offset::ZERO, until: None, is_newest_first: true, records_max: 1, bytes_max: 1 };
+    PageRequest { from: Offset::ZERO, until: None, is_newest_first: true, records_max: 1, bytes_max: 1, sought: None };
 
 impl Runs<KeyStrays> for Keys {
     fn run<'a>(&'a self, _caller: &'a Caller, KeyStrays(question): KeyStrays) -> Running<'a, KeyStrays> {

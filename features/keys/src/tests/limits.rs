@@ -13,7 +13,7 @@ use crate::{Budget, PageRequest};
 const LIMIT: usize = 6000;
 
 fn with_small_budget() -> World {
-    World::with(1, |parts| (parts.budget, parts.settings.table_log_bytes) = (Budget::new(LIMIT), u64::MAX))
+    World::with(1, |parts| (parts.budget, parts.settings.table_log_bytes) = (Budget::new(LIMIT, 0), u64::MAX))
 }
 
 #[test]

@@ -73,7 +73,7 @@ impl Client {
         let offset = || (clock.below(2) == 0).then(|| Offset::new(clock.below(end + 2) as i64));
         let (from, until, is_newest_first) = (offset().unwrap_or_default(), offset(), clock.below(2) == 0);
         let (records_max, bytes_max) = (clock.below(20) as usize, clock.below(2000) as usize);
-        let mut request = PageRequest { from, until, is_newest_first, records_max, bytes_max };
+        let mut request = PageRequest { from, until, is_newest_first, records_max, bytes_max, sought: None };
         let (mut records, mut complete_from, mut since) = (Vec::new(), from, None);
         loop {
             let began = self.moment();
@@ -157,7 +157,7 @@ fn run(seed: u64, seen: &Seen) {
         parts.settings.table_age_max = Duration::from_millis(200);
         parts.settings.block_entries = 2 + (seed % 4) as u16;
         parts.settings.copy_lag_min = 30;
-        parts.budget = Budget::new(if seed.is_multiple_of(11) { 1000 } else { 1 << 20 });
+        parts.budget = Budget::new(if seed.is_multiple_of(11) { 1000 } else { 1 << 20 }, 1 << 20);
     });
     let (partition, peer_disk) = (Arc::clone(&world.partition), new_disk(seed));
     let start_peer = |world: &World| {

@@ -28,12 +28,14 @@ use crate::{
 };
 
 pub(super) const DIR: &str = "/replica";
+pub(super) const CACHE_BYTES: usize = 1 << 20;
 pub(super) const ALL: PageRequest = PageRequest {
     from: Offset::ZERO,
     until: None,
     is_newest_first: false,
     records_max: usize::MAX,
     bytes_max: usize::MAX,
+    sought: None,
 };
 
 /// A log, as the replica that the indexes read.
@@ -213,7 +215,7 @@ impl World {
             replica_dir: Path::new(DIR).into(),
             disk: disk.shared(),
             env: clock,
-            budget: Budget::new(1 << 20),
+            budget: Budget::new(1 << 20, CACHE_BYTES),
             replica: partition.clone(),
             remote: peer.clone(),
         };
@@ -238,7 +240,7 @@ impl World {
     pub(super) fn crash(&mut self, crash: Crash, meanwhile: impl FnOnce(&Self)) {
         drop(self.tasks.take());
         self.partition.clock.kill_jobs();
-        self.parts.budget = Budget::new(self.parts.budget.bytes_max);
+        self.parts.budget = Budget::new(self.parts.budget.bytes_max, CACHE_BYTES);
         self.disk.restart(crash);
         meanwhile(self);
         self.partition.offsets_read.store(0, Relaxed);

@@ -163,6 +163,7 @@ impl Host {
             is_newest_first: false,
             records_max: 1_000,
             bytes_max: PAGE_BYTES_MAX,
+            sought: None,
         };
         let is_complete = index.history(&key, request).await?.complete_from == Offset::ZERO;
         let newest = index.get(&key).await?;

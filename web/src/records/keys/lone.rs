@@ -49,10 +49,14 @@ pub(in crate::records) async fn append_lone(
     let (target, id) = (Target { keys: keys.clone(), key: key.to_vec() }, once.id(&[once.mark().as_bytes()]));
     let mut append = Append::new(target, Wanted::Any, vec![record], Some((once, id)))?;
     append.searched_max = SEARCHED_RECORDS_MAX;
-    let offset = match append.store().await {
+    let appended = match append.store().await {
         Err(failure) if failure.code() == ErrorCode::InvalidConfig => return Ok(None),
-        stored => stored?.since() - 1,
+        stored => stored?,
     };
+    let offset = appended.version.since() - 1;
+    if appended.keeps_timestamps {
+        return Ok(Some((partition, offset, timestamp)));
+    }
     // An earlier attempt, or the leader, may have chosen the timestamp. An open transaction can hide the record.
     let page = read(keys.history_page(key, HistoryPage::new().from(offset).until(offset + 1))).await.ok();
     let stored = page.and_then(|page| page.records().first().map(|record| record.timestamp));

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use flowstone_basics::backoff::Backoff;
+use flowstone_client::internal::Appended;
 use flowstone_client::keys::{HistoryPage, append_id};
 use flowstone_client::security::Operation;
 use flowstone_client::{Condition, ConsumerRecord, Error, ErrorCode, Event, Version};
@@ -46,7 +47,17 @@ pub(super) struct Append {
 struct Repeatable {
     /// The append's id. It is the same only for the same bytes of a request.
     id: [u8; 16],
+    /// The first part of the mark, which stands for the user and the `Idempotency-Key`.
+    request_id: [u8; 16],
     mark: String,
+}
+
+/// Which of a key's records a look reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reading {
+    /// Only those that may be of an earlier request. That does not show whether compaction has removed any.
+    Candidates,
+    All,
 }
 
 /// What a look at the key has found.
@@ -84,7 +95,7 @@ pub(super) async fn delete(call: Call) -> Answer {
         append.target.keys = append.target.keys.clone().own_partition_only();
     }
     read(append.target.keys.get_current(&append.target.key)).await?;
-    if let Seen::Key { version, is_certain } = append.look(0).await? {
+    if let Seen::Key { version, is_certain } = append.look(0, Reading::All).await? {
         append.check(version, is_certain)?;
     }
     Ok(json(StatusCode::OK, &json!({"offset": null, "dry_run": true})))
@@ -109,7 +120,7 @@ impl Append {
         records: Vec<Parsed>,
         once: Option<(&Once, [u8; 16])>,
     ) -> Result<Self, Failure> {
-        let (repeatable, count) = (once.map(|(once, id)| Repeatable { id, mark: once.mark() }), records.len());
+        let (repeatable, count) = (once.map(|(once, id)| Repeatable { id, request_id: once.id(&[]), mark: once.mark() }), records.len());
         let event = |(index, mut record): (usize, Parsed)| {
             // A copy loses the mark of the request that it came from.
             record.headers.retain(|(name, _)| name != MARK_HEADER);
@@ -140,7 +151,7 @@ impl Append {
 
     async fn answer(self) -> Answer {
         let is_repeatable = self.repeatable.is_some();
-        let stored = self.store().await?;
+        let stored = self.store().await?.version;
         let mut response = json(StatusCode::OK, &json!({"offset": stored.since() - 1, "dry_run": false}));
         response.headers_mut().insert(header::ETAG, tag(stored, 0));
         if is_repeatable {
@@ -149,8 +160,8 @@ impl Append {
         Ok(response)
     }
 
-    /// Stores the records, unless an earlier request has. Returns the version that they gave the key.
-    pub(super) async fn store(mut self) -> Result<Version, Failure> {
+    /// Stores the records, unless an earlier request has.
+    pub(super) async fn store(mut self) -> Result<Appended, Failure> {
         if self.wanted == Wanted::Any && !self.needs_key {
             // If an earlier attempt is lost, it is right to store the records again.
             self.target.keys = self.target.keys.clone().ignore_losses();
@@ -165,7 +176,8 @@ impl Append {
                 return self.send(version, events).await.map_err(refusal);
             }
             (None, None) if self.wanted == Wanted::Any && !self.needs_key => {
-                return self.target.keys.append(&self.target.key, Condition::Any, self.events).await.map_err(refusal);
+                let appended = self.target.keys.append(&self.target.key, Condition::Any, self.events).await;
+                return appended.map(only_version).map_err(refusal);
             }
             (Some(version), Some(_)) => timeout(DELIVERY_TIMEOUT, self.look_and_send_on(version)).await,
             (None, _) => timeout(DELIVERY_TIMEOUT, self.look_and_send()).await,
@@ -176,32 +188,32 @@ impl Append {
         })
     }
 
-    async fn send(&self, version: Version, events: Vec<Event<'static>>) -> Result<Version, Error> {
+    async fn send(&self, version: Version, events: Vec<Event<'static>>) -> Result<Appended, Error> {
         let Target { keys, key } = &self.target;
         match &self.repeatable {
-            Some(Repeatable { id, .. }) => keys.append_with_id(key, version, events, *id).await,
-            None => keys.append(key, version, events).await,
+            Some(Repeatable { id, .. }) => keys.append_telling(key, version, events, *id).await,
+            None => keys.append(key, version, events).await.map(only_version),
         }
     }
 
     /// Appends on the caller's version. The broker alone would miss a repetition that has read the key again, and one
     /// that is spelled differently.
-    async fn look_and_send_on(&self, tagged: Version) -> Result<Version, Failure> {
-        let mut seen = self.look(0).await?;
+    async fn look_and_send_on(&self, tagged: Version) -> Result<Appended, Failure> {
+        let mut seen = self.look(0, Reading::Candidates).await?;
         if let Seen::Key { version, .. } = seen
             && version.since() < tagged.since()
         {
             // An open transaction hides records that the tag covers.
             read(self.target.keys.get_current(&self.target.key)).await?;
-            seen = self.look(version.since()).await?;
+            seen = self.look(version.since(), Reading::Candidates).await?;
         }
         let looked_to = match seen {
-            Seen::Stored(version) => return Ok(version),
+            Seen::Stored(version) => return Ok(only_version(version)),
             Seen::Key { version, .. } => version.since(),
         };
         match self.send(tagged, self.events.clone()).await {
-            Err(error) if error.code() == ErrorCode::KeyChanged => match self.look(looked_to).await? {
-                Seen::Stored(version) => Ok(version),
+            Err(error) if error.code() == ErrorCode::KeyChanged => match self.look(looked_to, Reading::Candidates).await? {
+                Seen::Stored(version) => Ok(only_version(version)),
                 Seen::Key { .. } => Err(refusal(error)),
             },
             result => result.map_err(refusal),
@@ -210,20 +222,22 @@ impl Append {
 
     /// Appends on the version that it has read, until no other writer comes in between. So a copy of the request that
     /// runs at the same time is found by this look, or by the next one after the conflict.
-    async fn look_and_send(&self) -> Result<Version, Failure> {
+    async fn look_and_send(&self) -> Result<Appended, Failure> {
         let (mut from, mut is_all_certain, mut backoff) = (0, true, Backoff::default());
-        let mut is_current = false;
+        let mut reading = Reading::Candidates;
         loop {
-            let version = match self.look(from).await? {
-                Seen::Stored(version) => return Ok(version),
+            let version = match self.look(from, reading).await? {
+                Seen::Stored(version) => return Ok(only_version(version)),
                 Seen::Key { version, is_certain } => {
                     is_all_certain &= is_certain;
                     version
                 }
             };
-            if self.check(version, is_all_certain).is_err() && !std::mem::replace(&mut is_current, true) {
+            if self.check(version, is_all_certain).is_err() && reading == Reading::Candidates {
                 // An open transaction may hide the record that meets the condition.
                 read(self.target.keys.get_current(&self.target.key)).await?;
+                // A refusal says whether an earlier request is ruled out.
+                (from, reading) = (0, Reading::All);
                 continue;
             }
             self.check(version, is_all_certain)?;
@@ -236,12 +250,15 @@ impl Append {
     }
 
     /// Reads the key's version, and searches its records from the offset `from` on for an earlier request.
-    async fn look(&self, from: i64) -> Result<Seen, Failure> {
+    async fn look(&self, from: i64, reading: Reading) -> Result<Seen, Failure> {
         let Target { keys, key } = &self.target;
         let Some(repeatable) = &self.repeatable else {
             return Ok(Seen::Key { version: read(keys.get(key)).await?.version(), is_certain: true });
         };
         let mut wanted = HistoryPage::new().from(from).newest_first(true);
+        if reading == Reading::Candidates {
+            wanted = wanted.seeking(repeatable.request_id, repeatable.id);
+        }
         let (mut first_version, mut is_certain, mut left) = (None, true, self.searched_max);
         loop {
             let page = read(keys.history_page(key, wanted.limit(left))).await?;
@@ -296,6 +313,11 @@ impl Repeatable {
         }
         Ok(false)
     }
+}
+
+/// Stands for an append of which only its version is known.
+fn only_version(version: Version) -> Appended {
+    Appended { version, keeps_timestamps: false }
 }
 
 /// Refuses a request whose earlier attempt may be in another partition, as after a change of the partitioner.
