@@ -405,9 +405,9 @@ impl Admin {
             request.request_id = Bytes::copy_from_slice(&rand::random::<u128>().to_be_bytes());
             let name = request.name.clone();
             // Remember the id of an existing topic. A retry can then tell whether the topic was created by this call.
-            let before = match self.cluster.ask_for_topic(&name).await {
-                Ok(known) => Some(known.id.clone()),
-                Err(_) => None,
+            let before = match request.validate_only {
+                true => None,
+                false => self.cluster.ask_for_topic(&name).await.ok().map(|known| known.id.clone()),
             };
             let mut retried = false;
             let created =

@@ -6,6 +6,7 @@
 
 mod access;
 pub(crate) mod any_call;
+pub(crate) mod bundles;
 mod channel;
 mod connector;
 mod handshake;
@@ -170,11 +171,12 @@ pub(crate) struct ControlConnections {
     /// Time of the last failure of each broker that did not answer. The lock is held only to access the map, never
     /// across an await.
     troubles: Mutex<HashMap<ServerAddress, Instant>>,
+    bundles: Arc<bundles::Refusals>,
 }
 
 impl ControlConnections {
     pub(crate) fn new(settings: ConnectionSettings) -> Self {
-        Self { settings, channels: Mutex::default(), troubles: Mutex::default() }
+        Self { settings, channels: Mutex::default(), troubles: Mutex::default(), bundles: Arc::default() }
     }
 
     /// Records that the broker at `address` responded. This clears the broker's last failure, so the client no longer
@@ -212,7 +214,8 @@ impl ControlConnections {
 
     /// Sends `call` once to the broker at `address`.
     pub(crate) fn send(&self, address: &ServerAddress, call: &AnyCall) -> Result<AnyAttempt> {
-        Ok(call.send(self.channel(address)?, self.settings.message_bytes_max))
+        let (channel, bytes_max) = (self.channel(address)?, self.settings.message_bytes_max);
+        Ok(bundles::join(call, &channel, bytes_max, &self.bundles).unwrap_or_else(|| call.send(channel, bytes_max)))
     }
 
     /// Returns the client for the stream `WatchMetadata`.

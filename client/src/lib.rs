@@ -107,6 +107,7 @@ mod quota_kind;
 mod record;
 pub mod resend;
 mod retry;
+mod rounds;
 mod scan;
 pub mod schemas;
 mod secret;
@@ -164,8 +165,10 @@ pub mod internal {
     pub use flowstone_protocol::requests::Request;
 
     pub use crate::address::ServerAddress;
+    pub use crate::keys::appends::Appended;
     pub use crate::keys::erasure::combine as combine_erasure;
     pub use crate::resend::origin::original_topic;
+    pub use crate::rounds::in_rounds;
     pub use crate::secret::passwords;
     pub use crate::tls::TlsFiles;
 }

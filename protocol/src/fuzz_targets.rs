@@ -175,6 +175,8 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         // Spaces
         CreateSpaceRequest, AlterSpaceRequest, DeleteSpaceRequest, ListSpacesRequest, DescribeSpaceRequest,
         CopySpacesRequest,
+        // Bundles
+        BundleRequest,
         // Rehearsals
         RehearseRequest,
         // Usage

@@ -91,12 +91,7 @@ impl Call {
                 let parts = Arc::clone(parts);
                 Box::new(move |extensions, request| {
                     Box::pin(async move {
-                        let (caller, request_bytes) = (caller(&extensions), request.len());
-                        let work = parts.node.access.audit.with_outcome(begin(&parts, &caller, request)?);
-                        let response = match api {
-                            Some(api) => counted(&parts.node, api, request_bytes, work).await,
-                            None => work.await,
-                        };
+                        let response = run_unary(&parts, &caller(&extensions), api, begin, request).await?;
                         response.map(only).map_err(|error| error.to_status())
                     })
                 })
@@ -109,6 +104,22 @@ impl Call {
         };
         serve_one(call, sizes, answer).await
     }
+}
+
+/// Runs a unary call, with its audit and its metrics. The outer error is for a malformed request.
+pub(crate) async fn run_unary(
+    parts: &Parts,
+    caller: &Caller,
+    api: Option<Api>,
+    begin: Begin,
+    request: Bytes,
+) -> Result<Result<Bytes, Error>, Status> {
+    let request_bytes = request.len();
+    let work = parts.node.access.audit.with_outcome(begin(parts, caller, request)?);
+    Ok(match api {
+        Some(api) => counted(&parts.node, api, request_bytes, work).await,
+        None => work.await,
+    })
 }
 
 /// Returns the client that sent a request, given the request's extensions.

@@ -11,6 +11,7 @@ mod archive;
 mod auth;
 mod autopilot;
 mod bodies;
+mod bundles;
 mod call_timeout;
 mod callers;
 mod calls;

@@ -14,7 +14,7 @@ use tonic::service::Routes;
 use crate::bodies::Sizes;
 use crate::calls::{Call, Parts};
 use crate::{
-    admin, archive, auth, autopilot, coordinators, copies, groups, keys, log, mirrors, queues, rehearsals, schemas,
+    admin, archive, auth, autopilot, bundles, coordinators, copies, groups, keys, log, mirrors, queues, rehearsals, schemas,
     security, spaces, standard, transactions, usage,
 };
 
@@ -65,6 +65,7 @@ fn calls(request_bytes_max: usize) -> HashMap<&'static str, (&'static Call, Size
         (admin::HISTORY_CALLS, usual),
         (archive::CALLS, usual),
         (autopilot::CALLS, usual),
+        (bundles::CALLS, usual),
         (coordinators::CALLS, usual),
         (copies::CALLS, Sizes { request_bytes_max: request_bytes_max.max(keys::MANY_KEYS_BYTES_MAX), ..usual }),
         (groups::CALLS, usual),

@@ -9,7 +9,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 /// Names of the services whose health `grpc.health.v1` reports. The empty name stands for the whole server.
-const SERVICES: [&str; 18] = [
+const SERVICES: [&str; 19] = [
     "",
     "flowstone.v1.Log",
     "flowstone.v1.Admin",
@@ -28,6 +28,7 @@ const SERVICES: [&str; 18] = [
     "flowstone.v1.Usage",
     "flowstone.v1.Rehearsals",
     "flowstone.v1.Spaces",
+    "flowstone.v1.Bundles",
 ];
 
 /// Returns the two services, and spawns the task that keeps the health current.

@@ -5,12 +5,16 @@ use std::time::{Duration, Instant};
 use flowstone_api::unary::Unary;
 use flowstone_protocol::pb;
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, stream};
 use serde::Serialize;
 
 use super::{Admin, BrokerDescription, ClusterDescription, PartitionRecovery};
 use crate::address::ServerAddress;
 use crate::connection::any_call::AnyCall;
 use crate::error::{Error, Result};
+
+/// Number of a topic's partitions whose leaders are asked at once.
+const PARTITIONS_AT_ONCE: usize = 8;
 
 /// Answer of the broker at the address given to [`Admin::ask_broker`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -55,9 +59,14 @@ impl Admin {
     pub fn has_erasures<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             let known = self.cluster.ask_for_topic(topic).await?;
-            for partition in 0..known.leaders.len() as i32 {
+            let has_some = |partition| {
                 let request = pb::ListErasuresRequest { topic_id: known.id.clone(), partition };
-                if !self.call_leader(topic, partition, &request).await?.erasures.is_empty() {
+                async move { self.call_leader(topic, partition, &request).await.map(|it| !it.erasures.is_empty()) }.boxed()
+            };
+            let asked = Vec::from_iter((0..known.partition_count()).map(has_some));
+            let mut answers = stream::iter(asked).buffered(PARTITIONS_AT_ONCE);
+            while let Some(has_some) = answers.next().await {
+                if has_some? {
                     return Ok(true);
                 }
             }

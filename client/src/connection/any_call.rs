@@ -15,9 +15,9 @@ pub(crate) type AnyAttempt = BoxFuture<'static, Result<AnyResponse, Status>>;
 
 /// An encoded request, which can be sent any number of times.
 pub(crate) struct AnyCall {
-    path: &'static str,
-    message: Bytes,
-    decode: fn(Bytes) -> Result<AnyResponse, Status>,
+    pub(super) path: &'static str,
+    pub(super) message: Bytes,
+    pub(super) decode: fn(Bytes) -> Result<AnyResponse, Status>,
 }
 
 impl AnyCall {

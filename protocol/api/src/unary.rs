@@ -5,6 +5,7 @@
 //! same.
 
 use bytes::{Buf, BufMut, Bytes};
+use flowstone_protocol::pb;
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
@@ -23,6 +24,22 @@ pub trait Unary: Message + Default + 'static {
 }
 
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));
+
+/// The calls that a [`pb::BundleRequest`] may have: those that commands make for each of many topics.
+pub const BUNDLED_PATHS: &[&str] = &[
+    pb::MetadataRequest::PATH,
+    pb::CreateTopicRequest::PATH,
+    pb::DescribeTopicRequest::PATH,
+    pb::GetSchemaVersionRequest::PATH,
+    pb::FindKeysRequest::PATH,
+    pb::EraseKeysRequest::PATH,
+    pb::DescribeErasuresRequest::PATH,
+    pb::ListErasuresRequest::PATH,
+    pb::DescribeCopiesRequest::PATH,
+    pb::MarkDeletedTopicsRequest::PATH,
+];
+/// Maximum number of calls in a bundle.
+pub const BUNDLE_CALLS_MAX: usize = 1024;
 
 /// Encodes a request or a response.
 pub fn encode<M: Message>(message: &M) -> Bytes {

@@ -364,6 +364,11 @@ fn admin_cases() -> Vec<Case> {
         case("Admin/ReadHistory", history(pb::HistoryScope::Topics), &[(Describe, Topic)]),
         case("Admin/ReadHistory", history(pb::HistoryScope::Groups), &[(Describe, Group)]),
         case("Admin/DescribeTopic", described(), &[(Describe, Topic)]),
+        case(
+            "Bundles/Run",
+            message!(BundleRequest, path: "/flowstone.v1.Admin/DescribeTopic", requests: vec![Bytes::from(described().encode_to_vec()); 2]),
+            &[(Describe, Topic)],
+        ),
         Case {
             hides: Some("retention.ms"),
             ..case("Admin/DescribeTopic", described(), &[(Describe, Topic), (DescribeConfigs, Topic)])
