@@ -33,7 +33,7 @@ pub fn mark<'a>(
 
         // An erasure works without a controller, so this waits only briefly for one.
         copies.node.control.caught_up_soon().await;
-        let table = copies.node.table.with(MetadataTable::clone);
+        let table = copies.local_table();
 
         let mut deleted = kin(&table, name);
         if request.has_dead_letters {
@@ -47,7 +47,7 @@ pub fn mark<'a>(
             copies.miss_erasure(&deleted).await?;
         }
 
-        let renamed = table.topics().filter(|topic| topic.name != name && topic.had_name(name));
+        let renamed = table.with_past().iter().filter(|topic| topic.name != name && topic.had_name(name));
         Ok(pb::MarkDeletedTopicsResponse {
             places: deleted.iter().map(|deleted| place(&table, deleted, caller)).collect(),
             renamed_topics: renamed.map(|topic| shown(&topic.name, caller)).collect(),

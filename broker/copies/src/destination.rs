@@ -35,7 +35,8 @@ pub fn repeat<'a>(
 
         // The ends are chosen before the metadata is read. So a promotion cannot have added clients' records below them.
         let keys = if request.validate_only { Vec::new() } else { lacking(&partition, &wanted, &request, &node.clock) };
-        check_source(&copies.table().await?, tp, &request)?;
+        let table = copies.table().await?;
+        check_source(&table, tp, &request)?;
 
         let has_begun = !keys.is_empty();
         if has_begun {

@@ -10,6 +10,7 @@
 //! | [`deleted`] | marks and lists the deleted topics that an erasure does not reach |
 //! | [`recorded`] | erases keys, and tells the archive before it answers |
 //! | `kinship` | finds the topics and mirrors that have a topic's records |
+//! | `snapshot` | the copy of the metadata that calls share |
 //! | `replicas`, `broker_calls` | ask all replicas how far they have erased |
 
 #![forbid(unsafe_code)]
@@ -22,6 +23,7 @@ mod kinship;
 pub mod orders;
 pub mod recorded;
 mod replicas;
+mod snapshot;
 pub mod source;
 pub mod status;
 
@@ -38,8 +40,10 @@ use flowstone_coordination::metadata::commands::{MetadataCommand, MirrorCommand}
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, ErrorCode, TopicId};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 
 pub use self::broker_calls::CALL_NAMES;
+use self::snapshot::Snapshot;
 
 type Answer<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
@@ -48,6 +52,8 @@ pub struct Copies {
     node: Arc<Node>,
     archive: Arc<Archive>,
     keys: Arc<Keys>,
+    /// The metadata as the last call has seen it. Locked to compare or replace it.
+    snapshot: Mutex<Option<Arc<Snapshot>>>,
 }
 
 impl fmt::Debug for Copies {
@@ -59,15 +65,24 @@ impl fmt::Debug for Copies {
 impl Copies {
     /// Connects the calls to `node`.
     pub fn start(node: &Arc<Node>, archive: &Arc<Archive>, keys: &Arc<Keys>) -> Arc<Self> {
-        let copies = Arc::new(Self { node: Arc::clone(node), archive: Arc::clone(archive), keys: Arc::clone(keys) });
+        let (archive, keys) = (Arc::clone(archive), Arc::clone(keys));
+        let copies = Arc::new(Self { node: Arc::clone(node), archive, keys, snapshot: Mutex::default() });
         node.feature_calls.add(&copies, broker_calls::table());
         copies
     }
 
     /// Returns the newest metadata. Older metadata could lack a mirror.
-    async fn table(&self) -> Result<MetadataTable, Error> {
+    async fn table(&self) -> Result<Arc<Snapshot>, Error> {
         self.node.control.caught_up().await?;
-        Ok(self.node.table.with(MetadataTable::clone))
+        Ok(self.local_table())
+    }
+
+    /// Returns the metadata that this broker has applied.
+    fn local_table(&self) -> Arc<Snapshot> {
+        let mut last = self.snapshot.lock();
+        let present = last.take().filter(|last| self.node.table.with(|table| last.is_of(table)));
+        let present = present.unwrap_or_else(|| Arc::new(Snapshot::of(self.node.table.with(MetadataTable::clone))));
+        Arc::clone(last.insert(present))
     }
 
     /// Commits `command`. This broker must be the controller.

@@ -86,8 +86,9 @@ impl Runs<AskReplicas> for Copies {
     fn run<'a>(&'a self, _caller: &'a Caller, AskReplicas(question): AskReplicas) -> Running<'a, AskReplicas> {
         Box::pin(async move {
             let topics: BTreeSet<_> = question.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)).collect();
-            let mut open = self.node.replicas.open();
-            open.retain(|partition| topics.contains(&partition.tp.topic));
+            let topics: Vec<_> =
+                self.node.table.with(|table| topics.iter().filter_map(|id| table.topic(*id).cloned()).collect());
+            let open = Vec::from_iter(topics.iter().flat_map(|topic| self.node.replicas.open_of(topic)));
             if question.floors.is_empty() {
                 return Ok(Replicas { replicas: open.iter().map(|partition| described(partition)).collect() });
             }

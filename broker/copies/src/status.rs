@@ -12,6 +12,7 @@ use flowstone_protocol::{Error, PartitionId, Timestamp, TopicId, TopicPartition,
 
 use crate::kinship::{mirrors, shares_records, shown};
 use crate::orders::gone_mirrors;
+use crate::snapshot::Snapshot;
 use crate::{Answer, Copies, deleted, invalid, topic};
 
 /// Number of deleted topics that a status names.
@@ -72,6 +73,9 @@ impl Copies {
         if partitions.len() > topic.partitions.len() {
             return Err(invalid("the request has more partitions than the topic; name each one once"));
         }
+        if partitions.is_empty() {
+            return Ok(Vec::new());
+        }
         let answers = self.ask(&[topic], Vec::new()).await;
 
         let mut needed = Vec::new();
@@ -91,8 +95,8 @@ impl Copies {
 }
 
 /// Names the other topics that share records with `topic`, or have had its name.
-fn related(table: &MetadataTable, topic: &Topic, caller: &Caller) -> Vec<String> {
-    let others = table.topics().filter(|other| other.id != topic.id);
+fn related(table: &Snapshot, topic: &Topic, caller: &Caller) -> Vec<String> {
+    let others = table.possible_kin(topic).into_iter().filter(|other| other.id != topic.id);
     let related = others.filter(|other| shares_records(topic, other) || other.had_name(&topic.name));
     related.map(|other| shown(&other.name, caller)).collect()
 }

@@ -1,6 +1,6 @@
 //! The cluster as this broker knows it, for answers to clients: brokers, topics, and the leaders of partitions.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
@@ -26,7 +26,7 @@ pub struct ClusterView {
     /// Id of the last forced recovery of the metadata log, which restores the log after its majority is lost; 0 if
     /// there was none.
     pub recovery: i64,
-    /// All topics, sorted by name.
+    /// All topics, or those that were asked for, sorted by name.
     topics: Vec<Arc<Topic>>,
     /// Brokers that the controller considers dead, because their heartbeats have stopped.
     dead: HashSet<BrokerId>,
@@ -52,19 +52,31 @@ impl ClusterView {
         node.table.with(Self::of_table)
     }
 
-    /// Takes a snapshot of this broker's metadata. If a topic in `names` is unknown, first waits briefly for the
-    /// metadata to catch up, because the topic may have just been created.
+    /// Takes a snapshot of this broker's metadata with only the topics `names`, or with all if that list is empty. If one
+    /// is unknown, first waits briefly for the metadata to catch up, because the topic may have just been created.
     pub async fn with_topics(node: &Node, names: &[String]) -> Self {
         let is_known = |name: &String| node.table.with(|table| table.topic_named(name).is_some());
         if !names.iter().all(is_known) {
             node.control.caught_up_soon().await;
         }
-        Self::of(node)
+        if names.is_empty() { Self::of(node) } else { Self::of_named(node, names.iter().map(String::as_str)) }
+    }
+
+    /// Takes a snapshot that has only the topics with these names. Its cost does not depend on the others.
+    pub fn of_named<'a>(node: &Node, names: impl Iterator<Item = &'a str>) -> Self {
+        let names = BTreeSet::from_iter(names);
+        node.table.with(|table| {
+            Self::having(table, names.into_iter().filter_map(|name| table.topic_named(name)).cloned().collect())
+        })
     }
 
     fn of_table(table: &MetadataTable) -> Self {
+        Self::having(table, table.topics().cloned().collect())
+    }
+
+    fn having(table: &MetadataTable, topics: Vec<Arc<Topic>>) -> Self {
         Self {
-            topics: table.topics().cloned().collect(),
+            topics,
             brokers: table.brokers().cloned().collect(),
             dead: table.brokers().filter(|broker| broker.fenced).map(|broker| broker.id).collect(),
             applied: table.applied(),

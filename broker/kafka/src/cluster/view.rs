@@ -46,7 +46,10 @@ pub(super) struct PartitionState {
 impl<'a> ClientView<'a> {
     /// Creates the view of the cluster for the client that sent `call`, from this broker's newest metadata.
     pub(super) fn of(call: &'a Call) -> Self {
-        let cluster = ClusterView::of(&call.node);
+        Self::with(call, ClusterView::of(&call.node))
+    }
+
+    fn with(call: &'a Call, cluster: ClusterView) -> Self {
         let endpoints = cluster.brokers.iter();
         let endpoints =
             endpoints.filter_map(|broker| Some((broker.id, endpoint_of(broker, &call.listener)?))).collect();
@@ -57,12 +60,15 @@ impl<'a> ClientView<'a> {
     }
 
     /// Like [`ClientView::of`], but if this broker does not know one of the topics, it first waits briefly for newer
-    /// metadata. Another broker may have created the topic a moment ago.
+    /// metadata. Another broker may have created the topic a moment ago. The view may lack the other topics.
     pub(super) async fn with_topics(call: &'a Call, topics: &[TopicName]) -> Self {
         if !topics.iter().all(|topic| topic_id(&call.node, topic).is_ok()) {
             call.node.control.caught_up_soon().await;
         }
-        Self::of(call)
+        if topics.is_empty() || topics.iter().any(|topic| !topic.id.is_nil()) {
+            return Self::of(call);
+        }
+        Self::with(call, ClusterView::of_named(&call.node, topics.iter().map(|topic| &*topic.name)))
     }
 
     /// Returns each broker's address, and whether that broker is alive. The addresses belong to the listener through

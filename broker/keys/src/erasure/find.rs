@@ -11,6 +11,7 @@ use flowstone_broker_node::records::offsets::confirm_leadership;
 use flowstone_broker_node::records::read::{PartitionReader, ReadFrom, Turns};
 use flowstone_broker_node::routing::{find, parse_tp};
 use flowstone_keys::erasing::Search;
+use flowstone_keys::is_quick_to_parse;
 use flowstone_protocol::{Error, ErrorCode, Offset, pb};
 use flowstone_storage::ReadBytes;
 use futures::future::BoxFuture;
@@ -26,6 +27,8 @@ const TURN_WITHIN: Duration = Duration::from_secs(2);
 /// Time after which a read counts as failed.
 const READ_WITHIN: Duration = Duration::from_secs(10);
 const READ_BYTES: usize = 1 << 20;
+/// Size up to which a log is read without a turn.
+const SMALL_LOG_BYTES: u64 = 64 << 10;
 
 /// Counts the records of keys in a part of one partition.
 #[inline(never)]
@@ -46,21 +49,25 @@ pub fn find_keys<'a>(
         confirm_leadership(node, &partition).await?;
         let end = partition.replica.status().high_watermark.min(Offset::new(request.end.unwrap_or(i64::MAX)));
         let from = Offset::new(request.from).min(end);
-        let (keys, next) = match timeout(TURN_WITHIN, keys.searches.acquire()).await {
-            Ok(_turn) => run(node, &partition, Search::new(request.keys, request.lists_encoded), from..end).await?,
-            Err(_) => (Vec::new(), from),
-        };
+        let (keys, next) = run(keys, &partition, Search::new(request.keys, request.lists_encoded), from..end).await?;
         Ok(pb::FindKeysResponse { keys, next: next.get(), end: end.get() })
     })
 }
 
 /// Searches the beginning of `offsets`. Returns the found keys, and the offset at which to go on.
 async fn run(
-    node: &Node,
+    Keys { node, searches, .. }: &Keys,
     partition: &Arc<OpenPartition>,
     mut search: Search,
     offsets: Range<Offset>,
 ) -> Result<(Vec<pb::FoundKey>, Offset), Error> {
+    // The searches of many small partitions read together, and take a turn only to decompress.
+    let status = partition.replica.status();
+    let mut turn = None;
+    if status.size_bytes > SMALL_LOG_BYTES || status.local_start() > status.log_start {
+        let Ok(taken) = timeout(TURN_WITHIN, searches.acquire()).await else { return Ok((Vec::new(), offsets.start)) };
+        turn = Some(taken);
+    }
     let (until, mut next) = (Instant::now() + SEARCH_FOR, offsets.start);
     while next < offsets.end && !search.is_full() && Instant::now() < until {
         let read = timeout(READ_WITHIN, read(node, partition, next)).await.unwrap_or_else(|_| {
@@ -72,6 +79,14 @@ async fn run(
             _ if next < log_start => next = log_start.min(offsets.end),
             Ok(bytes) => {
                 let (offsets, erasures) = (next..bytes.next.min(offsets.end), partition.replica.erasures());
+                if is_quick_to_parse(&bytes.chunks) {
+                    next = search.count(&bytes.chunks, offsets, &erasures)?;
+                    continue;
+                }
+                if turn.is_none() {
+                    let Ok(taken) = timeout(TURN_WITHIN, searches.acquire()).await else { break };
+                    turn = Some(taken);
+                }
                 let count = move || search.count(&bytes.chunks, offsets, &erasures).map(|next| (search, next));
                 (search, next) = tokio::task::spawn_blocking(count).await.map_err(|_| Error::shutting_down())??;
             }

@@ -53,9 +53,10 @@ pub fn describe_all<'a>(
             let why = format!("the request has more than {} keys; send several", ErasureChange::KEYS_MAX);
             return Err(Error::new(ErrorCode::InvalidRequest, why));
         }
-        let set_aside = &set_aside(keys).await?;
+        // The folders concern only the status of a key.
+        let set_aside = &if request.keys.is_empty() { Vec::new() } else { set_aside(keys).await? };
         let hashes = &Vec::from_iter(request.keys.iter().map(|key| KeyHash::of(key)));
-        let open = keys.node.replicas.open().into_iter().filter(|partition| partition.tp.topic == id);
+        let open = keys.node.replicas.open_of(&topic).into_iter();
         let replicas = open.map(|open| async move {
             let unknown = pb::ReplicaErasures { partition: open.tp.partition.get(), ..Default::default() };
             let progress = match Progress::of(keys, &open, set_aside).await {

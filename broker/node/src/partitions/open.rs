@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flowstone_coordination::config::topic::TopicConfig;
+use flowstone_coordination::metadata::table::Topic;
 use flowstone_coordination::metadata::wanted_replica::Peers;
 use flowstone_coordination::partition_machine::{MachineView, PartitionMachine};
 use flowstone_protocol::{BrokerId, Error, ReplicaId, TopicPartition};
@@ -188,6 +189,16 @@ impl LocalReplicas {
     /// Returns all replicas, in no particular order.
     pub fn all(&self) -> Vec<(TopicPartition, LocalReplica)> {
         self.slots.read().iter().map(|(tp, slot)| (*tp, slot.clone())).collect()
+    }
+
+    /// Returns the open replicas of one topic, in the order of their partitions.
+    pub fn open_of(&self, topic: &Topic) -> Vec<Arc<OpenPartition>> {
+        let slots = self.slots.read();
+        let open = topic.entries().filter_map(|(tp, _)| match slots.get(&tp)? {
+            LocalReplica::Open(partition) => Some(Arc::clone(partition)),
+            _ => None,
+        });
+        open.collect()
     }
 
     /// Returns the replicas that are open, in no particular order.
