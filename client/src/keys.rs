@@ -55,8 +55,8 @@ use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use self::appends::{Appended, pause_after_conflict};
 pub use self::appends::{APPEND_ID_HEADER, append_id};
+use self::appends::{Appended, pause_after_conflict};
 use self::calls::Target;
 pub use self::erasure::{Erased, Erasure, ErasureState, ReplicaErasure};
 pub use self::event::Event;

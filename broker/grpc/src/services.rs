@@ -14,8 +14,8 @@ use tonic::service::Routes;
 use crate::bodies::Sizes;
 use crate::calls::{Call, Parts};
 use crate::{
-    admin, archive, auth, autopilot, bundles, coordinators, copies, groups, keys, log, mirrors, queues, rehearsals, schemas,
-    security, spaces, standard, transactions, usage,
+    admin, archive, auth, autopilot, bundles, coordinators, copies, groups, keys, log, mirrors, queues, rehearsals,
+    schemas, security, spaces, standard, transactions, usage,
 };
 
 /// Maximum size of a response of the service `Log`, apart from those of `Produce` and `Fetch`. The metadata of very many

@@ -80,7 +80,9 @@ impl Append {
             Err(_) => &keys.counters.failed,
         };
         counter.inc();
-        appended.map(|(appended, timestamps)| (appended.version, !appended.is_duplicate && timestamps == Some(TimestampType::CreateTime)))
+        appended.map(|(appended, timestamps)| {
+            (appended.version, !appended.is_duplicate && timestamps == Some(TimestampType::CreateTime))
+        })
     }
 
     async fn store(

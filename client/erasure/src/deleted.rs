@@ -8,7 +8,7 @@ use flowstone_client::{Client, Error, ErrorCode, Result};
 use flowstone_protocol::pb;
 use futures::FutureExt;
 
-use crate::calls::{several, unknown_topic};
+use crate::calls::{ask_each, unknown_topic};
 use crate::receipt::{DELETED_TOPIC, Place, sentence};
 use crate::scope::Scope;
 
@@ -30,7 +30,7 @@ impl Deleted {
             };
             calls.push(async move { (name.clone(), client.mark_deleted_topics(&request).await) }.boxed());
         }
-        Self(several(calls).await.into_iter().collect())
+        Self(ask_each(calls).await.into_iter().collect())
     }
 
     /// Returns why the deleted topics of `name` are unknown, or are not marked.

@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use crate::calls::error;
-use crate::evidence::{Ends, Evidence};
+use crate::evidence::{Ends, Evidence, had_records};
 use crate::key::Key;
 use crate::key_file::Account;
 use crate::places;
@@ -124,6 +124,15 @@ impl Eraser {
     #[inline(never)]
     pub fn status(&self) -> BoxFuture<'_, Receipt> {
         Box::pin(self.check(false))
+    }
+
+    /// Returns [`Receipt::had_records`] of the [`status`](Self::status), and asks only the replicas for it.
+    #[inline(never)]
+    pub fn had_records(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let answers = self.all_evidence().await;
+            answers.iter().flatten().flat_map(|evidence| evidence.erasures.values()).any(had_records)
+        })
     }
 
     /// Like [`status`](Self::status). Once the replicas are done, it also searches the topics for records that no

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flowstone_client::internal::in_rounds;
 use flowstone_client::security::AccessMode;
 use flowstone_client::{Client, Error, ErrorCode, Result};
 use flowstone_notation::name_pattern;
 use flowstone_protocol::{ErrorCode as Code, pb};
+use futures::{FutureExt, TryStreamExt};
 
 use crate::calls::{error, is_free};
 use crate::letters::Origins;
@@ -193,11 +195,15 @@ impl Scope {
         // A deleted topic's letters are still there.
         let mut unvisited: BTreeSet<String> = named.union(&self.deleted).cloned().collect();
         let mut sources: Sources = unvisited.iter().map(|name| (name.clone(), BTreeSet::new())).collect();
+        let mut known_targets = dead_letter_topics_of_all(client, &unvisited, routes).await?;
         while let Some(topic) = unvisited.pop_first() {
             let mut passed_on = sources[&topic].clone();
             passed_on.insert(topic.clone());
 
-            let mut targets = dead_letter_topics(client, &topic, routes).await?;
+            let mut targets = match known_targets.remove(&topic) {
+                Some(targets) => targets,
+                None => dead_letter_topics(client, &topic, routes).await?,
+            };
             if let Some(hidden) = targets.iter().position(String::is_empty) {
                 targets.remove(hidden);
                 self.add_hidden_letters(&topic);
@@ -270,6 +276,21 @@ async fn visible_routes(client: &Client) -> BTreeSet<Route> {
         }
     }
     routes
+}
+
+/// Asks about many topics side by side. Stops at the first failure.
+async fn dead_letter_topics_of_all(
+    client: &Client,
+    topics: &BTreeSet<String>,
+    routes: &BTreeSet<Route>,
+) -> Result<BTreeMap<String, Vec<String>>> {
+    let mut jobs = Vec::new();
+    for topic in topics {
+        jobs.push(
+            async move { dead_letter_topics(client, topic, routes).await.map(|found| (topic.clone(), found)) }.boxed(),
+        );
+    }
+    in_rounds(jobs, 1).try_collect().await
 }
 
 async fn dead_letter_topics(client: &Client, topic: &str, routes: &BTreeSet<Route>) -> Result<Vec<String>> {

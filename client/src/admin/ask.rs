@@ -61,7 +61,8 @@ impl Admin {
             let known = self.cluster.ask_for_topic(topic).await?;
             let has_some = |partition| {
                 let request = pb::ListErasuresRequest { topic_id: known.id.clone(), partition };
-                async move { self.call_leader(topic, partition, &request).await.map(|it| !it.erasures.is_empty()) }.boxed()
+                async move { self.call_leader(topic, partition, &request).await.map(|it| !it.erasures.is_empty()) }
+                    .boxed()
             };
             let asked = Vec::from_iter((0..known.partition_count()).map(has_some));
             let mut answers = stream::iter(asked).buffered(PARTITIONS_AT_ONCE);

@@ -111,10 +111,14 @@ impl Bundle {
             let sent = unary::send(self.channel.clone(), pb::BundleRequest::PATH, request, self.response_bytes_max);
             match sent.await.and_then(unary::decode::<pb::BundleResponse>) {
                 Ok(response) => self.take_results(response.results),
-                Err(status) if status.code() == Code::Unimplemented => _ = locked(&self.refusals.0).insert(kind.clone()),
+                Err(status) if status.code() == Code::Unimplemented => {
+                    _ = locked(&self.refusals.0).insert(kind.clone())
+                }
                 // The request or the response is too large. Each of these calls may be repeated.
                 Err(status) if status.code() == Code::OutOfRange => return self.send_each_alone().await,
-                Err(status) => return self.calls.into_iter().for_each(|call| _ = call.answer.send(Err(status.clone()))),
+                Err(status) => {
+                    return self.calls.into_iter().for_each(|call| _ = call.answer.send(Err(status.clone())));
+                }
             }
         }
     }

@@ -48,7 +48,9 @@ pub(super) fn append_if(
     events: Vec<pb::KeyEvent>,
 ) -> BoxFuture<'_, Result<Version>> {
     let last_offset = match condition {
-        Condition::Unchanged(version) => return append(target, key, version, events, None).map_ok(|it| it.version).boxed(),
+        Condition::Unchanged(version) => {
+            return append(target, key, version, events, None).map_ok(|it| it.version).boxed();
+        }
         Condition::LastOffset(offset) => Some(offset),
         Condition::Any => None,
     };

@@ -37,7 +37,11 @@ pub(crate) struct Cache {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Name {
     /// A batch that compaction or an erasure has changed has another checksum.
-    Batch { base: Offset, bytes: usize, crc: u32 },
+    Batch {
+        base: Offset,
+        bytes: usize,
+        crc: u32,
+    },
     Key([u8; 16], Era),
 }
 

@@ -81,7 +81,8 @@ pub(crate) async fn page(shared: &Shared, key: &[u8], request: PageRequest) -> R
             && let Some(mut page) = fill(&mut call, &key, &request, &plan, empty).await?
         {
             if request.sought.is_some() && !page.records.is_empty() {
-                let (offsets, era) = (page.next.unwrap_or(plan.offsets.start)..plan.offsets.end, (plan.generation, call.term));
+                let (offsets, era) =
+                    (page.next.unwrap_or(plan.offsets.start)..plan.offsets.end, (plan.generation, call.term));
                 shared.cache.extend_searched(call.ticket, hash, era, |searched| searched.add(offsets, &page.records));
             }
             page.complete_from = page.losses.limit(page.complete_from);
@@ -117,7 +118,13 @@ async fn plan(call: &mut Call<'_>, hash: KeyHash, request: &PageRequest) -> Resu
     let mut offsets = request.from.max(start)..request.until.map_or(end, |until| until.min(end));
     if let Some(sought) = request.sought {
         // If this is of a later generation, the next search is too, and the page is planned again.
-        offsets = unsearched(call.shared, (hash, (newest.generation, call.term)), sought, offsets, request.records_max.max(1));
+        offsets = unsearched(
+            call.shared,
+            (hash, (newest.generation, call.term)),
+            sought,
+            offsets,
+            request.records_max.max(1),
+        );
     }
 
     let count = request.records_max.clamp(1, PAGE_BATCHES_MAX);

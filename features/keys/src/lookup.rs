@@ -233,7 +233,8 @@ impl<'a> Call<'a> {
         let (cache, replica, ticket) = (Arc::clone(&self.shared.cache), &self.shared.parts.replica, self.ticket);
         let erasures = replica.erasures();
         let open = move |batch| cache.records(ticket, batch, entry.offset(), &erasures);
-        let mut picked = self.shared.parse(answer, move |answer| Picked::of(answer, &key, entry, offsets, open)).await?;
+        let mut picked =
+            self.shared.parse(answer, move |answer| Picked::of(answer, &key, entry, offsets, open)).await?;
         picked.is_thinned &= is_compacted;
         // Another term's log may have other records at these offsets.
         self.status().map(|_| Some(picked))

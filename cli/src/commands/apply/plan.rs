@@ -5,7 +5,7 @@ use super::queues;
 use super::read::File;
 use super::rehearsal::{Objections, rehearse};
 use super::state::{Described, State, Topic};
-use super::topics::{new_topic, refused};
+use super::topics::{create_all, new_topic, refused};
 use crate::command_line::args::Common;
 use crate::commands::space::view;
 use crate::commands::topic::change::{self, Checked};
@@ -14,15 +14,16 @@ use crate::commands::undoing::Thing;
 use crate::failure::{Failure, Outcome};
 use crate::output::stdio::say;
 use crate::values::principal::warn_if_open;
+use flowstone_client::internal::in_rounds;
 use flowstone_client::schemas::{AlterSettings, Mode, Schemas};
 use flowstone_client::security::{Acl, PrincipalChange, Security};
 use flowstone_client::{Admin, Client, DeleteQueue, DeleteTopic, ErrorCode};
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt};
 use std::collections::BTreeSet;
 
 /// Maximum number of ACLs or members of roles in one call, so that its changes fit into one batch of the metadata log.
 const CHANGES_PER_CALL: usize = 500;
-/// Number of new topics that are checked at once.
+/// Least number of new topics that are checked at once.
 const CHECKED_AT_ONCE: usize = 16;
 
 /// A diff that the cluster has checked.
@@ -93,9 +94,8 @@ impl Plan {
     async fn check_new_topics(&mut self, admin: &Admin, file: &File) -> Outcome {
         let diff = &mut self.diff;
         let changes_spaces = !diff.spaces.is_empty() || !diff.deleted_spaces.is_empty();
-        let requests =
-            Vec::from_iter(diff.created.iter().map(|(name, topic)| new_topic(name, topic).validate_only(true)));
-        let mut answers = stream::iter(requests).map(|request| admin.create_topic(request)).buffered(CHECKED_AT_ONCE);
+        let requests = diff.created.iter().map(|(name, topic)| new_topic(name, topic).validate_only(true));
+        let mut answers = in_rounds(requests.map(|it| admin.create_topic(it).boxed()).collect(), CHECKED_AT_ONCE);
         for (name, _) in &diff.created {
             match answers.next().await.expect("each topic has its request") {
                 Ok(new) => diff.warnings.extend(local_limit_warnings(&new)),
@@ -153,7 +153,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Makes the changes, and begins the moves of replicas. Stops at the first failure.
+    /// Makes the changes, and begins the moves of replicas. Begins no further one after a failure.
     ///
     /// Existing spaces change first, to make room for the topics. New ones follow the topics, because an export may have
     /// topics that are older than their space's rules. Permissions change last, since the user may lose their own.
@@ -166,9 +166,7 @@ impl Plan {
         for space in diff.spaces.iter().filter(|space| space.before.is_some()) {
             space.send(&spaces, false).await?;
         }
-        for (name, topic) in &diff.created {
-            admin.create_topic(new_topic(name, topic)).await?;
-        }
+        create_all(&admin, &diff.created).await?;
         for topic in &self.altered {
             topic.begin(&admin).await?;
         }

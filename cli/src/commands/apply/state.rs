@@ -6,13 +6,14 @@ use super::spaces::{self, KnownSpaces};
 use crate::failure::{Exit, Failure, Outcome};
 use crate::values::principal;
 use clap::ValueEnum;
+use flowstone_client::internal::in_rounds;
 use flowstone_client::schemas::{Compatibility, ListSubjects, Schemas};
 use flowstone_client::security::{Acl, QuotaKind, Security};
 use flowstone_client::{Admin, Client, ConfigSource, TopicDescription};
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Number of topics that are described at once.
+/// Least number of topics that are described at once.
 const DESCRIBED_AT_ONCE: usize = 16;
 
 /// The keys of quotas in a file. They are the flags of `quota set`.
@@ -239,7 +240,8 @@ async fn levels(schemas: &Schemas, is_wanted: impl Fn(&str) -> bool) -> Outcome<
 }
 
 async fn describe(admin: &Admin, names: &[String]) -> Outcome<Described> {
-    let mut answers = stream::iter(names).map(|name| admin.describe_topic(name)).buffered(DESCRIBED_AT_ONCE);
+    let mut answers =
+        in_rounds(names.iter().map(|name| admin.describe_topic(name).boxed()).collect(), DESCRIBED_AT_ONCE);
     let mut described = Described::new();
     while let Some(answer) = answers.next().await {
         let topic = match answer {

@@ -1,15 +1,34 @@
-//! The topics of `flowstone apply`: the request that creates one, and the line to which a refusal belongs.
+//! The topics of `flowstone apply`: their creation, and the line to which a refusal belongs.
 
 use super::document::Mistake;
 use super::read::{File, Named};
 use super::state::Topic;
 use crate::failure::{Exit, Failure, Outcome};
-use flowstone_client::NewTopic;
+use flowstone_client::internal::in_rounds;
+use flowstone_client::{Admin, ErrorCode, NewTopic};
+use futures::{FutureExt, StreamExt};
 
 pub(super) fn new_topic(name: &str, topic: &Topic) -> NewTopic {
     let new = topic.partitions.into_iter().fold(NewTopic::new(name), NewTopic::partitions);
     let new = topic.replicas.into_iter().fold(new, NewTopic::replicas);
     topic.settings.iter().fold(new, |new, (key, value)| new.config(key, value))
+}
+
+/// Creates topics, many at once while that is quick. They then share the controller's flushes, and each broker's look
+/// at all of its replicas.
+pub(super) async fn create_all(admin: &Admin, topics: &[(String, Topic)]) -> Outcome {
+    let creations = topics.iter().map(|(name, topic)| admin.create_topic(new_topic(name, topic)).boxed());
+    let mut results = in_rounds(creations.collect(), 1);
+    for (name, topic) in topics {
+        match results.next().await.expect("each topic has its request") {
+            // The others of its round may have used up the quota for the whole timeout. Now it is alone.
+            Err(error) if error.code() == ErrorCode::Overloaded && topics.len() > 1 => {
+                admin.create_topic(new_topic(name, topic)).await?
+            }
+            created => created?,
+        };
+    }
+    Ok(())
 }
 
 /// Converts the refusal of a topic into a mistake, at the line of the key that the refusal names first. Returns any

@@ -1,8 +1,10 @@
 //! Finds what a cluster holds and an exported file lacks, kind by kind.
 
+use flowstone_client::internal::in_rounds;
 use flowstone_client::schemas::{ListSubjects, Settings};
 use flowstone_client::{Client, ConfigSource, PartitionDescription, Result, TopicDescription};
 use flowstone_inventory::{Kind, Way, some_of};
+use futures::TryStreamExt;
 use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -55,10 +57,11 @@ async fn held(client: &Client, topics: &[TopicDescription], kind: Kind) -> Resul
             some_of(settings.iter().filter(|it| it.source != ConfigSource::Default).map(|it| &it.key))
         }
         Kind::Erasures => {
-            let mut erased = Vec::new();
-            for topic in topics.iter().filter(|it| it.partitions.iter().any(|it| it.high_watermark != 0)) {
-                erased.extend(admin.has_erasures(&topic.name).await?.then_some(&topic.name));
-            }
+            let written =
+                Vec::from_iter(topics.iter().filter(|it| it.partitions.iter().any(|it| it.high_watermark != 0)));
+            let questions = Vec::from_iter(written.iter().map(|topic| admin.has_erasures(&topic.name)));
+            let answers: Vec<bool> = in_rounds(questions, 1).try_collect().await?;
+            let erased = written.iter().zip(answers).filter(|(_, has_some)| *has_some).map(|(topic, _)| &topic.name);
             some_of(erased).map(|names| format!("in {names}"))
         }
         Kind::LostRanges => partitions(|partition| !partition.lost.is_empty()),

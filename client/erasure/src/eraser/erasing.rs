@@ -1,4 +1,4 @@
-//! Searches and erases the topics one after another, and writes the report. A dry run takes the same steps.
+//! Searches and erases the topics, and writes the report. A dry run takes the same steps.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use futures::FutureExt;
 use tokio::time::{Instant, sleep};
 
 use super::{Eraser, LOOK_EVERY};
-use crate::calls::{error, several};
+use crate::calls::{error, several, work_on_each};
 use crate::deleted::Deleted;
 use crate::evidence::Ends;
 use crate::places;
@@ -19,6 +19,16 @@ use crate::search::{Search, Wanted};
 /// Time for which a dead-letter topic waits until the queues have dropped the erased jobs.
 const QUEUES_WAIT_MAX: Duration = Duration::from_secs(20);
 
+/// What has become of one topic.
+struct TopicRun {
+    search: Search,
+    /// Some partitions may have begun although another one has failed.
+    begun: Ends,
+    error: Option<Error>,
+    /// Names the copies that the search does not cover.
+    unsearched: Vec<String>,
+}
+
 impl Eraser {
     pub(super) async fn run(&mut self, dry_run: bool) -> Report {
         let mut report = Report::new(dry_run, self.key_file.clone());
@@ -28,8 +38,11 @@ impl Eraser {
         let deleted = Deleted::mark(&self.client, &self.scope, dry_run).await;
         report.warnings.extend(deleted.warnings());
 
-        for topic in self.scope.topics.clone() {
-            self.run_topic(&topic, &deleted, &mut report).await;
+        // A dead-letter topic is erased after its sources, so that no erased job arrives there later.
+        let topics = self.scope.topics.clone();
+        let groups = Vec::from_iter(topics.chunk_by(|_, next| dry_run || next.sources.is_empty()));
+        for independent in groups {
+            self.run_topics(independent, &deleted, &mut report).await;
         }
         for name in self.scope.gone.clone() {
             self.run_gone_topic(&name, &deleted, &mut report).await;
@@ -47,38 +60,60 @@ impl Eraser {
         report
     }
 
-    /// Erases one topic, and adds it to `report`.
-    async fn run_topic(&mut self, topic: &Topic, deleted: &Deleted, report: &mut Report) {
+    /// Erases topics side by side, and adds them to `report` in their order.
+    async fn run_topics(&mut self, topics: &[Topic], deleted: &Deleted, report: &mut Report) {
+        let searches = Vec::from_iter(topics.iter().map(|topic| self.searches.remove(&topic.name)));
+        let mut jobs = Vec::new();
+        for (topic, search) in topics.iter().zip(searches) {
+            jobs.push(self.run_topic(topic, search, deleted, report.dry_run).boxed());
+        }
+        let runs = work_on_each(jobs).await;
+
+        for (topic, TopicRun { search, begun, error, unsearched }) in topics.iter().zip(runs) {
+            let name = &topic.name;
+            report.warnings.extend(search.foreign_letters());
+            report.doubts.extend(search.undecoded());
+            report.doubts.extend(search.similar());
+            report.add_new_warnings(unsearched);
+
+            if !begun.is_empty() {
+                self.begun.entry(name.clone()).or_default().extend(begun);
+            }
+            let found = search.found();
+            if report.dry_run {
+                self.searches.insert(name.clone(), search);
+            } else {
+                self.note_outcome(name, error.as_ref());
+            }
+            let dead_letters_of = topic.sources.clone();
+            report.topics.push(TopicReport { topic: name.clone(), dead_letters_of, found, error, is_searched: true });
+        }
+    }
+
+    /// Erases one topic. It goes on from an earlier `search`, if there is one.
+    async fn run_topic(&self, topic: &Topic, search: Option<Search>, deleted: &Deleted, dry_run: bool) -> TopicRun {
         let name = &topic.name;
-        let mut search = match self.searches.remove(name) {
+        let mut search = match search {
             Some(search) => search,
             None => self.new_search(topic).await,
         };
-        let late_letters = if report.dry_run { None } else { self.wait_for_queues(topic).await.err() };
-        let failure = self.search_and_erase(topic, &mut search, report.dry_run).await.err();
-
-        report.warnings.extend(search.foreign_letters());
-        report.doubts.extend(search.undecoded());
-        report.doubts.extend(search.similar());
+        let late_letters = if dry_run { None } else { self.wait_for_queues(topic).await.err() };
+        let mut begun = Ends::new();
+        let failure = match self.finish_search(topic, &mut search).await {
+            Ok(()) => erase_partitions(&search, dry_run, &mut begun).await.err(),
+            Err(error) => Some(error),
+        };
 
         // A topic shows one error, the one that leaves the most records.
         let failure = failure.map(|error| deleted.explain(name, error));
         let error = failure.or_else(|| search.gap()).or(late_letters).or_else(|| deleted.error(name));
 
-        let found = search.found();
-        if found.is_empty() && error.is_none() {
+        let mut unsearched = Vec::new();
+        if error.is_none() && search.found().is_empty() {
             let keys: Vec<_> = self.keys.iter().map(|key| key.bytes.clone()).collect();
-            let warnings = places::unsearched(&self.client, name, &keys, report.dry_run).await;
-            report.add_new_warnings(warnings);
+            unsearched = places::unsearched(&self.client, name, &keys, dry_run).await;
         }
-
-        if report.dry_run {
-            self.searches.insert(name.clone(), search);
-        } else {
-            self.note_outcome(name, error.as_ref());
-        }
-        let dead_letters_of = topic.sources.clone();
-        report.topics.push(TopicReport { topic: name.clone(), dead_letters_of, found, error, is_searched: true });
+        TopicRun { search, begun, error, unsearched }
     }
 
     /// Orders the mirrors of a gone topic to erase the keys, and adds the topic to `report`. Nothing can be searched.
@@ -101,18 +136,6 @@ impl Eraser {
             self.note_outcome(name, error.as_ref());
         }
         report.topics.push(TopicReport::unsearched(name, error));
-    }
-
-    async fn search_and_erase(&mut self, topic: &Topic, search: &mut Search, dry_run: bool) -> Result<()> {
-        self.finish_search(topic, search).await?;
-
-        // Some partitions may have begun although another one has failed.
-        let mut ends = Ends::new();
-        let erased = erase_partitions(search, dry_run, &mut ends).await;
-        if !ends.is_empty() {
-            self.begun.entry(topic.name.clone()).or_default().extend(ends);
-        }
-        erased
     }
 
     fn note_outcome(&mut self, topic: &str, error: Option<&Error>) {

@@ -115,8 +115,14 @@ async fn get(caller: &Caller, key: u64) -> Option<Version> {
 
 /// Reads up to three pages of a key's history.
 async fn history(caller: &Caller, key: u64, records_max: usize, is_newest_first: bool) -> Option<Version> {
-    let mut request =
-        PageRequest { from: Offset::ZERO, until: None, is_newest_first, records_max, bytes_max: PAGE_BYTES_MAX, sought: None };
+    let mut request = PageRequest {
+        from: Offset::ZERO,
+        until: None,
+        is_newest_first,
+        records_max,
+        bytes_max: PAGE_BYTES_MAX,
+        sought: None,
+    };
     let mut version = None;
     for _ in 0..3 {
         let stable = stable_offset(caller).await;

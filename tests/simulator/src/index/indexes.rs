@@ -61,7 +61,10 @@ impl OpenIndex {
 
 impl Indexes {
     pub(crate) fn new(plan: &Plan) -> Self {
-        Self { budget: Budget::new(plan.index.as_ref().map_or(0, |plan| plan.memory_bytes), 1 << 20), open: Rc::default() }
+        Self {
+            budget: Budget::new(plan.index.as_ref().map_or(0, |plan| plan.memory_bytes), 1 << 20),
+            open: Rc::default(),
+        }
     }
 
     pub(crate) fn get(&self, tp: TopicPartition) -> Result<Index, Error> {

@@ -120,7 +120,8 @@ impl Append {
         records: Vec<Parsed>,
         once: Option<(&Once, [u8; 16])>,
     ) -> Result<Self, Failure> {
-        let (repeatable, count) = (once.map(|(once, id)| Repeatable { id, request_id: once.id(&[]), mark: once.mark() }), records.len());
+        let (repeatable, count) =
+            (once.map(|(once, id)| Repeatable { id, request_id: once.id(&[]), mark: once.mark() }), records.len());
         let event = |(index, mut record): (usize, Parsed)| {
             // A copy loses the mark of the request that it came from.
             record.headers.retain(|(name, _)| name != MARK_HEADER);
@@ -212,10 +213,12 @@ impl Append {
             Seen::Key { version, .. } => version.since(),
         };
         match self.send(tagged, self.events.clone()).await {
-            Err(error) if error.code() == ErrorCode::KeyChanged => match self.look(looked_to, Reading::Candidates).await? {
-                Seen::Stored(version) => Ok(only_version(version)),
-                Seen::Key { .. } => Err(refusal(error)),
-            },
+            Err(error) if error.code() == ErrorCode::KeyChanged => {
+                match self.look(looked_to, Reading::Candidates).await? {
+                    Seen::Stored(version) => Ok(only_version(version)),
+                    Seen::Key { .. } => Err(refusal(error)),
+                }
+            }
             result => result.map_err(refusal),
         }
     }

@@ -172,7 +172,7 @@ impl Run {
             named.push(format!("and {} more", report.not_found.len() - NAMED_MAX));
         }
         let advice = match named.len() {
-            1 if !report.had_records && self.eraser.status().await.had_records => "an erasure of it was begun before",
+            1 if !report.had_records && self.eraser.had_records().await => "an erasure of it was begun before",
             1 if self.args.is_key_a_file() => "for a file of keys, write --keys-from before it",
             1 => "check its spelling",
             _ => "they were erased before, or are spelled differently",
