@@ -7,11 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use flowstone_basics::units::duration::{self, BareNumber};
 use flowstone_client::{Client, ErrorCode, Login, Secret, Tls};
-use flowstone_streams::admin::{Access, Exit, Failure, Outcome};
-
-use crate::output::say;
+use flowstone_streams::admin::{Exit, Failure, Outcome};
+use flowstone_streams::cli::{parse_span, say};
 
 pub(crate) const COMMON: &str = "Common options";
 const LOGIN: &str = "TLS and login";
@@ -62,7 +60,8 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) async fn open(mut self) -> Outcome<Access> {
+    /// Returns the client, and the longest wait for an answer.
+    pub(crate) async fn open(mut self) -> Outcome<(Client, Duration)> {
         self.add_variables()?;
         let server = self.server.as_deref().unwrap_or(DEFAULT_SERVER);
         let builder = Client::builder(server).client_id("flowstone-streams").on_wait(|wait| say(&wait.to_string()));
@@ -74,7 +73,7 @@ impl Connection {
             builder = builder.login(login);
         }
         match builder.connect().await {
-            Ok(client) => Ok(Access { client, timeout: self.timeout, say }),
+            Ok(client) => Ok((client, self.timeout)),
             Err(error) if error.is_unreachable() => {
                 Err(Failure::from(error).advising("--server or FLOWSTONE_SERVER names another address"))
             }
@@ -160,13 +159,4 @@ fn secret_in(what: &str, path: &Path) -> Outcome<Secret> {
         Ok(text) => Ok(Secret::new(text.trim_matches(['\r', '\n']))),
         Err(error) => Err(usage(format!("cannot read the {what} from {}: {error}", path.display()))),
     }
-}
-
-pub(crate) fn parse_span(text: &str) -> Result<Duration, String> {
-    // The number may have a sign, but must not be below 0.
-    let span = duration::parse(text.strip_prefix(['+', '-']).unwrap_or(text), BareNumber::Seconds).ok();
-    let span = span.filter(|span| span.is_zero() || !text.starts_with('-'));
-    // The limit keeps a time plus the span from overflowing.
-    span.filter(|span| span.as_secs() <= u64::from(u32::MAX))
-        .ok_or_else(|| format!("`{text}` is not a span of time; write 500ms, 10s, 5m or 1h"))
 }

@@ -10,6 +10,16 @@ const COMMIT_SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0
 /// The name and the value of a series' own label.
 pub(crate) type Label = [(&'static str, String); 1];
 
+/// How many records have had no effect in this process, since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Counts {
+    /// Records that came too late for a window or a join.
+    pub late: u64,
+    /// Records that were set aside as [dead letters](crate::App::dead_letters).
+    pub bad: u64,
+}
+
 /// Records are counted once their commit is known to be done.
 pub(crate) struct Counters {
     pub(crate) late: Counter,
@@ -30,6 +40,10 @@ impl Default for Counters {
 }
 
 impl Counters {
+    pub(crate) fn counts(&self) -> Counts {
+        Counts { late: self.late.get(), bad: self.dead_letters.get() }
+    }
+
     /// Returns the counter of a sink's failed calls.
     pub(crate) fn failures_of(&self, sink: &str) -> Counter {
         self.sink_failures.get_or_create(&[("sink", sink.to_owned())]).clone()

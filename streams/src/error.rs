@@ -45,6 +45,8 @@ pub enum ErrorKind {
     Fenced,
     /// The cluster has refused a call, or does not answer.
     Cluster,
+    /// The stored state belongs to another [fingerprint](crate::App::fingerprint).
+    Changed,
 }
 
 impl Error {
@@ -117,8 +119,32 @@ impl std::error::Error for Error {
     }
 }
 
+/// An error of a step that stops the app, even if that has [dead letters](crate::App::dead_letters). It is for a record
+/// without which all later results would be wrong.
+#[derive(Clone, Debug)]
+pub struct Stop(pub String);
+
+impl fmt::Display for Stop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Stop {}
+
+/// The error of a function that adds up values. It unwinds as a panic does, but is not printed. So the many places at
+/// which sums merge need no code for it, and a guarded step undoes its work.
+pub(crate) struct FailedSum(String);
+
+impl FailedSum {
+    #[cold]
+    pub(crate) fn raise(error: BoxError) -> ! {
+        std::panic::resume_unwind(Box::new(Self(error.to_string())))
+    }
+}
+
 /// Returns the message of a caught panic.
 pub(crate) fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
+    let text = panic.downcast_ref::<String>().or(panic.downcast_ref::<FailedSum>().map(|it| &it.0)).map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }

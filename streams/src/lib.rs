@@ -42,6 +42,9 @@
 #[doc(hidden)]
 pub mod admin;
 mod api;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod cli;
 mod counters;
 mod engine;
 mod error;
@@ -66,9 +69,11 @@ mod topic;
 mod windowed;
 
 pub use api::{
-    Aggregate, App, Everywhere, Groups, InWindow, Number, Pattern, RecordInfo, Row, Sink, Stream, Table, Window, Within,
+    Aggregate, App, Everywhere, Groups, InWindow, Number, Pattern, Record, RecordInfo, Results, Row, Sink, Stream,
+    Table, Window, Within,
 };
-pub use error::{BoxError, Error, ErrorKind};
+pub use counters::Counts;
+pub use error::{BoxError, Error, ErrorKind, Stop};
 pub use flowstone_client::Client;
 #[cfg(feature = "registry")]
 pub use flowstone_registry::Remote as RemoteRegistry;
@@ -77,8 +82,8 @@ pub use processor::{Context, Processor};
 pub use query::{Keys, Page};
 #[cfg(feature = "registry")]
 pub use registry::Schema;
-pub use runtime::{Found, FoundRange, MissingTask, Running, TaskState, TaskStatus};
-pub use testing::{DeadLetter, Test, TestRecord};
+pub use runtime::{Found, FoundRange, MissingTask, Reading, Running, TaskState, TaskStatus};
+pub use testing::{DeadLetter, Test, TestOnce, TestRecord};
 pub use timestamp::Timestamp;
 pub use topic::{Codec, Data, Topic, Value, bytes, json, text};
 #[cfg(feature = "registry")]

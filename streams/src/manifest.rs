@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flowstone_client::placement::KeyPartitioner;
 use serde::{Deserialize, Serialize};
 
-use crate::engine::Raw;
+use crate::engine::{Raw, result_id};
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::Layout;
 use crate::operators::ranks;
@@ -51,6 +51,9 @@ pub(crate) struct AppEntry {
     pub(crate) outputs: Vec<String>,
     pub(crate) stores: Vec<String>,
     pub(crate) sinks: Vec<String>,
+    /// A hash of the program's fingerprint.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fingerprint: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,6 +146,10 @@ impl StoreEntry {
     }
 }
 
+fn fingerprint(plan: &Plan) -> Option<String> {
+    (!plan.fingerprint.is_empty()).then(|| format!("{:016x}", result_id(&plan.fingerprint, &[], &[])))
+}
+
 /// Adds the sources from which the records of an input come.
 fn find_sources(plan: &Plan, input: InputId, found: &mut BTreeSet<String>) {
     match &plan.inputs[input].time {
@@ -197,7 +204,12 @@ impl Manifest {
     pub(crate) fn outdates(&self, layout: &Layout) -> bool {
         let has_gap = |name: &String| self.stores.get(name).is_some_and(|store| store.has_gap);
         (self.app.version, self.app.format) != (layout.version, FORMAT)
+            || self.has_other_fingerprint(&layout.plan)
             || layout.plan.stores().any(|(_, store)| has_gap(&store.name))
+    }
+
+    fn has_other_fingerprint(&self, plan: &Plan) -> bool {
+        self.app.format > 0 && self.app.fingerprint != fingerprint(plan)
     }
 
     /// Returns whether the version that has started last reads a topic.
@@ -273,6 +285,7 @@ impl Manifest {
             outputs: plan.topics_written().map(str::to_owned).collect(),
             stores: plan.stores().map(|(_, store)| store.name.clone()).collect(),
             sinks: plan.sinks.iter().map(|(name, _)| name.clone()).collect(),
+            fingerprint: fingerprint(plan),
         };
         next
     }

@@ -34,6 +34,13 @@ pub(crate) struct Plan {
     pub(crate) outputs: Vec<String>,
     /// Names of the steps, for errors.
     pub(crate) steps: Vec<String>,
+    /// The program's own name for the steps that are added next. Errors of such a program give no advice for Rust.
+    pub(crate) label: Option<String>,
+    /// Empty if the program gives none.
+    pub(crate) fingerprint: String,
+    pub(crate) run: Run,
+    /// The first step that waits for the end of its input.
+    pub(crate) needs_end: Option<StepId>,
     /// Sets of inputs whose equal keys must meet in one task.
     pub(crate) meetings: Vec<Vec<InputId>>,
     pub(crate) copies: Vec<WholeCopy>,
@@ -52,6 +59,18 @@ pub(crate) struct Plan {
     pub(crate) has_calls: bool,
     /// What is wrong with the program. It is reported at the start, so that no step has to return an error.
     pub(crate) mistakes: Vec<String>,
+}
+
+/// How an app runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Run {
+    /// Its state and its results go into topics.
+    #[default]
+    Stored,
+    /// It only reads, and gives its results to the program.
+    Following,
+    /// As `Following`, up to an end. The time of an input stands still until that, and then jumps past all records.
+    Once,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +96,7 @@ pub(crate) struct Settings {
     pub(crate) workers: Option<usize>,
     pub(crate) memory_bytes: usize,
     pub(crate) state_dir: Option<PathBuf>,
+    pub(crate) spill_bytes_max: u64,
     pub(crate) dead_letters: Option<String>,
     /// Whether panics of steps, and state that is too large, give dead letters.
     pub(crate) is_guarded: bool,
@@ -97,6 +117,7 @@ impl Default for Settings {
             workers: None,
             memory_bytes: 256 << 20,
             state_dir: None,
+            spill_bytes_max: u64::MAX,
             dead_letters: None,
             is_guarded: false,
         }
@@ -216,11 +237,11 @@ impl Input {
 }
 
 impl Plan {
-    /// Adds a step that is named by its place in the caller's program.
+    /// Adds a step that is named by the label, or else by its place in the caller's program.
     #[track_caller]
     pub(crate) fn step(&mut self, what: &str) -> StepId {
         let at = Location::caller();
-        self.steps.push(format!("`{what}` at {}:{}", at.file(), at.line()));
+        self.steps.push(self.label.clone().unwrap_or_else(|| format!("`{what}` at {}:{}", at.file(), at.line())));
         self.steps.len() - 1
     }
 
@@ -268,6 +289,7 @@ impl Plan {
         self.find_timed_inputs();
         self.check_names();
         self.check_settings();
+        self.check_run();
         match self.mistakes.first() {
             Some(mistake) => Err(Error::new(ErrorKind::Definition, format!("app `{}`: {mistake}", self.name))),
             None => Ok(self),
@@ -310,6 +332,10 @@ impl Plan {
         for (id, input) in self.inputs.iter_mut().enumerate() {
             input.goes_first = lookups().flat_map(|it| &it.awaits).any(|clock| clock.input == id)
                 && lookups().flat_map(|it| &it.clocks).all(|clock| clock.input != id);
+            if self.run == Run::Once {
+                // The time tells each task of the end. Until that, no table is complete, even if its source is read.
+                (input.is_timed, input.goes_first) = (true, false);
+            }
         }
     }
 
@@ -339,6 +365,19 @@ impl Plan {
             mistakes.push("it reads no topic; call `stream`, `table` or `sink`".to_owned());
         }
         self.mistakes.extend(mistakes);
+    }
+
+    fn check_run(&mut self) {
+        if let Some(step) = self.needs_end.filter(|_| self.run != Run::Once) {
+            self.mistakes.push(format!("{} waits for an end, which only `read_once` has", self.steps[step]));
+        }
+        let uses_topics = !(self.outputs.is_empty() && self.sinks.is_empty() && self.copies.is_empty());
+        if self.run != Run::Stored && uses_topics {
+            self.mistakes.push("with `read_once` and `follow`, it cannot use `to`, `sink` or `everywhere`".to_owned());
+        }
+        if self.run == Run::Once && !self.expiries.is_empty() {
+            self.mistakes.push("with `read_once`, no table can expire: all its keys would, at the end".to_owned());
+        }
     }
 
     fn check_settings(&mut self) {

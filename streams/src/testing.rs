@@ -1,5 +1,6 @@
 //! Tests of apps, without a broker and with time by hand.
 
+mod once;
 #[cfg(feature = "registry")]
 mod schemas;
 mod world;
@@ -16,6 +17,7 @@ use crate::timestamp::{Timestamp, millis};
 use crate::topic::Topic;
 use crate::windowed::Windowed;
 
+pub use once::TestOnce;
 use world::World;
 
 /// An app that runs on topics in memory; made by [`App::test`](crate::App::test). It runs the same steps, shuffles and

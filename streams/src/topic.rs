@@ -140,6 +140,9 @@ pub struct Topic<K, V> {
     key: PhantomData<fn() -> K>,
     #[cfg(feature = "registry")]
     key_schema: Option<KeySchema>,
+    /// Whether the schemas that its keys name are looked up, and those of its values.
+    #[cfg(feature = "registry")]
+    pub(crate) names_schemas: (bool, bool),
 }
 
 impl<K: Key, V> Topic<K, V> {
@@ -151,6 +154,8 @@ impl<K: Key, V> Topic<K, V> {
             key: PhantomData,
             #[cfg(feature = "registry")]
             key_schema: None,
+            #[cfg(feature = "registry")]
+            names_schemas: (false, false),
         }
     }
 
@@ -192,6 +197,31 @@ impl<K: Key, V> Topic<K, V> {
     }
 }
 
+impl<K: Key> Topic<K, Vec<u8>> {
+    /// Declares a topic whose values stay bytes, for a program that learns their form at run time.
+    pub fn raw(name: impl Into<String>) -> Self {
+        Self::new("", bytes()).named(name)
+    }
+}
+
+#[cfg(feature = "registry")]
+impl Topic<Vec<u8>, Vec<u8>> {
+    /// Makes [`App::records`](crate::App::records) look up the schemas that keys name, for
+    /// [`Record::key_schema`](crate::Record::key_schema).
+    #[must_use]
+    pub fn with_key_schemas(mut self) -> Self {
+        self.names_schemas.0 = true;
+        self
+    }
+
+    /// As [`with_key_schemas`](Self::with_key_schemas), for values.
+    #[must_use]
+    pub fn with_value_schemas(mut self) -> Self {
+        self.names_schemas.1 = true;
+        self
+    }
+}
+
 impl<K, V> Clone for Topic<K, V> {
     fn clone(&self) -> Self {
         Self {
@@ -200,6 +230,8 @@ impl<K, V> Clone for Topic<K, V> {
             key: PhantomData,
             #[cfg(feature = "registry")]
             key_schema: self.key_schema,
+            #[cfg(feature = "registry")]
+            names_schemas: self.names_schemas,
         }
     }
 }

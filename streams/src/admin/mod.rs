@@ -1,4 +1,4 @@
-//! The operations of the program `flowstone-streams`. They are no part of the crate's API.
+//! The operations of the commands `flowstone streams`. They are no part of the crate's API.
 //!
 //! They know an app only by what it has stored: its manifest, `APP.tasks`, its changelogs and its groups. Each returns
 //! a value, whose fields are those of `-o json`. They need no permission that the app itself does not have.

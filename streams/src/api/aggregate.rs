@@ -93,6 +93,22 @@ impl<K: Key, V: Value> Stream<K, V> {
         self.add_up(name, "reduction", Adder::merging(|value| value, move |sum, later| *sum = f(sum, later)))
     }
 
+    /// As [`reduce`](Self::reduce), with a function that changes the result in place, and can fail.
+    ///
+    /// An error stops the app, since no one record of a part is to blame. With [guarded steps](crate::App::guard_steps)
+    /// there are no parts, and the record is a dead letter.
+    #[track_caller]
+    pub fn try_reduce<E: Into<BoxError>>(
+        &self,
+        name: &str,
+        f: impl Fn(&mut V, V) -> Result<(), E> + Send + Sync + 'static,
+    ) -> Table<K, V>
+    where
+        V: Data,
+    {
+        self.add_up(name, "reduction", Adder::failing(f))
+    }
+
     /// Adds up the values of each key. `name` is the name of the store.
     #[track_caller]
     pub fn aggregate<A: Aggregate<V>>(&self, name: &str) -> Table<K, A> {

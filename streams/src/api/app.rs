@@ -8,17 +8,17 @@ use flowstone_client::Client;
 
 use super::followers::{Followers, Treatment, refuse};
 use super::lineage::{Lineage, TimeUse};
-use super::{Everywhere, Sink, Stream, Table};
+use super::{Everywhere, Record, Results, Sink, Stream, Table};
 use crate::engine::{Code, Moment, Notice, Standing, result_id};
-use crate::error::Result;
+use crate::error::{BoxError, Result};
 use crate::key::{self, Key};
 use crate::locked;
 use crate::operators::table::{Apply, TableStore};
-use crate::plan::{Delivery, Plan, Settings, WholeCopy};
+use crate::plan::{Delivery, Plan, Run, Settings, WholeCopy};
 #[cfg(feature = "registry")]
 use crate::registry::Role;
-use crate::runtime::{self, Running, SinkRunner};
-use crate::testing::Test;
+use crate::runtime::{self, Reading, Running, SinkRunner};
+use crate::testing::{Test, TestOnce};
 use crate::topic::{Topic, Value};
 
 /// A stream processing program. Processes that run an app of the same name share its work.
@@ -98,6 +98,12 @@ impl App {
         self.set(|settings| settings.state_dir = Some(path.as_ref().to_owned()))
     }
 
+    /// Sets how much the temporary folder of [`read_once`](Self::read_once) or [`follow`](Self::follow) may hold, in
+    /// bytes. Beyond that the app stops. By default there is no limit.
+    pub fn spill_max(self, bytes: u64) -> Self {
+        self.set(|settings| settings.spill_bytes_max = bytes)
+    }
+
     /// Sets the memory for state, changes and buffers, in bytes; 256 MiB by default, and at least 16 MiB.
     pub fn memory(self, bytes: usize) -> Self {
         self.set(|settings| settings.memory_bytes = bytes)
@@ -139,6 +145,54 @@ impl App {
     pub fn registry(self, registry: flowstone_registry::Remote) -> Self {
         locked(&self.plan).catalog.remote = Some(registry);
         self
+    }
+
+    /// Makes errors, dead letters and the log call the steps that are added from now on by this text, and not by their
+    /// file and line. It is for a program that makes its steps from a text of its user. Advice for Rust is left out then.
+    pub fn call_steps(&self, text: &str) {
+        locked(&self.plan).label = Some(text.to_owned());
+    }
+
+    /// Sets a text that says what the app's state means. Once the app has run, a start with another text fails with
+    /// [`ErrorKind::Changed`](crate::ErrorKind::Changed), until the app is reset. By default the text is empty.
+    ///
+    /// Without it, a start sees only the names, kinds and types of the stores, and not what the steps compute.
+    pub fn fingerprint(&self, text: &str) {
+        text.clone_into(&mut locked(&self.plan).fingerprint);
+    }
+
+    /// Reads the committed records of a topic, from its start, with a function that decodes them. It is for a program
+    /// that learns their form at run time.
+    ///
+    /// `read` also gets tombstones and corrections. It returns `None` to skip a record, and an error for a bad one. The
+    /// values have no headers.
+    #[track_caller]
+    pub fn records<V: Value, E: Into<BoxError>>(
+        &self,
+        topic: Topic<Vec<u8>, Vec<u8>>,
+        read: impl Fn(Record<'_>) -> Result<Option<V>, E> + Send + Sync + 'static,
+    ) -> Stream<(), V> {
+        let mut plan = locked(&self.plan);
+        let step = plan.step("records");
+        let input = plan.source(topic.name(), step);
+        #[cfg(feature = "registry")]
+        plan.catalog.watch(topic.name(), topic.names_schemas);
+        let mut stream = Stream::new(Lineage::of(self.plan.clone(), self.code.clone(), topic.name(), input));
+        (stream.lineage.source, stream.lineage.is_moved) = (Some(input), true);
+        let out = stream.outlet.clone();
+        locked(&self.code).decoders_of(input).push(Box::new(move |scope, raw| {
+            scope.step = step;
+            let value = match read(Record::of(scope, raw)) {
+                Ok(Some(value)) => value,
+                Ok(None) => return Ok(()),
+                Err(error) => return scope.reject_for(error.into()),
+            };
+            let before = scope.own_headers.replace(scope.no_headers.clone());
+            let pushed = out.push(scope, (), value);
+            scope.own_headers = before;
+            pushed
+        }));
+        stream
     }
 
     /// Reads the committed records of a topic, from its start. It skips tombstones.
@@ -324,6 +378,50 @@ impl App {
         let sinks = std::mem::take(&mut *locked(&self.sinks));
         let (plan, code) = self.into_plan()?;
         runtime::start(client.clone(), plan, code, sinks).await
+    }
+
+    /// Reads the committed records that the topics have now, and returns the results. That needs only the permission
+    /// `read`, and creates nothing in the cluster.
+    ///
+    /// No record is late. Windows and joins close after the last one, and a lookup finds its table complete. So each
+    /// result is final. State that outgrows the [memory](Self::memory) goes into a temporary folder, which lies in the
+    /// [state folder](Self::state_dir) if one is set. With [dead letters](Self::dead_letters), bad records are skipped
+    /// and [counted](Reading::counts).
+    ///
+    /// # Errors
+    /// The program is wrong, or writes to a topic; a topic does not exist or may not be read; the cluster does not answer.
+    pub async fn read_once<K: Key, V: Value>(self, client: &Client, results: Results<K, V>) -> Result<Reading<K, V>> {
+        let (plan, code) = self.with_results(Run::Once, &results)?;
+        runtime::read(client, plan, code).await.map(Reading::new)
+    }
+
+    /// As [`read_once`](Self::read_once), but goes on with the records that follow. Time, lateness and corrections are
+    /// those of [`start`](Self::start).
+    ///
+    /// # Errors
+    /// As [`read_once`](Self::read_once).
+    pub async fn follow<K: Key, V: Value>(self, client: &Client, results: Results<K, V>) -> Result<Reading<K, V>> {
+        let (plan, code) = self.with_results(Run::Following, &results)?;
+        runtime::read(client, plan, code).await.map(Reading::new)
+    }
+
+    fn with_results<K: Key, V: Value>(self, run: Run, results: &Results<K, V>) -> Result<(Plan, Code)> {
+        locked(&self.plan).run = run;
+        match results.lineage().is_of(&self.plan) {
+            true => results.collect(run),
+            false => locked(&self.plan).mistakes.push("the results belong to another app".to_owned()),
+        }
+        self.into_plan()
+    }
+
+    /// Returns [`read_once`](Self::read_once) without a broker, with this many partitions in each topic.
+    ///
+    /// # Panics
+    /// If the program is wrong.
+    #[track_caller]
+    pub fn test_once<K: Key, V: Value>(self, partitions: i32, results: Results<K, V>) -> TestOnce<K, V> {
+        let (plan, code) = self.with_results(Run::Once, &results).unwrap_or_else(|error| panic!("{error}"));
+        TestOnce::new(plan, code, partitions)
     }
 
     /// Returns the same app without a broker, with one partition in each topic.

@@ -32,6 +32,14 @@ impl Within {
         Self { span: Span { before: millis(time), after: millis(time), grace: Self::GRACE }, patience: PATIENCE }
     }
 
+    /// The time of the other stream's record, less that of this stream's, is from `from_ms` to `to_ms`. So a negative
+    /// number means that the other record comes first.
+    pub fn between(from_ms: i64, to_ms: i64) -> Self {
+        let limit = millis(Duration::MAX);
+        let (before, after) = (-from_ms.clamp(-limit, limit), to_ms.clamp(-limit, limit));
+        Self { span: Span { before, after, grace: Self::GRACE }, patience: PATIENCE }
+    }
+
     /// Sets how long a record's window stays open after its end. A record is late if its own partition has passed that: it is
     /// counted, logged and dropped.
     ///
@@ -84,6 +92,37 @@ impl<K: Key, V: Value> Stream<K, V> {
         V: Data,
     {
         self.joined(name, other, within, true, Arc::new(move |left, right| Some(f(left, right))))
+    }
+
+    /// As [`join`](Self::join), with a further condition: a pair for which `f` returns `None` gives no result.
+    #[track_caller]
+    pub fn join_if<W: Data, U: Value>(
+        &self,
+        name: &str,
+        other: &Stream<K, W>,
+        within: Within,
+        f: impl Fn(&V, &W) -> Option<U> + Send + Sync + 'static,
+    ) -> Stream<K, U>
+    where
+        V: Data,
+    {
+        self.joined(name, other, within, false, Arc::new(move |left, right| f(left, right?)))
+    }
+
+    /// As [`left_join`](Self::left_join), with a further condition: a record for which `f` returns `None` is no partner.
+    /// `f` must give the same answer whenever it gets the same pair.
+    #[track_caller]
+    pub fn left_join_if<W: Data, U: Value>(
+        &self,
+        name: &str,
+        other: &Stream<K, W>,
+        within: Within,
+        f: impl Fn(&V, Option<&W>) -> Option<U> + Send + Sync + 'static,
+    ) -> Stream<K, U>
+    where
+        V: Data,
+    {
+        self.joined(name, other, within, true, Arc::new(f))
     }
 
     #[track_caller]

@@ -94,6 +94,10 @@ impl Lineage {
         locked(&self.plan)
     }
 
+    pub(super) fn is_of(&self, plan: &Arc<Mutex<Plan>>) -> bool {
+        Arc::ptr_eq(&self.plan, plan)
+    }
+
     pub(super) fn code(&self) -> MutexGuard<'_, Code> {
         locked(&self.code)
     }
@@ -116,7 +120,7 @@ impl Lineage {
     /// If `other` belongs to another app.
     #[track_caller]
     pub(super) fn with(&self, other: &Self) -> Self {
-        assert!(Arc::ptr_eq(&self.plan, &other.plan), "`{}` and `{}` belong to different apps", self.name, other.name);
+        assert!(self.is_of(&other.plan), "`{}` and `{}` belong to different apps", self.name, other.name);
         let mut both = Self { is_moved: self.is_moved || other.is_moved, source: None, ..self.clone() };
         both.is_correctable |= other.is_correctable;
         both.followers.extend(other.followers.iter().cloned());
@@ -157,6 +161,11 @@ impl Lineage {
         open: impl Fn() -> O + Send + Sync + 'static,
     ) -> OperatorId {
         self.add(step, TimeUse::Ignores, None, Box::new(move |_, _, _| Ok(Box::new(open()))))
+    }
+
+    /// Adds an operator without a store that gets the time of the records.
+    pub(super) fn timed_operator<O: Operator>(&self, step: StepId, open: impl Fn() -> O + Send + Sync + 'static) {
+        self.add(step, TimeUse::Forgets, None, Box::new(move |_, _, _| Ok(Box::new(open()))));
     }
 
     /// Adds an operator with a store. The records must be in the partitions of their keys.

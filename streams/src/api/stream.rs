@@ -6,7 +6,7 @@ use futures::{FutureExt, TryFutureExt};
 
 use super::followers::{Followers, Treatment, refuse};
 use super::lineage::Lineage;
-use crate::engine::{Outlet, Scope, shuffle};
+use crate::engine::{Moment, Outlet, Scope, Standing, shuffle};
 use crate::error::{BoxError, Result};
 use crate::key::Key;
 use crate::operators::calls::{Call, Calls};
@@ -77,7 +77,13 @@ impl<K: Key, V: Value> Stream<K, V> {
     /// A source has one time, so this comes before the stream branches, merges or reaches a step with state.
     #[track_caller]
     pub fn event_time(&self, time: impl Fn(&V) -> Timestamp + Send + Sync + 'static) -> Self {
-        self.timed("event_time", TimeSource::Event, move |_, value| time(value).0)
+        self.timed("event_time", TimeSource::Event, move |_, value| Some(time(value).0))
+    }
+
+    /// As [`event_time`](Self::event_time). A record without a time passes with that of its partition, or with 0.
+    #[track_caller]
+    pub fn optional_event_time(&self, time: impl Fn(&V) -> Option<Timestamp> + Send + Sync + 'static) -> Self {
+        self.timed("optional_event_time", TimeSource::Event, move |_, value| time(value).map(|time| time.0))
     }
 
     /// Gives each record the time of the worker's clock. A replay then gives other windows. It has the same place in a
@@ -86,12 +92,17 @@ impl<K: Key, V: Value> Stream<K, V> {
     pub fn processing_time(&self) -> Self {
         let source = self.lineage.source.unwrap_or_default();
         self.timed("processing_time", TimeSource::Processing, move |scope, _| {
-            scope.now.max(scope.timeline.inputs[source].firm)
+            Some(scope.now.max(scope.timeline.inputs[source].firm))
         })
     }
 
     #[track_caller]
-    fn timed(&self, what: &str, kind: TimeSource, time: impl Fn(&Scope, &V) -> i64 + Send + Sync + 'static) -> Self {
+    fn timed(
+        &self,
+        what: &str,
+        kind: TimeSource,
+        time: impl Fn(&Scope, &V) -> Option<i64> + Send + Sync + 'static,
+    ) -> Self {
         let step = self.step(what);
         self.lineage.need_firm();
         let mut plan = self.lineage.plan();
@@ -106,8 +117,12 @@ impl<K: Key, V: Value> Stream<K, V> {
         };
         plan.inputs[source].time = kind;
         drop(plan);
-        let mut next = self.then(step, move |scope, key, value, out| {
-            scope.stamped(source, time(scope, &value), |scope| out.push(scope, key, value))
+        let mut next = self.then(step, move |scope, key, value, out| match time(scope, &value) {
+            Some(time) => scope.stamped(source, time, |scope| out.push(scope, key, value)),
+            None => {
+                let moment = Moment::of_result(scope.timeline.inputs[source].firm.max(0), Standing::Firm);
+                scope.at(moment, |scope| out.push(scope, key, value))
+            }
         });
         next.lineage.clocks.iter_mut().for_each(|clock| clock.is_assigned = true);
         next
@@ -127,7 +142,7 @@ impl<K: Key, V: Value> Stream<K, V> {
     ) -> Stream<K, U> {
         self.then(self.step("try_map"), move |scope, key, value, out| match f(value) {
             Ok(value) => out.push(scope, key, value),
-            Err(error) => scope.reject(error.into()),
+            Err(error) => scope.reject_for(error.into()),
         })
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::error::{BoxError, FailedSum};
 use crate::operators::adder::{Adder, Inverse};
 use crate::topic::Data;
 
@@ -66,6 +67,12 @@ impl<V: 'static> Adder<V, u64> {
             merge: Arc::new(|count, later| *count = count.wrapping_add(later)),
             inverse: Some(Inverse { negate: u64::wrapping_neg, is_empty: |count| count.cast_signed() <= 0 }),
         }
+    }
+}
+
+impl<V: Data> Adder<V, V> {
+    pub(super) fn failing<E: Into<BoxError>>(f: impl Fn(&mut V, V) -> Result<(), E> + Send + Sync + 'static) -> Self {
+        Self::merging(|value| value, move |sum, later| f(sum, later).unwrap_or_else(|it| FailedSum::raise(it.into())))
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod foreign_key;
 mod groups;
+mod of_records;
 mod shuffle;
 mod to_table;
 mod views;
@@ -12,10 +13,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::Stream;
 use super::lineage::{Lineage, NewStore, TimeUse};
 use crate::engine::Outlet;
+use crate::error::{BoxError, Stop};
 use crate::key::Key;
 use crate::layout::Layout;
+use crate::operators::at_end::AtEnd;
 use crate::operators::follower::{self, Follow, Follower, Keys};
-use crate::operators::table::{Apply, Expiring, Getter, TableStore, TableWriter};
+use crate::operators::table::{Apply, Expiring, Getter, TableStore, TableWriter, Write};
 use crate::operators::writer::Writer;
 use crate::plan::{OperatorId, Query, StepId};
 use crate::topic::{Codec, Data, Topic, Value, message_pack};
@@ -147,8 +150,52 @@ impl<K: Key, V: Value> Table<K, V> {
     /// At each commit, writes the newest value of each key that has changed. A deleted key gets a tombstone.
     #[track_caller]
     pub fn to(&self, topic: Topic<K, V>) {
-        let (writer, get) = (Arc::new(Writer::new(&mut self.lineage.plan(), &topic)), self.get.clone());
-        let id = self.lineage.operator(writer.step, move || TableWriter::new(get.clone(), writer.clone()));
+        let writer = Writer::new(&mut self.lineage.plan(), &topic);
+        self.at_commits(writer.step, Arc::new(move |scope, key, value| writer.write(scope, key, value.as_ref())));
+    }
+
+    /// As [`to`](Self::to), with other keys and values. Different keys must stay different.
+    ///
+    /// If `value` returns `None`, the key gets a tombstone. An error stops the app, or gives a
+    /// [dead letter](crate::App::dead_letters) and a tombstone, so that the key's earlier value does not stay.
+    #[track_caller]
+    pub fn to_with<L: Key, W: 'static, E: Into<BoxError>>(
+        &self,
+        topic: Topic<L, W>,
+        key: impl Fn(&K) -> L + Send + Sync + 'static,
+        value: impl Fn(V) -> Result<Option<W>, E> + Send + Sync + 'static,
+    ) {
+        let writer = Writer::new(&mut self.lineage.plan(), &topic);
+        let step = writer.step;
+        let write: Write<K, V> = Arc::new(move |scope, own_key, own_value| {
+            scope.step = step;
+            let key = key(own_key);
+            let value = match own_value.map_or(Ok(None), &value).map_err(Into::<BoxError>::into) {
+                Ok(value) => value,
+                Err(error) if error.is::<Stop>() => return scope.reject_for(error),
+                Err(error) => scope.reject_with_key(&|| crate::key::bytes_of(&key), error).map(|()| None)?,
+            };
+            writer.write(scope, &key, value.as_ref())
+        });
+        self.at_commits(step, write);
+    }
+
+    /// Returns each row once, after the last change of the table. That needs [`App::read_once`](crate::App::read_once).
+    /// The rows have the time 0.
+    #[track_caller]
+    pub fn at_end(&self) -> Stream<K, V> {
+        let step = self.lineage.plan().step("at_end");
+        self.lineage.plan().needs_end.get_or_insert(step);
+        let next = Stream::new(self.lineage.after(&self.lineage.name));
+        let (keys, get, out) = (self.keys.clone(), self.get.clone(), next.outlet.clone());
+        self.lineage.timed_operator(step, move || AtEnd::new(keys.clone(), get.clone(), out.clone()));
+        next
+    }
+
+    /// At each commit, calls `write` with the newest value of each key that has changed.
+    pub(super) fn at_commits(&self, step: StepId, write: Write<K, V>) {
+        let get = self.get.clone();
+        let id = self.lineage.operator(step, move || TableWriter::new(get.clone(), write.clone()));
         self.touched.add(move |scope, key, ()| {
             scope.with(id, |writer: &mut TableWriter<K, V>, scope| writer.touch(scope, key))
         });

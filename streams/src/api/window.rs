@@ -8,7 +8,7 @@ use super::lineage::{NewStore, TimeUse};
 use super::patience::PATIENCE;
 use super::{Aggregate, Number, Stream};
 use crate::engine::{Moment, Notice, Scope};
-use crate::error::Result;
+use crate::error::{BoxError, Result};
 use crate::key::Key;
 use crate::operators::adder::Adder;
 use crate::operators::calendar::{Calendar, Period};
@@ -218,6 +218,19 @@ impl<K: Key, V: Value> InWindow<K, V> {
         V: Data,
     {
         self.add_up(name, "reduction", Adder::merging(|value| value, move |sum, later| *sum = f(sum, later)))
+    }
+
+    /// Combines the values of each window, as [`Stream::try_reduce`] does. `name` is the name of the store.
+    #[track_caller]
+    pub fn try_reduce<E: Into<BoxError>>(
+        &self,
+        name: &str,
+        f: impl Fn(&mut V, V) -> Result<(), E> + Send + Sync + 'static,
+    ) -> Stream<K, Windowed<V>>
+    where
+        V: Data,
+    {
+        self.add_up(name, "reduction", Adder::failing(f))
     }
 
     /// Adds up the values of each window. `name` is the name of the store.

@@ -40,6 +40,9 @@ pub(crate) trait Records {
 
     fn headers(&self, index: usize) -> Vec<Header>;
 
+    /// Returns the value of a record's last header with this name.
+    fn header(&self, index: usize, name: &[u8]) -> Option<Option<&[u8]>>;
+
     fn is_erasure(&self, index: usize) -> bool {
         self.raw(index).is_some_and(|raw| raw.value.is_none())
             && self.headers(index).iter().any(|(name, _)| name == ERASED)
@@ -65,6 +68,16 @@ pub(crate) struct Fetch {
 impl Fetch {
     pub(crate) fn iter(&self) -> impl Iterator<Item = Raw<'_>> {
         (0..).map_while(|index| self.records.raw(index))
+    }
+
+    /// Returns the fetch as if the partition ended at this offset.
+    pub(crate) fn up_to(self, end: i64) -> Self {
+        if self.next.offset <= end {
+            return Self { stable_end: end, ..self };
+        }
+        let records = (0..).map_while(|index| self.records.owned(index).filter(|record| record.offset < end));
+        let (records, next) = (Rc::new(records.collect::<Vec<_>>()), Cursor { offset: end, leader_epoch: -1 });
+        Self { records, next, stable_end: end, ..self }
     }
 }
 
@@ -132,6 +145,10 @@ impl Records for RecordBatch {
         self.get(index).map(headers_of).unwrap_or_default()
     }
 
+    fn header(&self, index: usize, name: &[u8]) -> Option<Option<&[u8]>> {
+        Some(self.get(index)?.headers().filter(|(theirs, _)| *theirs == name).last()?.1)
+    }
+
     fn header_bytes(&self) -> usize {
         let headers = self.iter().flat_map(|record| record.headers());
         headers.map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len)).sum()
@@ -154,4 +171,12 @@ impl Records for Vec<OwnedRecord> {
     fn headers(&self, index: usize) -> Vec<Header> {
         self.get(index).map(|record| record.headers.clone()).unwrap_or_default()
     }
+
+    fn header(&self, index: usize, name: &[u8]) -> Option<Option<&[u8]>> {
+        last_header(&self.get(index)?.headers, name)
+    }
+}
+
+pub(crate) fn last_header<'a>(headers: &'a [Header], name: &[u8]) -> Option<Option<&'a [u8]>> {
+    Some(headers.iter().rfind(|(theirs, _)| theirs == name)?.1.as_deref())
 }

@@ -11,7 +11,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::{Moment, OwnedRecord, RECORD_BYTES_MAX, Scope, Standing};
-use crate::error::{BoxError, Error, ErrorKind, Result, panic_message};
+use crate::error::{BoxError, Error, ErrorKind, FailedSum, Result, panic_message};
 use crate::key::{self, Key};
 use crate::topic::{Data, message_pack};
 
@@ -19,7 +19,8 @@ use crate::topic::{Data, message_pack};
 const TIMER_BYTES: usize = 64;
 
 fn reason_for(panic: &(dyn std::any::Any + Send)) -> String {
-    format!("the step panicked: {}", panic_message(panic))
+    let message = panic_message(panic);
+    if panic.is::<FailedSum>() { message.to_owned() } else { format!("the step panicked: {message}") }
 }
 
 /// Runs `work`, and returns its panic as a refusal.

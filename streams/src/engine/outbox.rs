@@ -1,7 +1,10 @@
 //! The records that wait for a commit. A withdrawal and its correction become one record here.
 
+use std::any::Any;
+
 use super::injected_bugs::{Bug, is_injected};
 use super::{HashMap, Header, OwnedRecord, Standing};
+use crate::key::Key;
 use crate::plan::ids::{InputId, OutputId};
 use crate::store::Entries;
 
@@ -48,6 +51,9 @@ pub(crate) struct Outbox {
     /// By the result's id and the record's key.
     withdrawn: HashMap<(u64, Vec<u8>), Vec<Withdrawn>>,
     pub(crate) dead_letters: Vec<OwnedRecord>,
+    /// For a run that only reads: a `Vec<(K, Option<V>)>`.
+    pub(crate) results: Option<Box<dyn Any + Send>>,
+    result_count: usize,
 }
 
 /// Returns the space that headers take in a record, at most.
@@ -116,6 +122,18 @@ impl Outbox {
         self.push(to, key, value, headers);
     }
 
+    /// Adds a result for the program. A correction takes the place of the withdrawal just before it.
+    #[inline]
+    pub(crate) fn push_result<K: Key, V: Send + 'static>(&mut self, standing: Standing, key: K, value: Option<V>) {
+        let results = self.results.get_or_insert_with(|| Box::new(Vec::<(K, Option<V>)>::new()));
+        let results: &mut Vec<(K, Option<V>)> = results.downcast_mut().expect("an app has one kind of results");
+        if matches!(standing, Standing::Correction(_)) {
+            results.pop_if(|(last, value)| value.is_none() && *last == key);
+        }
+        results.push((key, value.filter(|_| !standing.is_withdrawal())));
+        self.result_count += 1;
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = Outgoing<'_>> {
         let mut with_headers = self.headers.iter().peekable();
         self.destinations.iter().zip(self.entries.iter()).enumerate().filter_map(move |(index, (to, (key, value)))| {
@@ -133,6 +151,7 @@ impl Outbox {
 
     pub(crate) fn bytes(&self) -> usize {
         let records = self.entries.bytes() + self.destinations.len() * size_of::<Destination>();
-        records + self.header_bytes + self.dead_letters.len() * 1024
+        // The sizes of these are not known.
+        records + self.header_bytes + (self.dead_letters.len() + self.result_count) * 1024
     }
 }

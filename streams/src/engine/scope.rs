@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use super::fetch::{ERASED, Records};
 use super::notices::Notices;
-use super::{AsOf, CORRECTION, Header, Moment, Notice, Operator, Outbox, OwnedRecord, Standing, Timeline};
-use crate::error::{Error, ErrorKind, Result};
+use super::{AsOf, CORRECTION, Header, Moment, Notice, Operator, Outbox, OwnedRecord, Standing, Timeline, Times};
+use crate::error::{BoxError, Error, ErrorKind, Result, Stop};
 use crate::layout::Layout;
-use crate::plan::{InputId, OperatorId, StepId, TimeSource};
+use crate::plan::{InputId, OperatorId, Run, StepId, TimeSource};
 use crate::timestamp::NO_TIME;
 
 /// How far a record's time may be ahead of the clock. One time in a wrong unit must not end all windows.
@@ -46,6 +46,8 @@ pub(crate) struct Scope {
     pub(crate) number: i32,
     /// Whether the app [guards its steps](crate::App::guard_steps).
     pub(crate) is_guarded: bool,
+    /// Whether the app reads up to an end.
+    pub(crate) is_once: bool,
     /// The worker's clock.
     pub(crate) now: i64,
     pub(crate) moment: Moment,
@@ -55,6 +57,8 @@ pub(crate) struct Scope {
     pub(crate) step: StepId,
     /// The headers that a step has given the current value, in the place of those of its record.
     pub(crate) own_headers: Option<Rc<Vec<Header>>>,
+    /// An empty list for `own_headers`, so that no record allocates one.
+    pub(crate) no_headers: Rc<Vec<Header>>,
     pub(crate) timeline: Timeline,
     /// While a lookup reads its table: the moment for which it asks.
     pub(crate) as_of: Option<AsOf>,
@@ -94,7 +98,9 @@ impl Scope {
         Self {
             timeline: Timeline::new(&layout),
             is_guarded: layout.plan.settings.is_guarded,
+            is_once: layout.plan.run == Run::Once,
             own_headers: None,
+            no_headers: Rc::default(),
             as_of: None,
             expiring: None,
             changes: 0,
@@ -147,6 +153,9 @@ impl Scope {
         time: i64,
         work: impl FnOnce(&mut Self) -> Result<()>,
     ) -> Result<()> {
+        if self.is_once && (0..=Times::RECORD_MAX).contains(&time) {
+            return self.at(Moment::of_result(time, Standing::Firm), work);
+        }
         if (0..=self.now + AHEAD_MAX).contains(&time) {
             let seen = self.timeline.show(input, time);
             return self.at(Moment { time, seen, standing: Standing::Firm }, work);
@@ -180,14 +189,19 @@ impl Scope {
 
     /// Returns the value of the header [`CORRECTION`] of the current record, if it has that.
     pub(crate) fn corrected(&self) -> Option<Option<Vec<u8>>> {
-        let headers = self.origin.as_ref().map(|origin| origin.records.headers(origin.index))?;
-        headers.into_iter().find(|(name, _)| name == CORRECTION).map(|(_, earlier)| earlier)
+        self.header(CORRECTION).map(|earlier| earlier.map(<[u8]>::to_vec))
+    }
+
+    /// Returns the value of the current record's last header with this name.
+    #[inline]
+    pub(crate) fn header(&self, name: &[u8]) -> Option<Option<&[u8]>> {
+        self.origin.as_ref().and_then(|origin| origin.records.header(origin.index, name))
     }
 
     /// Returns whether the current record is one of a source, and another app has written it as a correction.
     pub(crate) fn reads_correction(&self) -> bool {
         self.origin.as_ref().is_some_and(|it| !self.layout.plan.inputs[it.input].is_shuffle())
-            && self.corrected().is_some()
+            && self.header(CORRECTION).is_some()
     }
 
     /// Returns the current moment, and the number for a change that goes into a journal.
@@ -223,11 +237,9 @@ impl Scope {
                     0 => "which the step had passed before".to_owned(),
                     behind => format!("at least {behind} ms behind its partition"),
                 };
-                format!(
-                    "{} is late, and is dropped: its time is {time}, {cause}. Read `late()`, or set a longer `grace` for \
-                     windows that have not closed yet",
-                    scope.place()
-                )
+                let advice =
+                    scope.advice(". Read `late()`, or set a longer `grace` for windows that have not closed yet");
+                format!("{} is late, and is dropped: its time is {time}, {cause}{advice}", scope.place())
             });
         }
     }
@@ -256,12 +268,8 @@ impl Scope {
             return Ok(());
         }
         let Some(topic) = &plan.settings.dead_letters else {
-            let message = format!(
-                "{} cannot take {}: {reason}. Mend the program, or set such records aside with `dead_letters`",
-                plan.steps[self.step],
-                self.place()
-            );
-            return Err(Error::new(ErrorKind::BadRecord, message));
+            let advice = self.advice(". Mend the program, or set such records aside with `dead_letters`");
+            return Err(self.bad_record(format_args!("{reason}{advice}")));
         };
         let from = self.origin.as_ref().map(|origin| (plan.inputs[origin.input].topic.as_str(), self.number));
         let record = self.origin.as_ref().and_then(|origin| origin.records.owned(origin.index)).unwrap_or_default();
@@ -270,9 +278,29 @@ impl Scope {
             let letter = record.into_dead_letter(from, &plan.steps[self.step], &reason.to_string());
             let letter = letter.keyed(layout.compacts_letters).fitted(|bytes| layout.limit_below(topic, bytes));
             self.outbox.dead_letters.push(letter);
-            self.note(Notice::DeadLetter, |scope| format!("{} goes to `{topic}`: {reason}", scope.place()));
+            self.note(Notice::DeadLetter, |scope| match plan.run {
+                Run::Stored => format!("{} goes to `{topic}`: {reason}", scope.place()),
+                Run::Following | Run::Once => format!("{} is skipped: {reason}", scope.place()),
+            });
         }
         Ok(())
+    }
+
+    /// As [`reject`](Self::reject), for the error of a user's step. A [`Stop`] is an error in any case.
+    #[cold]
+    pub(crate) fn reject_for(&mut self, error: BoxError) -> Result<()> {
+        if error.is::<Stop>() { Err(self.bad_record(error)) } else { self.reject(error) }
+    }
+
+    /// Returns the error that stops the app because of the current value.
+    pub(super) fn bad_record(&self, reason: impl Display) -> Error {
+        let step = &self.layout.plan.steps[self.step];
+        Error::new(ErrorKind::BadRecord, format!("{step} cannot take {}: {reason}", self.place()))
+    }
+
+    /// Returns advice for the author of a Rust program, unless the steps come from another text.
+    fn advice(&self, advice: &'static str) -> &'static str {
+        if self.layout.plan.label.is_none() { advice } else { "" }
     }
 
     /// Returns words for the current record.
@@ -280,8 +308,11 @@ impl Scope {
         let Some(Origin { input, records, index }) = &self.origin else {
             return format!("a result in partition {}", self.number);
         };
-        let offset = records.raw(*index).map_or(-1, |raw| raw.offset);
-        let topic = &self.layout.plan.inputs[*input].topic;
+        let (plan, offset) = (&self.layout.plan, records.raw(*index).map_or(-1, |raw| raw.offset));
+        if plan.run != Run::Stored && plan.inputs[*input].is_shuffle() {
+            return "a value from an earlier step".to_owned();
+        }
+        let topic = &plan.inputs[*input].topic;
         format!("the record at offset {offset} of partition {} of topic `{topic}`", self.number)
     }
 }

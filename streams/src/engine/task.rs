@@ -14,7 +14,7 @@ use super::{
     CacheBudget, Changelog, Code, Extent, Fetch, InputRecord, Moment, Origin, Outbox, Raw, Scope, Standing, Start,
     State, StoreRecord, Tick, Times, limit, start,
 };
-use crate::error::{Error, ErrorKind, Result, panic_message};
+use crate::error::{Error, ErrorKind, FailedSum, Result, panic_message};
 use crate::key;
 use crate::layout::{Layout, TaskId};
 use crate::plan::{self, OperatorId, TimeSource};
@@ -64,6 +64,8 @@ pub(crate) struct Task {
     marks: Marks,
     /// Whether an operator has work left. Records wait for that, or a backlog would keep time from ever settling.
     is_behind: bool,
+    /// Whether the sources end at the ends that are known.
+    is_ending: bool,
     /// Whether a step has run since the last commit.
     has_changes: bool,
     /// Whether a mark was read since the last commit.
@@ -121,6 +123,7 @@ impl Task {
             is_meeting,
             marks,
             is_behind,
+            is_ending: false,
             has_changes,
             has_read_marks,
             taken_bytes,
@@ -165,7 +168,7 @@ impl Task {
         let (input, Scope { layout, timeline, calls, .. }) = (&mut self.inputs[index], &mut self.scope);
         let plan = &layout.plan.inputs[input.id];
         input.know_end(extent.stable_end);
-        if plan.is_shuffle() {
+        if plan.is_shuffle() || layout.plan.run == plan::Run::Once {
             return;
         }
         if input.goal.is_none() || input.position().offset >= extent.stable_end {
@@ -183,6 +186,18 @@ impl Task {
                 timeline.pass(input.id, given_up);
             }
         }
+    }
+
+    /// Says that the sources get no records beyond the ends that are known. The time of each jumps when it is read.
+    pub(crate) fn end_sources(&mut self) {
+        assert!(self.scope.is_once, "only a run with an end has no record that is late");
+        self.is_ending = true;
+    }
+
+    /// Returns whether all inputs have ended, and the last [`run`](Self::run) has left no work but a commit.
+    pub(crate) fn has_ended(&self) -> bool {
+        let has_ended = |input: &Input| Times::is_end(self.scope.timeline.inputs[input.id].firm);
+        self.inputs.iter().all(has_ended) && !self.is_behind && self.scope.calls.values == 0
     }
 
     /// Does a bounded piece of work, and returns whether there was any. It does none once the changes have `bytes_max`.
@@ -206,6 +221,9 @@ impl Task {
     fn guarded<T>(&mut self, now: i64, work: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         self.scope.now = self.scope.now.max(now);
         catch_unwind(AssertUnwindSafe(|| work(self))).unwrap_or_else(|panic| {
+            if panic.is::<FailedSum>() {
+                return Err(self.scope.bad_record(panic_message(&*panic)));
+            }
             let (step, place) = (&self.scope.layout.plan.steps[self.scope.step], self.scope.place());
             Err(Error::new(ErrorKind::Step, format!("{step} panicked on {place}: {}", panic_message(&*panic))))
         })
@@ -377,13 +395,18 @@ impl Task {
             if let Some((_, asked_at)) = input.goal.take_if(|(end, _)| offset >= *end) {
                 timeline.inputs[input.id].caught_up = asked_at;
             }
+            if self.is_ending && input.lag() == 0 && !layout.plan.inputs[input.id].is_shuffle() {
+                timeline.inputs[input.id] = Times::END;
+            }
         }
     }
 
     /// Returns about how much memory waits for the commit.
     pub(crate) fn changed_bytes(&self) -> usize {
         let operators = self.scope.operators.iter().flatten().map(|operator| operator.changed_bytes());
-        operators.sum::<usize>() + self.scope.outbox.bytes() + self.taken_bytes
+        // Without a store, records can only have added to sums before a shuffle, which keep little of them.
+        let added = if self.changelogs.is_empty() { self.taken_bytes / 4 } else { self.taken_bytes };
+        operators.sum::<usize>() + self.scope.outbox.bytes() + added
     }
 
     pub(crate) fn urgency(&self, now: i64) -> Urgency {
@@ -399,6 +422,11 @@ impl Task {
     /// Returns whether marks were read since the last commit. Brokers count them as lag until the next one.
     pub(crate) fn has_read_marks(&self) -> bool {
         self.has_read_marks
+    }
+
+    /// Returns whether the task's time has moved since it was last sent into the shuffles.
+    pub(crate) fn has_new_time(&self) -> bool {
+        self.marks.is_due(i64::MAX)
     }
 
     /// Makes the next commit send the task's time, however recent the last one was.

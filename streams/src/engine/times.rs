@@ -22,6 +22,16 @@ impl Times {
     /// The times of an operator that depends on no input's time.
     pub(crate) const ENDLESS: Self = Self::all(i64::MAX / 2);
 
+    /// The times of an input that has ended, in a run that has an end.
+    pub(crate) const END: Self = Self::all(3 << 60);
+    /// The latest time of a record in such a run. Its windows close long before [`END`](Self::END).
+    pub(crate) const RECORD_MAX: i64 = 1 << 54;
+
+    /// Returns whether a time comes from [`END`](Self::END), less the delays of the steps in between.
+    pub(crate) fn is_end(time: i64) -> bool {
+        time >= Self::END.firm / 2
+    }
+
     const fn all(time: i64) -> Self {
         Self { firm: time, provisional: time, caught_up: time }
     }

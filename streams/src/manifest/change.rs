@@ -3,6 +3,7 @@
 //! | change | needs |
 //! |---|---|
 //! | another kind or key of a store, another source of time | refused |
+//! | another fingerprint | refused |
 //! | the sides of a join are swapped | refused |
 //! | a store that has missed records comes back | refused |
 //! | a store's records no longer pass a shuffle, or come from another source | refused |
@@ -38,6 +39,13 @@ pub(crate) enum Holder {
 /// Refuses a version that cannot go on with what is stored, whatever the cluster holds.
 pub(crate) fn check(stored: &Manifest, layout: &Layout) -> Result<()> {
     let (plan, app) = (&layout.plan, &layout.plan.name);
+    if stored.has_other_fingerprint(plan) {
+        let message = format!(
+            "app `{app}` has changed, so its stored state would give wrong results. Undo the change, or start over with \
+             `flowstone-streams reset {app}`"
+        );
+        return Err(Error::new(ErrorKind::Changed, message));
+    }
     let of_stores = plan.stores().filter_map(|(id, store)| {
         let (old, new) = (stored.stores.get(&store.name)?, StoreEntry::of(layout, id, store));
         Some(format!(

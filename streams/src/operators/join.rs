@@ -17,7 +17,8 @@ use side::{Kept, Notes, Pages, Side};
 /// The timer that goes by the firm time. The other one goes by the provisional time.
 const FIRM: usize = Timer::Clock as usize;
 
-/// A right record matches a left one from `before` earlier to `after` later, in milliseconds.
+/// A right record matches a left one from `before` earlier to `after` later, in milliseconds. One of them may
+/// be negative; records are then kept as if it were 0.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Span {
     pub(crate) before: i64,
@@ -29,26 +30,27 @@ impl Span {
     /// Returns how far a record may lie behind its partition: until its window and the grace have passed.
     #[inline]
     pub(crate) fn behind_max(self) -> i64 {
-        self.grace + self.after
+        self.grace + self.after.max(0)
     }
 
     /// Returns how long a left record waits for a partner. After that, a left join gives its result without one.
     pub(crate) fn waits(self) -> i64 {
-        self.after + self.grace + 1
+        self.behind_max() + 1
     }
 
     pub(crate) fn keeps_left(self) -> i64 {
-        self.after + self.behind_max() + 1
+        self.after.max(0) + self.behind_max() + 1
     }
 
     fn keeps_right(self) -> i64 {
-        self.before + self.behind_max() + 1
+        self.before.max(0) + self.behind_max() + 1
     }
 }
 
 type Sides<L, R> = (Side<L>, Side<R>);
 
-/// Makes a result of a left record and its partner. Returns `None` if an inner join has no partner.
+/// Makes a result of a left record and its partner. Returns `None` if the two do not match, or if an
+/// inner join has no partner.
 pub(crate) type Joiner<L, R, U> = Arc<dyn Fn(&L, Option<&R>) -> Option<U> + Send + Sync>;
 
 pub(crate) struct Join<K, L, R, U> {
@@ -80,18 +82,24 @@ struct Results<'a, L, R, U> {
 impl<L, R, U> Results<'_, L, R, U> {
     /// Adds a result. All results of a left record share their id, so that one can correct another.
     #[inline]
-    fn add(&mut self, left: &Kept<L>, right: Option<&Kept<R>>, standing: Standing) {
+    fn add(&mut self, left: &Kept<L>, right: Option<&Kept<R>>, standing: Standing, result: U) {
         let is_firm = standing == Standing::Firm && left.3.0.is_none() && right.is_none_or(|right| right.3.0.is_none());
         let id = || result_id("", self.key, &[left.0, left.3.0.unwrap_or(0) as i64]);
         let (time, standing) =
             (right.map_or(left.0, |it| left.0.max(it.0)), if is_firm { standing } else { standing.with_id(id()) });
-        let result = match (&mut self.failed, right) {
-            (Some(failed), None) => {
-                catching(true, || Ok((self.joiner)(&left.2, None))).map_err(|it| failed.push((time, it))).ok().flatten()
-            }
-            _ => (self.joiner)(&left.2, right.map(|right| &right.2)),
+        self.found.push((time, standing, result));
+    }
+
+    /// Adds the result of a left record without a partner.
+    fn add_alone(&mut self, left: &Kept<L>, standing: Standing) {
+        let alone = || (self.joiner)(&left.2, None);
+        let result = match &mut self.failed {
+            Some(failed) => catching(true, || Ok(alone())).map_err(|it| failed.push((left.0, it))).ok().flatten(),
+            None => alone(),
         };
-        self.found.extend(result.map(|result| (time, standing, result)));
+        if let Some(result) = result {
+            self.add(left, None, standing, result);
+        }
     }
 }
 
@@ -149,11 +157,12 @@ impl<K: Key, L: Data, R: Data, U: Value> Join<K, L, R, U> {
         self.add(scope, key, |(left, right), pages, buffer, results| {
             let Some(mut new) = current(left, pages, moment, value)? else { return Ok(false) };
             right.find(pages, (time - rules.span.before, time + rules.span.after), |partner| {
+                let Some(result) = (results.joiner)(&new.2, Some(&partner.2)) else { return };
                 rules.count(&mut new, partner, false);
-                results.add(&new, Some(partner), standing);
+                results.add(&new, Some(partner), standing, result);
             })?;
             if new.3.2 {
-                results.add(&new, None, standing);
+                results.add_alone(&new, standing);
             }
             if !standing.is_withdrawal() {
                 left.has_untold(time);
@@ -168,12 +177,13 @@ impl<K: Key, L: Data, R: Data, U: Value> Join<K, L, R, U> {
         self.add(scope, key, |(left, right), pages, buffer, results| {
             let Some(new) = current(right, pages, moment, value)? else { return Ok(false) };
             left.find(pages, (time - rules.span.after, time + rules.span.before), |partner| {
+                let Some(result) = (results.joiner)(&partner.2, Some(&new.2)) else { return };
                 rules.count(partner, &new, standing.is_withdrawal());
                 if !standing.is_withdrawal() && std::mem::take(&mut partner.3.2) {
-                    results.add(partner, None, Standing::Withdrawal(0));
-                    results.add(partner, Some(&new), Standing::Correction(0));
+                    results.add_alone(partner, Standing::Withdrawal(0));
+                    results.add(partner, Some(&new), Standing::Correction(0), result);
                 } else {
-                    results.add(partner, Some(&new), standing);
+                    results.add(partner, Some(&new), standing, result);
                 }
             })?;
             match standing.is_withdrawal() {
@@ -240,9 +250,8 @@ impl<K: Key, L: Data, R: Data, U: Value> Operator for Join<K, L, R, U> {
                 if let Some(first) = left.first_untold().filter(|first| is_left && *first <= told_to) {
                     left.find(&mut pages, (first, told_to), |kept| {
                         if kept.is_untold() {
-                            results.add(
+                            results.add_alone(
                                 kept,
-                                None,
                                 if kept.0 <= expired_to { Standing::Firm } else { Standing::Tentative(0) },
                             );
                             kept.3.2 = true;

@@ -18,7 +18,7 @@ use crate::engine::{AsOf, HashMap, Moment, Notice, Operator, Outlet, Scope, Stan
 use crate::error::Result;
 use crate::key::{self, Key};
 use crate::layout::Layout;
-use crate::plan::{Clock, OperatorId};
+use crate::plan::{Clock, OperatorId, Run};
 use crate::timestamp::millis;
 use crate::topic::{Data, Value, message_pack};
 
@@ -50,6 +50,8 @@ pub(crate) struct Lookup<K, V, T, U> {
     history: i64,
     /// Whether the table can be behind the stream, although the task has read all that it knows of.
     waits: bool,
+    /// Whether the app reads up to an end.
+    is_once: bool,
     state: State,
     told: VecDeque<Page>,
     waiting: VecDeque<Page>,
@@ -96,6 +98,7 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
             history: millis(plan.settings.lookup_history),
             waits: (steps.is_table_held_back && wanted == Wanted::AtTime)
                 || plan.operators[id].awaits.iter().any(can_lag),
+            is_once: plan.run == Run::Once,
             steps,
             state,
             told_to: told.iter().map(|page| page.latest).max().unwrap_or(i64::MIN),
@@ -283,6 +286,10 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
 
 impl<K: Key, V: Data, T: Value, U: Value> Operator for Lookup<K, V, T, U> {
     fn is_due(&mut self, tick: Tick) -> bool {
+        if self.is_once && self.waits && Times::is_end(tick.table.caught_up) {
+            // The table is complete. A page that is open keeps later records behind its own.
+            self.waits = false;
+        }
         !self.disturbed.is_empty()
             || self.first_waiting().is_some_and(|page| self.is_ready(page, tick))
             || self.has_old_page(tick)
@@ -307,6 +314,8 @@ impl<K: Key, V: Data, T: Value, U: Value> Operator for Lookup<K, V, T, U> {
         let of_page =
             |page: &Page| Times { firm: page.least_seen, provisional: page.least_seen, caught_up: page.arrived - 1 };
         let held = waiting.map(of_page).fold(Times::ENDLESS, Times::min);
+        // In a run with an end, time moves only once.
+        let held = if self.is_once && held != Times::ENDLESS { Times::NONE } else { held };
         Some((held, tick.firm.min(held.firm) - self.history))
     }
 

@@ -1,6 +1,7 @@
 //! The steps that remember something. Each file has one kind; `api` connects them.
 
 pub(crate) mod adder;
+pub(crate) mod at_end;
 pub(crate) mod calendar;
 pub(crate) mod calls;
 pub(crate) mod children;

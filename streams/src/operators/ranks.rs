@@ -26,7 +26,9 @@ impl<K: Key> Ranks<K> {
         let rank = (scope.moment.time, partition);
         self.0.update(key, |entry, _| {
             let (time, winner) = entry.value.map_or(rank, |known| known.max(rank));
-            (entry.value, entry.due[Timer::Event as usize]) = (Some((time, winner)), Some(time + KEPT_FOR + 1));
+            // In a run with an end, a note could go only with the whole store.
+            let due = (!scope.is_once).then_some(time + KEPT_FOR + 1);
+            (entry.value, entry.due[Timer::Event as usize]) = (Some((time, winner)), due);
             Ok(winner == partition)
         })
     }

@@ -5,7 +5,6 @@ mod life;
 
 use std::sync::Arc;
 
-use super::writer::Writer;
 use crate::engine::injected_bugs::{Bug, is_injected};
 use crate::engine::{
     AfterTick, AsOf, Bytes, Cache, HashMap, Journal, Notice, Operator, Replay, Scope, Standing, State, Tick,
@@ -238,10 +237,13 @@ impl<K: Key, V: Value> Operator for TableStore<K, V> {
     }
 }
 
+/// Writes a key's value somewhere, or its deletion.
+pub(crate) type Write<K, V> = Arc<dyn Fn(&mut Scope, &K, Option<V>) -> Result<()> + Send + Sync>;
+
 /// Writes the newest value of each changed key, once per commit.
 pub(crate) struct TableWriter<K, V> {
     get: Getter<K, V>,
-    writer: Arc<Writer<V>>,
+    write: Write<K, V>,
     changed: HashMap<K, LastChange<V>>,
 }
 
@@ -249,8 +251,8 @@ pub(crate) struct TableWriter<K, V> {
 type LastChange<V> = (i64, Option<Box<Option<V>>>);
 
 impl<K: Key, V> TableWriter<K, V> {
-    pub(crate) fn new(get: Getter<K, V>, writer: Arc<Writer<V>>) -> Self {
-        Self { get, writer, changed: HashMap::default() }
+    pub(crate) fn new(get: Getter<K, V>, write: Write<K, V>) -> Self {
+        Self { get, write, changed: HashMap::default() }
     }
 
     /// Notes a change. A guarded step computes the value at once, so that the current record is blamed for a panic.
@@ -271,7 +273,7 @@ impl<K: Key, V: Value> Operator for TableWriter<K, V> {
         for (key, (time, known)) in changed {
             scope.attempt_at(time, &key, |scope| {
                 let value = known.map_or_else(|| (self.get)(scope, &key), |value| Ok(*value))?;
-                self.writer.write(scope, &key, value.as_ref())
+                (self.write)(scope, &key, value)
             })?;
         }
         Ok(())

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_basics::backoff::Backoff;
-use flowstone_client::Client;
-use flowstone_registry::{Error, ErrorKind, Registry, Remote, SchemaId};
+use flowstone_client::{Client, RecordBatch};
+use flowstone_registry::{Error, ErrorKind, Part, Registry, Remote, SchemaId};
+use flowstone_schemas::Schema as Parsed;
 use futures::future::BoxFuture;
 
 use super::schema::Schemas;
-use super::wire::{Known, Role, Wire};
+use super::wire::{self, Known, Role, Wire};
 use crate::locked;
 
 const RETRY_AFTER: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(5);
@@ -21,6 +22,8 @@ pub(crate) struct Catalog {
     /// `None` stands for the cluster's registry.
     pub(crate) remote: Option<Remote>,
     pub(crate) wires: Vec<Arc<Wire>>,
+    /// The parts of sources whose schemas the program reads itself.
+    watched: Vec<(String, Part)>,
     known: Known,
 }
 
@@ -35,6 +38,29 @@ impl Catalog {
     /// As [`add`](Self::add), for a use that is no part of the app.
     pub(crate) fn wire(&self, topic: &str, schemas: Schemas, role: Role) -> Option<Wire> {
         Wire::new(topic, schemas, role, &self.known)
+    }
+
+    /// Notes a source of which the program wants the schemas of the keys, and of the values.
+    pub(crate) fn watch(&mut self, topic: &str, (keys, values): (bool, bool)) {
+        let parts = [keys.then_some(Part::Key), values.then_some(Part::Value)];
+        self.watched.extend(parts.into_iter().flatten().map(|part| (topic.to_owned(), part)));
+    }
+
+    /// Returns the ids that a source's batch names, and that are not loaded. `value_header` holds another value.
+    pub(crate) fn missing(&self, batch: &RecordBatch, value_header: &[u8]) -> BTreeSet<SchemaId> {
+        let (topic, mut ids) = (batch.topic(), BTreeSet::new());
+        for wire in self.wires.iter().filter(|it| matches!(it.role, Role::Source(..)) && it.topic == topic) {
+            wire.add_missing(batch, Some(value_header), &mut ids);
+        }
+        for (_, part) in self.watched.iter().filter(|(watched, _)| watched == topic) {
+            wire::add_missing(&self.known, (batch, *part), None, &mut ids);
+        }
+        ids
+    }
+
+    /// Returns the schema that a record names. The error is a whole reason to refuse the record.
+    pub(crate) fn writer(&self, part: Part, id: SchemaId) -> Result<Parsed, String> {
+        wire::writer(&self.known, part, id)
     }
 
     pub(crate) fn find(&self, role: &Role) -> Option<&Arc<Wire>> {

@@ -96,14 +96,21 @@ impl Catalog {
             Ok(loaded) => return Ok(Some(loaded)),
             Err(error) => error,
         };
+        match error.kind() {
+            Cause::Unknown => Ok(None),
+            Cause::InvalidSchema if version != Version::Latest => Ok(None),
+            _ => Err(self.failure(&error)),
+        }
+    }
+
+    /// Returns the app's error for one of the registry.
+    pub(crate) fn failure(&self, error: &flowstone_registry::Error) -> Error {
         let kind = match error.kind() {
-            Cause::Unknown => return Ok(None),
-            Cause::InvalidSchema if version != Version::Latest => return Ok(None),
             Cause::Denied if self.remote.is_none() => ErrorKind::Denied,
             Cause::Unreachable => ErrorKind::Cluster,
             _ => ErrorKind::Setup,
         };
-        Err(Error::new(kind, error.to_string()))
+        Error::new(kind, error.to_string())
     }
 }
 

@@ -57,6 +57,43 @@ pub(super) struct Fixed {
     pub(super) id: i32,
 }
 
+/// As [`Wire::add_missing`], for the keys or the values of a batch.
+pub(super) fn add_missing(
+    known: &Known,
+    (batch, part): (&RecordBatch, Part),
+    value_header: Option<&[u8]>,
+    ids: &mut BTreeSet<SchemaId>,
+) {
+    let mut last = None;
+    let mut note = |bytes: Option<&[u8]>, header: Option<&[u8]>| {
+        // No registry gives an id below 1, and one may refuse the question.
+        if let Some((id, _)) = bytes.and_then(|bytes| split(bytes, header))
+            && last.replace(id) != Some(id)
+            && !matches!(id, SchemaId::Id(..=0))
+            && !matches!(locked(known).get(&id), Some(Ok(_)))
+        {
+            ids.insert(id);
+        }
+    };
+    for record in batch {
+        let header = |name: &[u8]| record.headers().filter(|(it, _)| *it == name).last()?.1;
+        let named = header(part.header().as_bytes());
+        if part == Part::Key {
+            note(record.key_bytes(), named);
+        } else {
+            note(record.value_bytes(), named);
+            note(value_header.and_then(header), named);
+        }
+    }
+}
+
+/// Returns the schema that a record names. The error is a whole reason to refuse the record.
+pub(super) fn writer(known: &Known, part: Part, id: SchemaId) -> Result<Parsed, String> {
+    let (writer, part) = (locked(known).get(&id).cloned(), part.as_str());
+    let writer = writer.ok_or_else(|| format!("its {part} names schema {id}, which the registry does not have"))?;
+    writer.map_err(|why| format!("its {part} cannot be read: {why}"))
+}
+
 impl Wire {
     /// Returns `None` if neither keys nor values have a schema.
     pub(super) fn new(topic: &str, Schemas { key, value }: Schemas, role: Role, known: &Known) -> Option<Self> {
@@ -95,29 +132,7 @@ impl Wire {
 
     /// Adds the ids that a batch names, and that are not loaded. `value_header` is a header that holds another value.
     pub(crate) fn add_missing(&self, batch: &RecordBatch, value_header: Option<&[u8]>, ids: &mut BTreeSet<SchemaId>) {
-        let mut last = None;
-        let mut note = |bytes: Option<&[u8]>, header: Option<&[u8]>| {
-            // No registry gives an id below 1, and one may refuse the question.
-            if let Some((id, _)) = bytes.and_then(|bytes| split(bytes, header))
-                && last.replace(id) != Some(id)
-                && !matches!(id, SchemaId::Id(..=0))
-                && !matches!(locked(&self.known).get(&id), Some(Ok(_)))
-            {
-                ids.insert(id);
-            }
-        };
-        for half in self.halves() {
-            for record in batch {
-                let header = |name: &[u8]| record.headers().filter(|(it, _)| *it == name).last()?.1;
-                let named = header(half.part.header().as_bytes());
-                if half.part == Part::Key {
-                    note(record.key_bytes(), named);
-                } else {
-                    note(record.value_bytes(), named);
-                    note(value_header.and_then(header), named);
-                }
-            }
-        }
+        self.halves().for_each(|half| add_missing(&self.known, (batch, half.part), value_header, ids));
     }
 
     /// Returns the plain form of a record, and removes the headers that name its schemas. The ids of its batch must have
@@ -163,9 +178,7 @@ impl Half {
         let Some((id, payload)) = split(bytes, header.and_then(|(_, value)| value.as_deref())) else {
             return if fixed.is_none() { Ok(bytes.to_vec()) } else { Err(format!("its {part} names no schema")) };
         };
-        let writer = locked(known).get(&id).cloned();
-        let writer = writer.ok_or_else(|| format!("its {part} names schema {id}, which the registry does not have"))?;
-        let writer = writer.map_err(|why| format!("its {part} cannot be read: {why}"))?;
+        let writer = writer(known, self.part, id)?;
         let json = writer.decode_for(fixed.map_or(&writer, |fixed| &fixed.schema), payload);
         json.map(String::into_bytes).map_err(|error| format!("its {part}, of schema {id}, cannot be read: {error}"))
     }

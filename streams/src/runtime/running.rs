@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::board::{Board, TaskState, TaskStatus};
 use super::{metrics, scrapes};
+use crate::counters::Counts;
 use crate::error::{Error, ErrorKind, Result};
 use crate::key::{self, Key};
 use crate::layout::TaskId;
@@ -171,6 +172,11 @@ impl Running {
     /// a step blocks.
     pub fn status(&self) -> Vec<TaskStatus> {
         locked(&self.board.borrow().posts).values().map(|post| post.status.clone()).collect()
+    }
+
+    /// Returns how many records were late or bad, in the commits of this process.
+    pub fn counts(&self) -> Counts {
+        self.board.borrow().layout.plan.counters.counts()
     }
 
     /// Returns the metrics of this process as text for Prometheus. Its content type is

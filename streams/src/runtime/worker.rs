@@ -30,6 +30,8 @@ use crate::locked;
 use crate::store::Stores;
 use crate::timestamp::Timestamp;
 
+pub(super) use committing::seal;
+
 /// Time after which an idle worker looks at its timers, and posts its status.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 

@@ -5,6 +5,7 @@ mod disk;
 mod entries;
 mod folder;
 mod memory;
+mod temporary;
 
 use std::sync::{Arc, RwLockReadGuard};
 
@@ -14,6 +15,7 @@ pub(crate) use disk::DiskStores;
 pub(crate) use entries::Entries;
 pub(crate) use folder::Folder;
 pub(crate) use memory::MemoryStores;
+pub(crate) use temporary::TemporaryStores;
 
 /// Longest key of a store, in bytes. It leaves space for what an operator puts before it.
 pub(crate) const KEY_BYTES_MAX: usize = 60_000;

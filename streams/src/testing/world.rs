@@ -1,5 +1,6 @@
 //! All tasks of an app, and topics in memory for them.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -39,6 +40,8 @@ pub(super) struct World {
     topics: BTreeMap<String, Vec<(i32, OwnedRecord)>>,
     /// Each task, with the offset up to which each of its inputs has been fed.
     tasks: BTreeMap<TaskId, (Task, Vec<i64>)>,
+    /// The results for the program, by commit.
+    pub(super) results: Vec<Box<dyn Any + Send>>,
     /// Drives the timers and sockets of async calls; `None` if the app makes none.
     runtime: Option<Runtime>,
 }
@@ -77,6 +80,7 @@ impl World {
             now: 0,
             topics: BTreeMap::new(),
             tasks: BTreeMap::new(),
+            results: Vec::new(),
             runtime,
         };
         world.restart()?;
@@ -175,6 +179,11 @@ impl World {
         worked.map(|()| has_worked)
     }
 
+    /// Says that the sources have all their records.
+    pub(super) fn end_sources(&mut self) {
+        self.tasks.values_mut().for_each(|(task, _)| task.end_sources());
+    }
+
     /// Runs and commits until nothing is left to do.
     pub(super) fn settle(&mut self) -> Result<()> {
         for _ in 0..ROUNDS_MAX {
@@ -196,7 +205,8 @@ impl World {
         if task.urgency(self.now) == Urgency::Nothing {
             return Ok(false);
         }
-        let commit = seal(task, self.now, self.layout.plan.settings.call_timeout, self.runtime.as_ref())?;
+        let mut commit = seal(task, self.now, self.layout.plan.settings.call_timeout, self.runtime.as_ref())?;
+        self.results.extend(commit.outbox.results.take());
         let topics: Vec<String> = task.changelogs().iter().map(|changelog| changelog.topic.clone()).collect();
         let last_offsets = self.write(id.number, &commit, &topics)?;
         self.tasks.get_mut(&id).map_or(Ok(()), |(task, _)| task.committed(commit, &last_offsets))?;

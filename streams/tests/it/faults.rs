@@ -9,6 +9,7 @@ mod metrics;
 mod pauses;
 mod positions;
 mod processes;
+mod read_only;
 mod records;
 mod restores;
 mod scene;

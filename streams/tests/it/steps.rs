@@ -18,6 +18,7 @@ mod joins;
 mod log;
 mod lookups;
 mod mistakes;
+mod once;
 mod patience;
 mod patterns;
 mod processors;

@@ -143,7 +143,7 @@ impl Worker {
 }
 
 /// Waits for a task's async calls, and returns its commit. The task checks their timeout whenever it is polled.
-async fn seal(task: &mut Task) -> Result<Commit> {
+pub(in crate::runtime) async fn seal(task: &mut Task) -> Result<Commit> {
     loop {
         let sealing = std::future::poll_fn(|context| task.poll_seal(Timestamp::now().0, context));
         if let Ok(sealed) = tokio::time::timeout(LOOK_EVERY, sealing).await {

@@ -1,8 +1,6 @@
 //! Holds back the fetches of a partition until their schemas are looked up. To the task, that is a slow broker. The
 //! worker goes on meanwhile: it runs its other tasks, commits, and obeys orders.
 
-use std::collections::BTreeSet;
-
 use flowstone_client::Fetched;
 use tokio::sync::oneshot;
 
@@ -10,7 +8,6 @@ use super::{Answer, Worker};
 use crate::engine::CORRECTION;
 use crate::error::Result;
 use crate::layout::TaskId;
-use crate::registry::Role;
 use crate::runtime::slot::Slot;
 
 /// The fetches of one input that wait. The partition is paused, so they are at most the reader's prefetch.
@@ -31,10 +28,8 @@ impl Worker {
             held.later.push(fetched);
             return None;
         }
-        let (plan, topic, mut ids) = (&self.layout.plan, fetched.batch.topic(), BTreeSet::new());
-        for wire in plan.catalog.wires.iter().filter(|it| matches!(it.role, Role::Source(..)) && it.topic == topic) {
-            wire.add_missing(&fetched.batch, Some(CORRECTION), &mut ids);
-        }
+        let (plan, topic) = (&self.layout.plan, fetched.batch.topic());
+        let ids = plan.catalog.missing(&fetched.batch, CORRECTION);
         if ids.is_empty() {
             return Some(fetched);
         }

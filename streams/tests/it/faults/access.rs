@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use flowstone_client::{Client, Login, Secret};
-use flowstone_streams::ErrorKind;
+use flowstone_streams::{App, ErrorKind};
 use flowstone_test_support::soon;
 
-use super::scene::{Scene, assert_says, counting, long_words};
+use super::scene::{Scene, WORDS, assert_says, counting, long_words};
 
 /// Creates the user `ann`, and returns a client of hers.
 async fn ann(scene: &Scene) -> Client {
@@ -89,4 +89,23 @@ async fn quota_that_slows_three_commits_beyond_their_timeout_is_named() {
     let running = counting(scene.app("state")).start(&client).await.unwrap();
     scene.expect_of(&running, &scene.recount().await).await;
     running.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn app_that_only_reads_needs_only_that_permission() {
+    let scene = Scene::new(2).await;
+    let client = ann(&scene).await;
+    enforce(&scene);
+    scene.send(["a"]).await;
+    let start = async |is_once: bool| {
+        let app = App::new("query");
+        let counts = app.stream(WORDS).shuffle().count("counts").results();
+        if is_once { app.read_once(&client, counts).await } else { app.follow(&client, counts).await }
+    };
+    assert_says(&start(true).await.err().unwrap(), ErrorKind::Denied, &["words"]);
+    scene.command("flowstone acl allow ann read --topic words");
+    for is_once in [true, false] {
+        let mut reading = start(is_once).await.unwrap();
+        assert_eq!(soon("the count", reading.next()).await.unwrap().unwrap(), [("a".to_owned(), Some(1))]);
+    }
 }

@@ -110,3 +110,21 @@ async fn lookup_is_not_removed_while_records_wait_in_it() {
     scene.command(&format!("{way} --yes"));
     scene.start(looking(false)).await.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_fingerprint_is_refused_until_a_reset() {
+    let scene = Scene::new(1).await;
+    let version = |text: &str| {
+        let app = counting(scene.app("state"));
+        app.fingerprint(text);
+        app
+    };
+    scene.send(["a"]).await;
+    scene.run(version("first")).await;
+    assert_says(&scene.failure(version("")).await, ErrorKind::Changed, &["has changed"]);
+    scene.send(["a"]).await;
+    scene.run(version("first")).await;
+    let error = scene.failure(version("second")).await;
+    scene.follow(&error, "flowstone-streams reset app");
+    scene.run(version("second")).await;
+}

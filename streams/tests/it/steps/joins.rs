@@ -39,3 +39,21 @@ fn left_record_is_alone_once_both_sides_have_passed_span_and_grace() {
     check(&join, "0 a x, 99 b y", "");
     check(&join, "0 a x, 15 b y, >15 c p, >10 a q, 16 b z, >16 c r", "a xq");
 }
+
+#[test]
+fn span_may_lie_wholly_before_or_after_its_record() {
+    let (later, earlier) = (Within::between(2, 5).grace(ms(0)), Within::between(-5, -2).grace(ms(0)));
+    check(&inner(later), "10 a x, >11 a p, >12 a q, 15 b y, >15 a r, >16 a s", "a xq, a xr");
+    check(&inner(earlier), ">4 a p, >5 a q, >8 a r, >9 a s, >10 b t, 10 b y, 10 a x", "a xq, a xr");
+}
+
+#[test]
+fn record_that_fails_the_condition_is_no_partner() {
+    let join = |app: &App, left: Texts| {
+        let pair = |left: &String, right: Option<&String>| {
+            (right != Some(left)).then(|| format!("{left}{}", right.map_or("!", String::as_str)))
+        };
+        left.left_join_if("pairs", &app.stream(OTHER), Within::after(ms(10)), pair).to(OUT);
+    };
+    check(&join, ">1 a x, 0 a x, >2 a x, 99000 b y, >99000 c p, >3 a x, >4 a q", "a x!, a xq (x!)");
+}

@@ -4,11 +4,12 @@ use std::io::{self, IsTerminal, Write};
 
 use clap::ValueEnum;
 use flowstone_basics::text::{printable, printable_json};
-use flowstone_streams::admin::{Exit, Failure, Outcome};
 use serde::Serialize;
 
+use crate::admin::{Exit, Failure, Outcome};
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
+pub enum Format {
     /// A table for people to read; later releases may add columns
     #[default]
     Table,
@@ -40,7 +41,7 @@ fn write(text: &str) -> Outcome {
 }
 
 /// Prints a line on stderr, if that is open.
-pub(crate) fn say(line: &str) {
+pub fn say(line: &str) {
     let _ = writeln!(io::stderr(), "{}", printable(line));
 }
 

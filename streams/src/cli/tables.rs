@@ -3,14 +3,14 @@
 use std::fmt::Display;
 
 use flowstone_basics::text::printable;
-use flowstone_streams::admin::describe::{Description, Store};
-use flowstone_streams::admin::lag::{InputLag, Lag, Progress};
-use flowstone_streams::admin::list::Summary;
-use flowstone_streams::admin::reset::Reset;
-use flowstone_streams::admin::resume::Resumed;
-use flowstone_streams::admin::verify::{LocalCopy, Verdict};
 
-use crate::output::{aligned, bytes, time};
+use super::output::{aligned, bytes, time};
+use crate::admin::describe::{Description, Store};
+use crate::admin::lag::{InputLag, Lag, Progress};
+use crate::admin::list::Summary;
+use crate::admin::reset::Reset;
+use crate::admin::resume::Resumed;
+use crate::admin::verify::{LocalCopy, Verdict};
 
 /// Makes a row of values that can be displayed.
 macro_rules! row {
