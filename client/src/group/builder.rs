@@ -97,6 +97,14 @@ impl GroupBuilder {
         }
     }
 
+    /// Sets the client id that the group shows for this member, so that members with different ids can share a client.
+    /// It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub fn client_id(mut self, client_id: impl Into<String>) -> Self {
+        self.client_id = client_id.into();
+        self
+    }
+
     /// Adds a topic to read, as [`topics`](Self::topics) does.
     pub fn topic(mut self, topic: impl Into<String>) -> Self {
         self.topics.push(topic.into());

@@ -57,6 +57,13 @@ impl Copying {
         })
     }
 
+    /// Returns the leaders of a topic as the client last heard of them; none if it has not heard of the topic.
+    pub fn known_leaders(&self, topic: &str) -> Vec<Option<BrokerId>> {
+        let snapshot = self.0.cluster.snapshot();
+        let leaders = snapshot.topic(topic).into_iter().flat_map(|topic| topic.leaders.iter());
+        leaders.map(|leader| leader.map(BrokerId::new)).collect()
+    }
+
     /// Opens a stream of `AppendCopied` to `broker`, on a connection of its own. Makes one attempt.
     #[inline(never)]
     pub fn append_stream(&self, broker: BrokerId) -> BoxFuture<'_, Result<(AppendSender, AppendResults)>> {
