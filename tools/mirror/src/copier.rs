@@ -89,8 +89,8 @@ impl Copier {
         }
     }
 
-    /// Returns what has to be done, in order. Call it after answers, and at least every [`Settings::tick`]. `now`
-    /// counts from any fixed moment, and never decreases.
+    /// Returns what has to be done, in order. Call it after answers, and every [`Settings::tick`] unless the copier
+    /// [rests](Self::rests_until). `now` counts from any fixed moment, and never decreases.
     pub fn poll(&mut self, now: Duration) -> Vec<Effect> {
         self.cx.now = now;
         if self.cx.outcome.is_none() {
@@ -140,6 +140,14 @@ impl Copier {
         if let Some(repair) = self.repair.as_mut().filter(|_| cx.mode.is_dry() || self.reports.is_idle()) {
             repair.conclude(cx);
         }
+    }
+
+    /// Returns when the next look, round or report is due, if the copier only waits for new records until then.
+    pub fn rests_until(&self) -> Option<Duration> {
+        let cx = &self.cx;
+        let is_calm = matches!(cx.mode, Mode::Run) && !cx.is_outdated && cx.clearance.is_certain && self.round.is_idle();
+        let is_waiting = is_calm && self.links.waiting_fetches(cx) == Some(cx.open.len());
+        is_waiting.then(|| self.follow.due(cx).min(self.snapshots.due).min(self.reports.due))
     }
 
     /// Returns the mirror's topics, with the state of each partition.

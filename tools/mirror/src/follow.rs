@@ -49,6 +49,8 @@ pub(crate) struct Follow {
     /// Delay between early looks, which begin before `follow_interval` is over because a listing seems outdated.
     early_looks: Backoff,
     changes: BTreeSet<Change>,
+    /// Whether a topic was created or altered. A look lists all topics, so one follows only the last of the `changes`.
+    has_changed: bool,
     /// When a whole standby's settings are compared again, since somebody may change them at the destination.
     recheck_at: Duration,
     /// The creations that are being tried without effect.
@@ -72,7 +74,7 @@ impl Follow {
             self.is_deferred = false;
             cx.is_outdated = true;
         }
-        let is_due = self.began.is_none_or(|began| cx.now >= began + cx.settings.follow_interval);
+        let is_due = cx.now >= self.due(cx);
         let is_needed_early = cx.is_outdated && self.early_looks.is_over(cx.now);
         let is_busy = self.is_looking || self.trial.is_some();
         if is_busy || !(is_due || is_needed_early) {
@@ -89,6 +91,11 @@ impl Follow {
         self.asked = cx.now;
         cx.ask(Purpose::Look, Request::Topics { with_settings: true });
         cx.ask(Purpose::Look, Request::Mirror);
+    }
+
+    /// Returns when the next regular look begins.
+    pub(crate) fn due(&self, cx: &Context) -> Duration {
+        self.began.map_or(Duration::ZERO, |began| began + cx.settings.follow_interval)
     }
 
     /// Takes the source's answer. Returns whether the look is complete, and the topics may have changed.
@@ -249,6 +256,7 @@ impl Follow {
         if self.is_looking || !self.changes.is_empty() {
             return;
         }
+        cx.is_outdated |= std::mem::take(&mut self.has_changed);
         cx.problems.end(Until::Look, self.began.unwrap_or_default());
         let Some(trial) = self.trial.take() else { return };
         // A refused name or setting concerns only its topic, unless it leaves nothing to copy.

@@ -43,6 +43,7 @@ struct Running {
     asked: Vec<(TopicPartition, u64)>,
     /// Size of a fetch that is sure to find records, otherwise 0.
     reserved_bytes: usize,
+    /// Time for which the source may hold the request.
     wait: Duration,
 }
 
@@ -124,6 +125,12 @@ impl Links {
                 }
             }
         }
+    }
+
+    /// Returns the number of connections if each waits for new records, and has no partition that waits for anything else.
+    pub(crate) fn waiting_fetches(&self, cx: &Context) -> Option<usize> {
+        let is_waiting = |running: &Running| running.reserved_bytes == 0 && running.wait == cx.settings.fetch_wait;
+        self.links.values().all(|link| link.running.as_ref().is_some_and(is_waiting)).then_some(self.links.len())
     }
 
     pub(crate) fn checked(
@@ -232,7 +239,7 @@ impl Link {
         }
         if !checks.is_empty() {
             let (asked, partitions) = checks.into_iter().unzip();
-            self.running = Some(Running { asked, reserved_bytes: 0, wait });
+            self.running = Some(Running { asked, reserved_bytes: 0, wait: Duration::ZERO });
             cx.ask(Purpose::Read(id), Request::Check { link: id, broker: self.broker.clone(), partitions });
         } else if !fetches.is_empty() {
             let (asked, partitions) = fetches.into_iter().unzip();

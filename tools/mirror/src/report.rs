@@ -21,7 +21,7 @@ const ENTRY_BYTES: usize = 50;
 
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
-    due: Duration,
+    pub(crate) due: Duration,
     unanswered: usize,
 }
 

@@ -104,6 +104,11 @@ impl SyncRound {
         both.is_some_and(|(present, next)| next.at >= present.at + cx.settings.round_interval)
     }
 
+    /// Returns whether no snapshot waits for its round.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.present.is_none() && self.next.is_none()
+    }
+
     /// Begins or continues a round. Returns whether one has just succeeded.
     pub(crate) fn poll(&mut self, cx: &mut Context, topics: &mut Topics) -> bool {
         if self.unanswered > 0 {

@@ -86,7 +86,7 @@ enum Step {
 
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
-    due: Duration,
+    pub(crate) due: Duration,
     /// The snapshot that is being read, and its steps from the last to the present one.
     reading: Option<(Snapshot, Vec<Step>)>,
 }

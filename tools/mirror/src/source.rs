@@ -33,6 +33,8 @@ mod queues;
 #[cfg(feature = "net")]
 mod refusals;
 #[cfg(feature = "net")]
+mod session;
+#[cfg(feature = "net")]
 mod settings;
 #[cfg(all(test, feature = "net"))]
 mod tests;

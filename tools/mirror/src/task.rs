@@ -14,20 +14,22 @@ mod mirror_records;
 mod moved_groups;
 mod queue_copies;
 mod queues;
+mod reader;
 mod registries;
 mod reversal;
 mod schemas;
 mod source_calls;
+mod ticks;
 
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::sync::{Mutex, watch};
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::MissedTickBehavior;
+use tokio::time::Instant;
 
 use self::appender::Appender;
 pub use self::choice::{erasures_only_at_standby, follow_source, reserve_schema_ids, schemas_only_at_standby};
@@ -38,13 +40,16 @@ use self::differences::Comparer;
 use self::erasures::Erasures;
 pub use self::freezing::WritableTopics;
 pub use self::metrics::Metrics;
+use self::mirror_records::Wanted;
 pub use self::moved_groups::has_moved;
 use self::queues::QueueCalls;
 pub use self::queues::queue_warnings;
+use self::reader::Reader;
 pub use self::registries::Registries;
 pub use self::reversal::{Consent, Findings, Method, Orphans, Reversal, SchemaFindings, examine_schemas, reversals};
 use self::schemas::SchemaCalls;
 use self::source_calls::SourceCalls;
+use self::ticks::Ticks;
 use crate::access::Watch;
 use crate::copier::{Copier, Status};
 use crate::file::MirrorFile;
@@ -113,7 +118,7 @@ impl Task {
         Self { on_note: Some(Box::new(tell)), ..self }
     }
 
-    /// Returns the copier's figures, which are updated every [`Settings::tick`].
+    /// Returns the copier's figures, which are updated every [`Settings::tick`] while it has work.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.subscribe()
     }
@@ -145,8 +150,7 @@ impl Task {
 
     async fn drive(&self) -> Outcome {
         let Self { file, settings, mode, timeout, status, .. } = self;
-        let mut ticks = tokio::time::interval(settings.tick);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = Ticks::new(settings);
         let mut copier = Copier::new(job(file), settings.clone(), mode.clone());
         let began = Instant::now();
         let source = Arc::new(SourceCalls::new(file));
@@ -160,13 +164,17 @@ impl Task {
         let deleted_groups = DeletedGroups::start(file, (settings, mode), destination.clone(), gate, *timeout);
         let (erasures, _passes) = Erasures::start(file, (settings, mode), destination.clone(), *timeout);
         let mut appender = Appender::new(destination.clone());
+        let mut reader = Reader::start(destination.clone());
         let mut calls = JoinSet::<Called>::new();
         let mut links = HashMap::new();
         loop {
-            gatekeeper.serve(&mut copier, began.elapsed());
+            gatekeeper.answer(&copier);
             for effect in copier.poll(began.elapsed()) {
                 match effect {
                     Effect::Ask(_, Request::Append { topic, request }) => appender.send(topic, request),
+                    Effect::Ask(id, Request::Read { topic, tp, offsets }) => {
+                        reader.send(id, Wanted { topic, partition: tp.partition.get(), offsets });
+                    }
                     Effect::Ask(id, request @ (Request::Check { link, .. } | Request::Fetch { link, .. })) => {
                         let source = source.clone();
                         let open = links.remove(&link);
@@ -230,6 +238,7 @@ impl Task {
                 }
                 return outcome;
             }
+            let rests_until = copier.rests_until().map(|end| began + end);
             tokio::select! {
                 Some(called) = calls.join_next() => {
                     let (id, answer, link) = finished(called);
@@ -248,12 +257,18 @@ impl Task {
                         copier.answered(began.elapsed(), RequestId(result.request_id), Answer::Appended(result));
                     }
                 }
+                reads = reader.results() => {
+                    for (id, read) in reads {
+                        copier.answered(began.elapsed(), id, Answer::Read(read));
+                    }
+                }
+                Some(question) = gatekeeper.next_question() => gatekeeper.take(question, &mut copier, began.elapsed()),
                 news = surveys.news() => {
                     news.into_iter().for_each(|note| self.tell(note));
                     copier.report_soon();
                 }
                 note = access.note() => self.tell(note),
-                _ = ticks.tick() => {
+                () = ticks.next(rests_until) => {
                     erasures.take_begun().into_iter().for_each(|tp| copier.erased(tp));
                     erasures.observe(copier.topics());
                     status.send_replace(Status { is_access_in_step: access.is_in_step(), ..copier.status() });

@@ -97,7 +97,7 @@ impl Follow {
                     cx.note(Note::Progress(format!("topic {} continues from its restored source", topic.name)));
                     cx.is_outdated = true;
                 }
-                (_, Ok(())) => cx.is_outdated = true,
+                (_, Ok(())) => self.has_changed = true,
                 (change, Err(error)) => {
                     let name = topic.name.clone();
                     let why = error.message;
@@ -122,7 +122,7 @@ impl Follow {
         let error = match result {
             Ok(()) if self.trial.is_some() => return,
             Ok(()) => {
-                cx.is_outdated = true;
+                self.has_changed = true;
                 return cx.note(Note::Progress(format!("created the mirror topic {name}")));
             }
             Err(error) => error,

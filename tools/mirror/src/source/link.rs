@@ -9,6 +9,7 @@ use super::answers::{ErrorKind, Result, SourceError};
 use super::connection::Connection;
 use super::login::{Expiry, Login};
 use super::refusals::quoted;
+use super::session::Session;
 use super::settings::SourceSettings;
 
 /// Maximum length of a cluster's id, in bytes.
@@ -26,6 +27,7 @@ pub struct Link {
     renewal: Option<(Arc<Login>, Expiry)>,
     /// End of the pause that the source's quota asks for.
     pub(super) throttled_until: Option<Instant>,
+    pub(super) session: Option<Session>,
 }
 
 impl Link {
@@ -58,7 +60,12 @@ impl Link {
             let what = format!("belongs to cluster {}, and not to {expected}", quoted(&id));
             return Err(connection.error(ErrorKind::OtherCluster, what));
         }
-        Ok(Link { connection, cluster: Arc::from(&*id), renewal, throttled_until: None })
+        Ok(Link { connection, cluster: Arc::from(&*id), renewal, throttled_until: None, session: None })
+    }
+
+    /// Lets the fetches use a session, which pays if most of them name the same partitions.
+    pub(crate) fn with_session(self) -> Self {
+        Self { session: Some(Session::default()), ..self }
     }
 
     pub(super) fn address(&self) -> &Arc<str> {

@@ -125,13 +125,25 @@ impl Link {
         bytes_max: usize,
         wait: Duration,
     ) -> Result<Vec<(Result<Fetched>, Option<BrokerId>)>> {
-        let request = FetchRequest { rack_id: rack.into(), ..fetch_request(asked, bytes_max, wait) };
+        let full = |asked: &[FetchFrom<'_>]| FetchRequest { rack_id: rack.into(), ..fetch_request(asked, bytes_max, wait) };
         let answer = loop {
+            let request = match &mut self.session {
+                Some(session) => session.request(asked, full),
+                None => full(asked),
+            };
             let answer = self.ready().await?.call_waiting(&request, wait).await?;
             let pause = Duration::from_millis(answer.throttle_time_ms.try_into().unwrap_or(0)).min(THROTTLE_MAX);
             self.throttled_until = (!pause.is_zero()).then(|| Instant::now() + pause);
             if answer.error_code != ErrorCode::NONE {
+                // A broker may drop a session at any time.
+                if let Some(session) = self.session.as_mut().filter(|session| session.is_open()) {
+                    session.start_over();
+                    continue;
+                }
                 return Err(SourceError::refused(self.address(), answer.error_code, "send records", "Read"));
+            }
+            if let Some(session) = &mut self.session {
+                session.answered(answer.session_id);
             }
             // A client that is over its quota gets an answer without partitions.
             if pause.is_zero() || !answer.responses.is_empty() {
@@ -139,11 +151,11 @@ impl Link {
             }
         };
         let is_by_id = self.connection.version(ApiKey::Fetch)? >= FETCH_BY_ID;
-        let names: HashMap<Uuid, &ByteString> =
-            request.topics.iter().map(|topic| (topic.topic_id, &topic.topic)).collect();
+        let topics = asked.iter().take(if answer.responses.is_empty() { 0 } else { asked.len() });
+        let names: HashMap<u128, &str> = topics.map(|from| (from.partition.topic_id.get(), &*from.partition.topic)).collect();
         let (mut answers, mut followers) = (Answers::new(), HashMap::new());
         for topic in answer.responses {
-            let name = if is_by_id { names.get(&topic.topic_id).copied() } else { Some(&topic.topic) };
+            let name = if is_by_id { names.get(&topic.topic_id.as_u128()).map(|name| ByteString::from(*name)) } else { Some(topic.topic) };
             let Some(name) = name else { continue };
             for found in topic.partitions {
                 if found.preferred_read_replica >= 0 {
@@ -153,21 +165,36 @@ impl Link {
                 answers.insert((name.clone(), found.partition_index), fetched(found));
             }
         }
-        let mut fetched: Vec<_> =
-            asked.iter().map(|asked| self.answer(&answers, asked.partition, "send the records of")).collect();
+        let mut fetched: Vec<_> = asked.iter().map(|asked| self.fetched_in(&answers, asked.partition)).collect();
         let partitions: Vec<&Partition> = asked.iter().map(|asked| asked.partition).collect();
         if !is_by_id {
             fetched = self.confirmed(&partitions, fetched).await?;
         }
         let follower = |partition: &&Partition| {
-            followers.get(&(ByteString::from(&*partition.topic), partition.index.get())).copied()
+            if followers.is_empty() { None } else { followers.get(&key(partition)).copied() }
         };
         Ok(fetched.into_iter().zip(partitions.iter().map(follower)).collect())
     }
 
+    /// Returns what the `answers` to a fetch say of `partition`. In a session, leaving it out says that it has no news.
+    fn fetched_in(&mut self, answers: &Answers<Fetched>, partition: &Partition) -> Result<Fetched> {
+        let is_left_out = answers.is_empty() || !answers.contains_key(&key(partition));
+        let session = self.session.as_ref().filter(|_| is_left_out);
+        if let Some(unchanged) = session.and_then(|session| session.unchanged(partition)) {
+            return Ok(unchanged);
+        }
+        let fetched = self.answer(answers, partition, "send the records of");
+        match &mut self.session {
+            Some(session) if is_left_out => session.start_over(),
+            Some(session) => session.note(partition, fetched.as_ref().ok()),
+            None => {}
+        }
+        fetched
+    }
+
     /// Returns the broker's answer for `partition`. `action` continues "refused to", and is followed by the partition.
     fn answer<T: Clone>(&self, answers: &Answers<T>, partition: &Partition, action: &str) -> Result<T> {
-        match answers.get(&((*partition.topic).into(), partition.index.get())) {
+        match answers.get(&key(partition)) {
             Some((ErrorCode::NONE, answer)) => Ok(answer.clone()),
             Some((code, _)) => {
                 Err(SourceError::refused(self.address(), *code, format!("{action} {}", named(partition)), "Read"))
@@ -185,6 +212,10 @@ impl Link {
             .map(|(partition, answer)| self.confirm(&ids, &partition.topic, partition.topic_id).and(answer))
             .collect())
     }
+}
+
+fn key(partition: &Partition) -> (ByteString, i32) {
+    ((*partition.topic).into(), partition.index.get())
 }
 
 fn fetch_request(asked: &[FetchFrom<'_>], bytes_max: usize, wait: Duration) -> FetchRequest {

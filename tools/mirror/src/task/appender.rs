@@ -50,7 +50,8 @@ impl Appender {
     }
 
     pub(super) fn send(&mut self, topic: Topic, request: pb::AppendCopiedRequest) {
-        let route = self.routes.entry(topic.clone()).or_default();
+        let known = || Route { leaders: self.destination.known_leaders(&topic), waiting: Vec::new() };
+        let route = self.routes.entry(topic.clone()).or_insert_with(known);
         if let Some(&Some(leader)) = route.leaders.get(request.partition as usize) {
             return self.send_to(leader, (topic, request));
         }

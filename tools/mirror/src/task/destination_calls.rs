@@ -1,4 +1,4 @@
-//! Carries out a copier's requests to the destination, except for appends.
+//! Carries out a copier's requests to the destination, except for appends and reads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,10 +8,9 @@ use flowstone_client::{AlterTopic, Client, ClientBuilder, ConfigSource};
 use flowstone_coordination::config::cluster::TOPIC;
 use flowstone_coordination::config::topic::{KEY_INDEX, topic_key};
 use flowstone_inventory::SettingGroup;
-use flowstone_protocol::{Error, ErrorCode, ErrorKind, pb};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, ErrorKind, pb};
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::mirror_records::read;
 use super::{LOG_TARGET, queue_copies};
 use crate::file::MirrorFile;
 use crate::follow::topic_settings::MIN_INSYNC;
@@ -19,10 +18,11 @@ use crate::requests::{Answer, Destination, Request};
 
 /// Most topics that one call promotes or freezes.
 pub const TOPICS_PER_CALL_MAX: usize = 1000;
-/// Most changes of topics that run at the same time. The others wait.
+/// Most creations of topics that run at the same time. The destination commits them together, and looks at its replicas
+/// once for all of them. Each is an open call, of which a connection has 256 by default.
+const CREATIONS_MAX: usize = 64;
+/// Most other changes that run at the same time. The others wait.
 const CHANGES_MAX: usize = 16;
-/// Most reads of the mirror that run at the same time. The others wait.
-const READS_MAX: usize = 16;
 /// Time after which a silent connection counts as broken. On a slow link, a ping waits behind the batches.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -32,8 +32,8 @@ pub(super) struct DestinationCalls {
     everything: bool,
     builder: ClientBuilder,
     client: OnceCell<Client>,
+    creations: Semaphore,
     changes: Semaphore,
-    reads: Semaphore,
 }
 
 impl DestinationCalls {
@@ -44,8 +44,8 @@ impl DestinationCalls {
             everything: file.everything,
             builder: builder.request_timeout(timeout).keep_alive_timeout(KEEP_ALIVE_TIMEOUT),
             client: OnceCell::new(),
+            creations: Semaphore::new(CREATIONS_MAX),
             changes: Semaphore::new(CHANGES_MAX),
-            reads: Semaphore::new(READS_MAX),
         }
     }
 
@@ -55,6 +55,11 @@ impl DestinationCalls {
 
     pub(super) async fn copying(&self) -> flowstone_client::Result<Copying> {
         Ok(self.client().await?.mirrors().copying())
+    }
+
+    /// Returns the leaders of a topic's partitions, as far as they are known without a call.
+    pub(super) fn known_leaders(&self, topic: &str) -> Vec<Option<BrokerId>> {
+        self.client.get().map(|client| client.mirrors().copying().known_leaders(topic)).unwrap_or_default()
     }
 
     pub(super) async fn ask(&self, request: Request) -> Answer {
@@ -70,15 +75,6 @@ impl DestinationCalls {
                 }
                 error
             })),
-            Request::Read { topic, tp, offsets } => {
-                let _turn = self.reads.acquire().await;
-                Answer::Read(match self.client().await {
-                    Ok(client) => read(client, &topic, tp.partition.get(), offsets)
-                        .await
-                        .unwrap_or_else(|error| Err(plain(error))),
-                    Err(error) => Err(plain(error)),
-                })
-            }
             Request::CopyOffsets(request) => {
                 let _turn = self.changes.acquire().await;
                 Answer::OffsetsCopied(async { self.copying().await?.copy_offsets(request).await }.await.map_err(plain))
@@ -92,7 +88,8 @@ impl DestinationCalls {
                 Answer::Reported(async { self.copying().await?.report(request).await }.await.map_err(plain))
             }
             change => {
-                let _turn = self.changes.acquire().await;
+                let turns = if matches!(change, Request::Create(_)) { &self.creations } else { &self.changes };
+                let _turn = turns.acquire().await;
                 Answer::Done(self.change(change).await.map_err(plain))
             }
         }

@@ -35,12 +35,19 @@ impl Gate {
 }
 
 impl Gatekeeper {
-    /// Hands the new questions to the copier, and answers those that it has decided.
-    pub(super) fn serve(&mut self, copier: &mut Copier, now: Duration) {
-        while let Ok(question) = self.questions.try_recv() {
-            copier.ask_for_clearance(now);
-            self.waiting.push((now, question));
-        }
+    /// Waits for a question, which goes to [`Self::take`]. Cancel-safe.
+    pub(super) async fn next_question(&mut self) -> Option<oneshot::Sender<bool>> {
+        self.questions.recv().await
+    }
+
+    /// Hands a question to the copier.
+    pub(super) fn take(&mut self, question: oneshot::Sender<bool>, copier: &mut Copier, now: Duration) {
+        copier.ask_for_clearance(now);
+        self.waiting.push((now, question));
+    }
+
+    /// Answers the questions that the copier has decided.
+    pub(super) fn answer(&mut self, copier: &Copier) {
         for (at, question) in self.waiting.extract_if(.., |(at, _)| copier.clearance(*at).is_some()) {
             // The task may have been stopped.
             let _ = question.send(copier.clearance(at) == Some(true));

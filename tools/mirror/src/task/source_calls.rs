@@ -135,7 +135,9 @@ impl SourceCalls {
     ) -> Result<Vec<Result<Checked>>> {
         let link = match link {
             Some(link) => link,
-            None => link.insert(self.source.connect(broker).await?),
+            // With a rack, a connection's fetches alternate between different partitions.
+            None if self.nearby.is_some() => link.insert(self.source.connect(broker).await?),
+            None => link.insert(self.source.connect(broker).await?.with_session()),
         };
         let known = asked.iter().filter(|(_, epoch)| *epoch != LeaderEpoch::NONE);
         let known: Vec<_> = known.map(|(partition, epoch)| (partition, *epoch)).collect();

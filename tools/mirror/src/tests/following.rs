@@ -33,6 +33,20 @@ fn new_topics_partitions_and_settings_are_followed() {
 }
 
 #[test]
+fn copier_without_work_rests_until_the_next_round_and_asks_only_for_records_meanwhile() {
+    let mut world = World::new(3);
+    world.log().write(2);
+    let copier = world.start(Mode::Run);
+    world.sync();
+    world.until("a rest", |world| world.copiers[&copier].rests_until().is_some_and(|end| end > world.now + SECOND));
+    let end = world.copiers[&copier].rests_until().unwrap();
+    assert!(end <= world.now + world.settings.round_interval);
+
+    world.until("work", |world| world.copiers[&copier].rests_until().is_none());
+    assert!((end..end + world.settings.tick).contains(&world.now), "{:?} and {end:?}", world.now);
+}
+
+#[test]
 fn own_retention_keeps_what_the_source_deletes() {
     let mut world = World::new(1);
     world.job.topic_settings.insert("retention.ms".to_owned(), "-1".to_owned());

@@ -13,6 +13,7 @@ mod repeating;
 mod reversal;
 mod schemas;
 mod undeleted;
+mod work;
 
 use std::path::Path;
 use std::sync::Arc;
