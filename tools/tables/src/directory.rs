@@ -22,7 +22,11 @@ impl Directory {
     pub(crate) fn make(&self) -> Request<'static, ()> {
         self.run("create", "", |root| {
             make_folder(root, PRIVATE)?;
-            USUAL_FOLDERS.iter().try_for_each(|name| make_folder(&root.join(name), INSIDE))
+            let mut new = 0;
+            for name in USUAL_FOLDERS {
+                new += create_folder(&root.join(name), INSIDE)?;
+            }
+            if new > 0 { flush(root) } else { Ok(()) }
         })
     }
 
@@ -104,17 +108,27 @@ fn write(path: &Path, bytes: &[u8], publish: impl FnOnce(&Path) -> io::Result<()
 
 /// A folder that exists keeps its mode.
 fn make_folder(folder: &Path, mode: u32) -> io::Result<()> {
+    let new = create_folder(folder, mode)?;
+    folder.ancestors().take(new).try_for_each(flush_folder_of)
+}
+
+/// Returns the number of folders that are new, which are not durable yet.
+fn create_folder(folder: &Path, mode: u32) -> io::Result<usize> {
     let new = folder.ancestors().take_while(|folder| !folder.exists()).count();
     DirBuilder::new().recursive(true).mode(mode).create(folder).map_err(|error| match error.kind() {
         // A file has the folder's name, and waiting will not change that.
         io::ErrorKind::AlreadyExists => io::Error::new(io::ErrorKind::NotADirectory, "Not a directory"),
         _ => error,
     })?;
-    folder.ancestors().take(new).try_for_each(flush_folder_of)
+    Ok(new)
 }
 
 fn flush_folder_of(path: &Path) -> io::Result<()> {
-    File::open(path.parent().unwrap_or(path))?.sync_all()
+    flush(path.parent().unwrap_or(path))
+}
+
+fn flush(folder: &Path) -> io::Result<()> {
+    File::open(folder)?.sync_all()
 }
 
 /// `key` is that of the folder: empty, or with a final slash.

@@ -33,6 +33,8 @@ pub struct Lake {
     pub catalog: CatalogAccess,
     buckets: Arc<dyn Buckets>,
     server: Arc<OnceCell<Arc<Server>>>,
+    /// Set once the store has passed its test. All tables of a lake without a catalog are in one store.
+    is_store_checked: Arc<OnceCell<()>>,
 }
 
 /// What keeps one table's newest version.
@@ -54,7 +56,7 @@ impl Lake {
     /// Returns the lake at `url`. Nothing is checked or sent yet.
     pub fn new(url: String, buckets: Arc<dyn Buckets>) -> Self {
         let namespace = "flowstone".to_owned();
-        Self { url, namespace, catalog: CatalogAccess::default(), buckets, server: Arc::default() }
+        Self { url, namespace, catalog: CatalogAccess::default(), buckets, server: Arc::default(), is_store_checked: Arc::default() }
     }
 
     /// Returns whether the lake is a REST catalog.
@@ -91,7 +93,7 @@ impl Lake {
             Keeper::Rest(_) => self.check().await?,
             Keeper::Folder(folder) => {
                 make_folders(&self.location(name)?).await?;
-                folder.check_store(rand::random()).await?;
+                self.is_store_checked.get_or_try_init(|| folder.check_store(rand::random())).await?;
             }
         }
 

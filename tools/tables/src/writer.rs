@@ -3,6 +3,7 @@
 //! The group `tables.NAME` only divides the partitions. The table decides what is in it: a writer reads from the
 //! table's positions, and starts again from those whenever anything is not as it expects.
 
+mod connections;
 mod denied;
 mod erasures;
 mod group;
@@ -18,7 +19,7 @@ mod tombstones;
 mod turns;
 mod upkeep;
 
-use flowstone_client::{Client, ClientBuilder};
+use flowstone_client::Client;
 use flowstone_registry::Registry;
 use flowstone_table_columns::Columns;
 use flowstone_tables::{Progress, Result, Table, Version};
@@ -26,6 +27,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+pub use self::connections::Connections;
 use self::erasures::Erasures;
 use self::group::Group;
 pub use self::many::run_many;
@@ -50,8 +52,8 @@ const OPENING_BYTES: usize = 16 << 20;
 pub struct Source {
     /// Reads the topic.
     pub client: Client,
-    /// Settings of a second client of the same cluster, which joins the group under an id of its own.
-    pub member: ClientBuilder,
+    /// Further connections to the same cluster.
+    pub connections: Connections,
     /// Has the records' schemas.
     pub registry: Registry,
 }
@@ -69,7 +71,7 @@ pub async fn run(
     monitor: &Monitor,
     stop: watch::Receiver<bool>,
 ) -> Result<()> {
-    let Source { client, member, registry } = source;
+    let Source { client, connections, registry } = source;
     let told = monitor.clone();
     let patience = Patience::new(settings.patience, move |error| told.fail(error));
     let open = || async {
@@ -81,12 +83,12 @@ pub async fn run(
         monitor.update(|status| status.was_opened = true);
         topic::check_id(&topic.description, &version.progress)?;
         version.check_period(settings.partition_by)?;
-        let mut group = Group::new(member.clone(), settings, &version.metadata.location)?;
+        let mut group = Group::new(connections.for_member()?, settings, &version.metadata.location);
         group.join().await?;
-        Ok((topic, table, group))
+        Ok((topic, table, version, group))
     };
     // At the start, a refused login is a mistake and no outage.
-    let (topic, table, group) = patience.repeat(|| async { unless_denied(open().await) }).await??;
+    let (topic, table, version, group) = patience.repeat(|| async { unless_denied(open().await) }).await??;
 
     let (upkeep, turns) = watch::channel(());
     let mut tasks = JoinSet::new();
@@ -101,6 +103,7 @@ pub async fn run(
     let (is_stuck, erased) = (group.is_stuck.clone(), group.is_stuck.subscribe());
     let mut writer = Writer {
         client,
+        connections,
         registry,
         table,
         group,
@@ -116,6 +119,11 @@ pub async fn run(
         warned: Default::default(),
         stop,
     };
+    let awaits_partitions = settings.memory.is_limited() && !writer.is_done(&version);
+    drop(version);
+    if awaits_partitions {
+        writer.await_first_partitions().await;
+    }
     let ended = if settings.is_once {
         match writer.run().await {
             Ok(()) if !*writer.stop.borrow() => writer.erase_once(erasures).await,

@@ -16,7 +16,7 @@ use crate::signals::StopSignals;
 use crate::values::topics::Topics;
 use crate::values::{moment, name_pattern, size};
 use clap::{Args, ValueEnum};
-use flowstone_table_client::writer::{self, Event, Monitor, SchemaChoice, Settings, Source};
+use flowstone_table_client::writer::{self, Connections, Event, Monitor, SchemaChoice, Settings, Source};
 use flowstone_table_client::{Lake, sql};
 use flowstone_tables::Period;
 use serde::Serialize;
@@ -228,14 +228,14 @@ pub(super) async fn run(args: &RunArgs, common: &Common) -> Outcome {
     let lake = args.access.lake(&args.to)?;
     let builder = connect::builder(common)?.rack(args.rack.clone().unwrap_or_default());
     let client = connect::connect_with(common, builder.clone()).await?;
-    let source = Source { registry: common.registry(&args.registry, &client)?, member: builder, client };
+    // With a pattern, the members of all groups would announce the same waits.
+    let connections = Connections::new(if selection.is_some() { builder.on_wait(|_| {}) } else { builder });
+    let source = Source { registry: common.registry(&args.registry, &client)?, connections, client };
     memory::return_at_once();
     tokio::spawn(memory::return_unused());
 
     let Some(selection) = selection else { return run_one(source, &lake, &settings, args.metrics, common).await };
     settings.limit_memory(args.memory.unwrap_or(MEMORY_DEFAULT) as usize);
-    // Each table has a member of its own, and all would announce the same waits.
-    let source = Source { member: source.member.on_wait(|_| {}), ..source };
     run_many::run(&source, &lake, &settings, &selection, args.metrics, common).await
 }
 

@@ -126,7 +126,7 @@ fn check_complete(tables: &[Added], selection: &Selection) -> Outcome {
     )))
 }
 
-/// Each table's member of its group has connections of its own, and many systems begin with a limit of 1024.
+/// Each table may have files open at the same time, and many systems begin with a limit of 1024.
 fn allow_more_connections() {
     let limit = getrlimit(Resource::Nofile);
     // If that fails, the tables beyond the limit report it.

@@ -1,9 +1,10 @@
 //! A writer's membership in the group `tables.NAME`, which divides the partitions and shows the table's lag.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_client::{Client, ClientBuilder, ErrorCode, Lease, LeaseHolder, LeaseState};
+use flowstone_client::{Client, ErrorCode, Lease, LeaseHolder, LeaseState};
 use flowstone_erasure::TableMark;
 use flowstone_tables::{ErrorKind, Progress, Result};
 use futures::future::try_join_all;
@@ -16,7 +17,7 @@ use crate::topic::{cursor, of_cluster};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Group {
-    client: Client,
+    client: Arc<Client>,
     /// The same for all writers of one table.
     client_id: String,
     name: String,
@@ -29,12 +30,11 @@ pub(super) struct Group {
 }
 
 impl Group {
-    pub(super) fn new(client: ClientBuilder, settings: &Settings, location: &str) -> Result<Self> {
+    pub(super) fn new(client: Arc<Client>, settings: &Settings, location: &str) -> Self {
         let client_id = format!("flowstone-table-{:08x}", crc32fast::hash(location.as_bytes()));
-        let client = client.client_id(&client_id).connect_lazy().map_err(of_cluster)?;
         let name = format!("tables.{}", settings.table);
         let topic = settings.topic.clone();
-        Ok(Self {
+        Self {
             client,
             client_id,
             name,
@@ -42,7 +42,7 @@ impl Group {
             holder: None,
             leases: BTreeMap::new(),
             is_stuck: watch::Sender::new(false),
-        })
+        }
     }
 
     /// Joins unless this writer is a member. Returns its partitions, after giving up those that the group wants back.
@@ -50,8 +50,8 @@ impl Group {
         if self.holder.is_none() {
             self.leases.clear();
             self.check_members().await?;
-            let holder =
-                self.client.group(&self.name).topic(&self.topic).join_for_leases().await.map_err(of_cluster)?;
+            let member = self.client.group(&self.name).client_id(&self.client_id).topic(&self.topic);
+            let holder = member.join_for_leases().await.map_err(of_cluster)?;
             // Another lake's writer may have joined at the same time.
             self.check_members().await?;
             self.holder = Some(holder);

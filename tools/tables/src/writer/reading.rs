@@ -10,6 +10,7 @@ use flowstone_registry::Registry;
 use flowstone_tables::{Change, Error, ErrorKind, Refusal, Result, Table, Version};
 use tokio::sync::watch;
 
+use super::connections::Connections;
 use super::erasures::Erasures;
 use super::group::Group;
 use super::pending::Pending;
@@ -30,6 +31,7 @@ const STALL_MIN: Duration = Duration::from_secs(10);
 
 pub(super) struct Writer<'a> {
     pub(super) client: Client,
+    pub(super) connections: Connections,
     pub(super) registry: Registry,
     pub(super) table: Table,
     pub(super) group: Group,
@@ -179,7 +181,10 @@ impl Writer<'_> {
     pub(super) async fn reader(&self, version: &Version, partitions: &[i32]) -> Result<Reader> {
         let name = &self.settings.topic;
         let progress = &version.progress;
-        let mut reader = self.client.consumer().prefetch_bytes(PREFETCH_BYTES).reader().map_err(of_cluster)?;
+        let mut reader = match self.connections.take_reader() {
+            Some(reader) => reader,
+            None => self.client.consumer().prefetch_bytes(PREFETCH_BYTES).reader().map_err(of_cluster)?,
+        };
         for &partition in partitions {
             reader.add(name, partition, cursor(progress.position(partition))).await.map_err(of_cluster)?;
         }

@@ -34,6 +34,16 @@ struct Turn {
 }
 
 impl Writer<'_> {
+    /// Gives the group some time for its first assignment. A look at the table and the topic before it would be in vain.
+    pub(super) async fn await_first_partitions(&mut self) {
+        tokio::select! {
+            Ok(_) = self.stop.wait_for(|is_asked| *is_asked) => {}
+            // After a failure the writer joins again.
+            _ = self.group.changed() => {}
+            () = sleep(ASSIGNMENT_MAX / 2) => {}
+        }
+    }
+
     /// Copies this writer's partitions in turns, for as long as they stay the same.
     pub(super) async fn read_in_turns(&mut self) -> Result<ControlFlow<()>> {
         let partitions = self.group.join().await?;
@@ -118,8 +128,8 @@ impl Writer<'_> {
         let mut pending = Pending::new(&version, partitions, &self.starts, &self.registry, settings)?;
         let mut reader = self.reader(&version, partitions).await?;
         let pause = self.read(&mut reader, &mut pending, ends, &patience).await?;
-        drop(reader);
         let has_more = ends.is_some_and(|ends| pending.unread(ends) > 0);
+        self.put_away(reader, partitions, ends.is_some() && !has_more);
         if !pending.has_moved() {
             return Ok(Ok(Turn { pause, has_more }));
         }
@@ -133,10 +143,21 @@ impl Writer<'_> {
         drop(share);
         match self.commit_stored(stored).await? {
             Ok(version) => {
-                self.group.show(&version.progress).await;
+                // Otherwise a look follows, which does that.
+                if !matches!(pause, Pause::Due) {
+                    self.group.show(&version.progress).await;
+                }
                 Ok(Ok(Turn { pause, has_more }))
             }
             Err(refusal) => Ok(Err(refusal)),
+        }
+    }
+
+    /// Leaves a reader to the next turn if it `has_caught_up`. Any other may be in trouble, or full of prefetched records.
+    fn put_away(&self, mut reader: Reader, partitions: &[i32], has_caught_up: bool) {
+        if has_caught_up {
+            partitions.iter().for_each(|partition| reader.remove(&self.settings.topic, *partition));
+            self.connections.leave_reader(reader);
         }
     }
 
