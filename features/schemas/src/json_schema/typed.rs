@@ -1,5 +1,6 @@
 //! Schemas as [shapes](Shape), and records as [tokens](Token). Only types count here; other keywords are not checked.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::check::Checker;
@@ -9,6 +10,9 @@ use super::record::{At, Record};
 use super::stop::steps_max;
 use crate::error::RecordError;
 use crate::typed::{Declared, Member, Nesting, Scalar, Shape, Token, Tokens};
+
+/// Most properties of an object that are searched one by one.
+const LISTED_MAX: usize = 32;
 
 /// Returns the alternatives of the whole schema that have a title, if there are several.
 pub(super) fn record_types(graph: &Graph) -> Vec<Id> {
@@ -130,7 +134,7 @@ pub(super) fn read(record: &Record<'_>, at: At, shape: &Shape, out: &mut Tokens)
         (kind @ (INTEGER | FRACTION), Shape::Scalar(Scalar::Double)) => {
             let value = raw.parse().ok().filter(|it: &f64| it.is_finite());
             let value = value.ok_or_else(|| RecordError::new("the number is too large"))?;
-            out.is_partial |= !is_exact(Number::new(raw), kind == INTEGER, value);
+            out.is_partial |= !is_exact(raw, kind == INTEGER, value);
             out.list.push(Token::Fraction(value));
         }
         (ARRAY, Shape::List(shape)) => {
@@ -140,15 +144,20 @@ pub(super) fn read(record: &Record<'_>, at: At, shape: &Shape, out: &mut Tokens)
                 read(record, item, shape, out)?;
             }
         }
-        (OBJECT, Shape::Map(_) | Shape::Struct(_)) => read_object(record, at, shape, out)?,
+        (OBJECT, Shape::Struct(members)) => read_struct(record, at, members, out)?,
+        (OBJECT, Shape::Map(shape)) => read_map(record, at, shape, out)?,
         _ => return Err(RecordError::new(format!("expected {}", described(shape)))),
     }
     Ok(())
 }
 
 /// Returns whether `value` is printed as the number that it was read from.
-fn is_exact(written: Number<'_>, is_integer: bool, value: f64) -> bool {
+fn is_exact(raw: &str, is_integer: bool, value: f64) -> bool {
     const DIGITS_ALWAYS_KEPT: usize = 15;
+    if raw.len() <= DIGITS_ALWAYS_KEPT && value.is_normal() {
+        return true;
+    }
+    let written = Number::new(raw);
     if written.digit_count() > DIGITS_ALWAYS_KEPT && is_integer {
         return false;
     }
@@ -156,35 +165,59 @@ fn is_exact(written: Number<'_>, is_integer: bool, value: f64) -> bool {
         || written.compare(Number::new(&format!("{value:e}"))).is_eq()
 }
 
-fn read_object(record: &Record<'_>, at: At, shape: &Shape, out: &mut Tokens) -> Result<(), RecordError> {
-    let mut values = BTreeMap::new();
+fn read_struct(record: &Record<'_>, at: At, members: &[Member], out: &mut Tokens) -> Result<(), RecordError> {
+    // Most objects are small, and have no escapes in their names. They need no map.
+    let mut listed = [("", 0); LISTED_MAX];
+    let (mut count, mut are_listed) = (0, true);
     for child in record.children(at) {
-        out.is_partial |= values.insert(record.text(child - 1), child).is_some();
+        match (listed.get_mut(count), record.text(child - 1)) {
+            (Some(place), Cow::Borrowed(name)) => *place = (name, child),
+            _ => are_listed = false,
+        }
+        count += 1;
     }
-    if let Shape::Struct(members) = shape {
-        out.list.push(Token::Group(members.len()));
-        for Member { name, shape, is_always_written, .. } in members {
-            match values.remove(name.as_str()) {
-                Some(child) => {
-                    out.has_unusual_null |= record.kind(child) == NULL && !is_always_written;
-                    read(record, child, shape, out).map_err(|error| error.in_field(name))?;
-                }
-                None => {
-                    out.has_unusual_null |= *is_always_written;
-                    out.list.push(Token::Null);
-                }
+    let by_name = (!are_listed).then(|| properties(record, at));
+
+    out.list.push(Token::Group(members.len()));
+    let mut taken = 0;
+    for Member { name, shape, is_always_written, .. } in members {
+        let child = match &by_name {
+            Some(by_name) => by_name.get(name.as_str()).copied(),
+            None => listed[..count].iter().rfind(|(own, _)| *own == name.as_str()).map(|(_, child)| *child),
+        };
+        match child {
+            Some(child) => {
+                taken += 1;
+                out.has_unusual_null |= record.kind(child) == NULL && !is_always_written;
+                read(record, child, shape, out).map_err(|error| error.in_field(name))?;
+            }
+            None => {
+                out.has_unusual_null |= *is_always_written;
+                out.list.push(Token::Null);
             }
         }
-        out.is_partial |= !values.is_empty();
-    } else if let Shape::Map(shape) = shape {
-        out.list.push(Token::Group(values.len()));
-        for (key, child) in values {
-            out.count_item()?;
-            out.push_bytes(key.as_bytes());
-            read(record, child, shape, out)?;
-        }
+    }
+    out.is_partial |= taken < count;
+    Ok(())
+}
+
+fn read_map(record: &Record<'_>, at: At, shape: &Shape, out: &mut Tokens) -> Result<(), RecordError> {
+    let entries = properties(record, at);
+    out.is_partial |= entries.len() < record.children(at).count();
+    out.list.push(Token::Group(entries.len()));
+    for (key, child) in entries {
+        out.count_item()?;
+        out.push_bytes(key.as_bytes());
+        read(record, child, shape, out)?;
     }
     Ok(())
+}
+
+/// Returns an object's values by their names. Of two with the same name, the last counts.
+fn properties<'a>(record: &Record<'a>, at: At) -> BTreeMap<Cow<'a, str>, At> {
+    let mut values = BTreeMap::new();
+    values.extend(record.children(at).map(|child| (record.text(child - 1), child)));
+    values
 }
 
 fn described(shape: &Shape) -> &'static str {
