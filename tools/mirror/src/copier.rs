@@ -145,7 +145,8 @@ impl Copier {
     /// Returns when the next look, round or report is due, if the copier only waits for new records until then.
     pub fn rests_until(&self) -> Option<Duration> {
         let cx = &self.cx;
-        let is_calm = matches!(cx.mode, Mode::Run) && !cx.is_outdated && cx.clearance.is_certain && self.round.is_idle();
+        let is_calm =
+            matches!(cx.mode, Mode::Run) && !cx.is_outdated && cx.clearance.is_certain && self.round.is_idle();
         let is_waiting = is_calm && self.links.waiting_fetches(cx) == Some(cx.open.len());
         is_waiting.then(|| self.follow.due(cx).min(self.snapshots.due).min(self.reports.due))
     }

@@ -18,10 +18,10 @@ pub(crate) async fn store(
     table: &Table,
     version: &Version,
     columns: &Columns,
-    file: &columns::DataFile,
+    files: &[columns::DataFile],
 ) -> Result<Vec<DataFile>> {
     let period = version.period()?;
-    let mut waiting = vec![file.clone()];
+    let mut waiting = Vec::from_iter(files.iter().rev().cloned());
     let mut stored = Vec::new();
 
     while let Some(file) = waiting.pop() {

@@ -56,7 +56,14 @@ impl Lake {
     /// Returns the lake at `url`. Nothing is checked or sent yet.
     pub fn new(url: String, buckets: Arc<dyn Buckets>) -> Self {
         let namespace = "flowstone".to_owned();
-        Self { url, namespace, catalog: CatalogAccess::default(), buckets, server: Arc::default(), is_store_checked: Arc::default() }
+        Self {
+            url,
+            namespace,
+            catalog: CatalogAccess::default(),
+            buckets,
+            server: Arc::default(),
+            is_store_checked: Arc::default(),
+        }
     }
 
     /// Returns whether the lake is a REST catalog.

@@ -22,6 +22,7 @@ mod keys;
 mod layout;
 mod leaf;
 mod origins;
+mod parts;
 mod plan;
 mod planned;
 mod reading;

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::fmt;
 
 use flowstone_basics::text::printable;
 use flowstone_schemas::Format;
@@ -12,10 +13,11 @@ use crate::columns::Columns;
 use crate::error::Error;
 use crate::layout::{self, HEADER_KEY, HEADER_VALUE, Shares};
 use crate::leaf::Cell;
+use crate::parts::Parts;
 use crate::plan::{TopPlan, fill};
 use crate::planned::{ONLY_MEMBER, Part, Planned};
 use crate::record::{Reading, Record};
-use crate::writing::{DataFile, FileWriter};
+use crate::writing::DataFile;
 
 /// Maximum number of entries that the lists and maps of one row make in all leaves.
 const ENTRIES_MAX: usize = 16 << 20;
@@ -29,7 +31,9 @@ const NO_TEXT: &str = "a value has no schema and is no text, so its row has it i
 #[derive(Debug)]
 pub struct Rows {
     columns: Columns,
-    writer: FileWriter,
+    parts: Parts,
+    expected_bytes: usize,
+    periods: Option<Periods>,
     /// Files that a change of the columns has ended.
     ended: Vec<DataFile>,
     /// These three hold for `columns`.
@@ -45,6 +49,15 @@ pub struct Rows {
     warned: Vec<&'static str>,
 }
 
+/// Returns the period of a time in microseconds.
+struct Periods(Box<dyn Fn(i64) -> i64 + Send + Sync>);
+
+impl fmt::Debug for Periods {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("Periods")
+    }
+}
+
 /// A part with its schema and its variant in that schema; `None` is plain text.
 type Variant = (Part, Option<(SchemaId, usize)>);
 
@@ -58,12 +71,14 @@ struct Prepared {
 impl Rows {
     /// Begins with the table's present columns.
     pub fn new(columns: Columns) -> Self {
-        let writer = FileWriter::new(&columns, 0);
+        let parts = Parts::new(&columns, 0);
         Self {
-            shares: writer.layout.shares(&columns),
+            shares: parts.layout().shares(&columns),
             omission: columns.omission(),
             columns,
-            writer,
+            parts,
+            expected_bytes: 0,
+            periods: None,
             ended: Vec::new(),
             plans: BTreeMap::new(),
             has_other_types: false,
@@ -74,10 +89,19 @@ impl Rows {
         }
     }
 
-    /// Sets the size at which the caller will finish a file, so that its buffer need not grow.
+    /// Sets the size at which the caller will finish a file, so that its buffer need not grow. Call it before the first row.
     #[must_use]
     pub fn expecting(mut self, bytes: usize) -> Self {
-        self.writer.expected_bytes = bytes;
+        self.expected_bytes = bytes;
+        self.parts = Parts::new(&self.columns, bytes);
+        self
+    }
+
+    /// Gives the rows of each period a file of their own. `period_of` returns the period of a time in microseconds. If
+    /// there are too many periods, the last ones share a file, which is left to [`split`](crate::split).
+    #[must_use]
+    pub fn by_period(mut self, period_of: impl Fn(i64) -> i64 + Send + Sync + 'static) -> Self {
+        self.periods = Some(Periods(Box::new(period_of)));
         self
     }
 
@@ -106,14 +130,14 @@ impl Rows {
             (Reading::Plain, Some(value)) => str::from_utf8(value).is_ok_and(|text| !text.contains('\0')),
             (Reading::Typed { .. }, _) => true,
         };
-        self.push_fields(record, has_fields, key)?;
+        let file = self.push_fields(record, has_fields, key)?;
 
         let lack = if has_fields { lack_of(&self.tokens[Part::Value as usize]) } else { Some(NO_TEXT) };
         let lack = lack.filter(|_| record.value.is_some());
         if let Some(warning) = lack {
             self.warn(warning);
         }
-        self.push_fixed(record, lack.is_some(), None)
+        self.push_fixed(file, record, lack.is_some(), None)
     }
 
     /// Adds a row that has the value in `_raw`, and `cause` in `_error`.
@@ -121,13 +145,13 @@ impl Rows {
     /// # Errors
     /// If Parquet cannot be written.
     pub fn push_bad(&mut self, record: &Record<'_>, key: Reading<'_>, cause: &str) -> Result<(), Error> {
-        self.push_fields(record, false, key)?;
-        self.push_fixed(record, true, Some(cause))
+        let file = self.push_fields(record, false, key)?;
+        self.push_fixed(file, record, true, Some(cause))
     }
 
     /// Returns roughly the size that [`Self::finish`] would give, in bytes.
     pub fn size(&self) -> usize {
-        self.writer.size() + self.ended.iter().map(|file| file.bytes.len()).sum::<usize>()
+        self.parts.size() + self.ended.iter().map(|file| file.bytes.len()).sum::<usize>()
     }
 
     /// Returns the columns that the table needs for all rows so far.
@@ -140,17 +164,17 @@ impl Rows {
         std::mem::take(&mut self.warnings)
     }
 
-    /// Returns the rows since the last call: one file, and another for each change of the columns.
+    /// Returns the rows since the last call: a file for each period, and others for each change of the columns.
     ///
     /// # Errors
     /// If Parquet cannot be written.
     pub fn finish(&mut self) -> Result<Vec<DataFile>, Error> {
-        self.ended.extend(self.writer.finish()?);
+        self.ended.extend(self.parts.finish()?);
         Ok(std::mem::take(&mut self.ended))
     }
 
-    /// Fills all columns but the fixed ones.
-    fn push_fields(&mut self, record: &Record<'_>, has_fields: bool, key: Reading<'_>) -> Result<(), Error> {
+    /// Fills all columns but the fixed ones. Returns the index of the row's file among the parts.
+    fn push_fields(&mut self, record: &Record<'_>, has_fields: bool, key: Reading<'_>) -> Result<usize, Error> {
         if self.plans.len() >= PLANS_MAX {
             self.plans.clear();
         }
@@ -164,14 +188,18 @@ impl Rows {
             }
         };
 
-        let leaves = &mut self.writer.leaves;
+        let file = match &self.periods {
+            Some(Periods(period_of)) => self.parts.index_of(period_of(time_micros(record))),
+            None => 0,
+        };
+        let leaves = self.parts.leaves(file);
         for (variant, share) in [(value, &self.shares.value), (key, &self.shares.key)] {
             match variant {
                 Some(variant) => self.plans[&variant].plan.write(&self.tokens[variant.0 as usize], leaves),
                 None => share.iter().for_each(|leaf| leaves[*leaf].push_levels(0, 0)),
             }
         }
-        Ok(())
+        Ok(file)
     }
 
     fn read_key(&mut self, key: Reading<'_>) -> Result<Option<Variant>, Error> {
@@ -218,18 +246,18 @@ impl Rows {
     /// Goes on with the columns of a new plan. Returns the plan's [width](TopPlan::item_width).
     fn adopt(&mut self, columns: Columns, variant: Variant, planned: Planned) -> Result<usize, Error> {
         if columns.fields != self.columns.fields {
-            self.ended.extend(self.writer.finish()?);
-            self.writer = FileWriter::new(&columns, self.writer.expected_bytes);
+            self.ended.extend(self.parts.finish()?);
+            self.parts = Parts::new(&columns, self.expected_bytes);
         }
         if columns != self.columns {
             self.plans.clear();
-            self.shares = self.writer.layout.shares(&columns);
+            self.shares = self.parts.layout().shares(&columns);
             self.omission = columns.omission();
             self.columns = columns;
         }
 
         let share = if variant.0 == Part::Key { &self.shares.key } else { &self.shares.value };
-        let plan = TopPlan::new(&self.writer.layout, &planned.bindings, share);
+        let plan = TopPlan::new(self.parts.layout(), &planned.bindings, share);
         let item_width = plan.item_width();
         self.plans.insert(variant, Prepared { planned, plan, item_width });
         Ok(item_width)
@@ -259,25 +287,30 @@ impl Rows {
         }
     }
 
-    fn push_fixed(&mut self, record: &Record<'_>, has_raw: bool, error: Option<&str>) -> Result<(), Error> {
+    fn push_fixed(
+        &mut self,
+        file: usize,
+        record: &Record<'_>,
+        has_raw: bool,
+        error: Option<&str>,
+    ) -> Result<(), Error> {
         let id = match record.reading {
             Reading::Typed { id: SchemaId::Id(id), .. } => Some(id),
             Reading::Bad { id, .. } => id,
             _ => None,
         };
         let raw = if has_raw { self.raw(record) } else { None };
-        let time_ms = record.time_ms.clamp(TIMES_MS.0, TIMES_MS.1);
-        if time_ms != record.time_ms {
+        if !(TIMES_MS.0..=TIMES_MS.1).contains(&record.time_ms) {
             self.warn("a record's timestamp is outside the years 1 to 9999, so `_time` has the nearest time in them");
         }
         if record.headers.iter().any(|(name, _)| str::from_utf8(name).is_err()) {
             self.warn("the name of a header is not UTF-8, so `_headers` has replacement characters in it");
         }
 
-        let leaves = &mut self.writer.leaves;
+        let leaves = self.parts.leaves(file);
         leaves[layout::PARTITION].push(Some(Cell::Integer(record.partition.into())), 0);
         leaves[layout::OFFSET].push(Some(Cell::Integer(record.offset)), 0);
-        leaves[layout::TIME].push(Some(Cell::Integer(time_ms * 1000)), 0);
+        leaves[layout::TIME].push(Some(Cell::Integer(time_micros(record))), 0);
         leaves[layout::KEY].push(record.key.map(Cell::Bytes), 0);
         leaves[layout::SCHEMA_ID].push(id.map(|id| Cell::Integer(id.into())), 0);
         leaves[layout::TOMBSTONE].push(Some(Cell::Integer(record.value.is_none().into())), 0);
@@ -291,7 +324,7 @@ impl Rows {
             leaves[HEADER_KEY].push(Some(Cell::Bytes(String::from_utf8_lossy(name).as_bytes())), repetition);
             leaves[HEADER_VALUE].push(value.map(Cell::Bytes), repetition);
         }
-        self.writer.flush_if_full()
+        self.parts.flush_if_full(file)
     }
 
     fn warn(&mut self, warning: &'static str) {
@@ -300,6 +333,11 @@ impl Rows {
             self.warnings.push(warning.to_owned());
         }
     }
+}
+
+/// Returns the value of `_time`.
+fn time_micros(record: &Record<'_>) -> i64 {
+    record.time_ms.clamp(TIMES_MS.0, TIMES_MS.1) * 1000
 }
 
 /// Columns that held only a part of a key would make different keys look the same.

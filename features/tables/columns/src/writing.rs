@@ -35,7 +35,7 @@ pub struct DataFile {
 /// Writes one file after another, all with the same columns.
 #[derive(Debug)]
 pub(crate) struct FileWriter {
-    pub(crate) layout: Layout,
+    pub(crate) layout: Arc<Layout>,
     /// The rows that are in no row group yet.
     pub(crate) leaves: Vec<Leaf>,
     /// The size that a file with several row groups is likely to reach.
@@ -48,7 +48,15 @@ pub(crate) struct FileWriter {
 
 impl FileWriter {
     pub(crate) fn new(columns: &Columns, expected_bytes: usize) -> Self {
-        let layout = Layout::new(columns);
+        Self::with_layout(Arc::new(Layout::new(columns)), expected_bytes)
+    }
+
+    /// Returns a writer without rows for the same columns.
+    pub(crate) fn another(&self) -> Self {
+        Self::with_layout(Arc::clone(&self.layout), self.expected_bytes)
+    }
+
+    fn with_layout(layout: Arc<Layout>, expected_bytes: usize) -> Self {
         let leaves = empty_leaves(&layout);
         Self { leaves, layout, expected_bytes, buffered_bytes: 0, file: None, rows: 0, bounds: NO_BOUNDS }
     }
@@ -60,13 +68,18 @@ impl FileWriter {
 
     /// Call it after adding whole rows to the leaves.
     pub(crate) fn flush_if_full(&mut self) -> Result<(), Error> {
-        self.buffered_bytes = self.size_of_leaves();
-        if self.buffered_bytes >= GROUP_BYTES { self.flush() } else { Ok(()) }
+        if self.measure() >= GROUP_BYTES { self.flush() } else { Ok(()) }
     }
 
     /// Returns the memory of the rows that are in no row group yet.
-    pub(crate) fn size_of_leaves(&self) -> usize {
-        self.leaves.iter().map(Leaf::size).sum()
+    pub(crate) fn measure(&mut self) -> usize {
+        self.buffered_bytes = self.leaves.iter().map(Leaf::size).sum();
+        self.buffered_bytes
+    }
+
+    /// Returns what [`Self::measure`] has found last, unless those rows are written.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.buffered_bytes
     }
 
     /// Writes a row group, and keeps no buffers for the next one.
@@ -86,7 +99,8 @@ impl FileWriter {
         Ok(Some(DataFile { bytes, rows, partitions: (first as i32, last as i32), offsets, times_micros }))
     }
 
-    fn flush(&mut self) -> Result<(), Error> {
+    /// Writes a row group.
+    pub(crate) fn flush(&mut self) -> Result<(), Error> {
         let rows = self.leaves[OFFSET].integers().len();
         if rows == 0 {
             return Ok(());

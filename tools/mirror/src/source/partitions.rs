@@ -125,7 +125,8 @@ impl Link {
         bytes_max: usize,
         wait: Duration,
     ) -> Result<Vec<(Result<Fetched>, Option<BrokerId>)>> {
-        let full = |asked: &[FetchFrom<'_>]| FetchRequest { rack_id: rack.into(), ..fetch_request(asked, bytes_max, wait) };
+        let full =
+            |asked: &[FetchFrom<'_>]| FetchRequest { rack_id: rack.into(), ..fetch_request(asked, bytes_max, wait) };
         let answer = loop {
             let request = match &mut self.session {
                 Some(session) => session.request(asked, full),
@@ -152,10 +153,15 @@ impl Link {
         };
         let is_by_id = self.connection.version(ApiKey::Fetch)? >= FETCH_BY_ID;
         let topics = asked.iter().take(if answer.responses.is_empty() { 0 } else { asked.len() });
-        let names: HashMap<u128, &str> = topics.map(|from| (from.partition.topic_id.get(), &*from.partition.topic)).collect();
+        let names: HashMap<u128, &str> =
+            topics.map(|from| (from.partition.topic_id.get(), &*from.partition.topic)).collect();
         let (mut answers, mut followers) = (Answers::new(), HashMap::new());
         for topic in answer.responses {
-            let name = if is_by_id { names.get(&topic.topic_id.as_u128()).map(|name| ByteString::from(*name)) } else { Some(topic.topic) };
+            let name = if is_by_id {
+                names.get(&topic.topic_id.as_u128()).map(|name| ByteString::from(*name))
+            } else {
+                Some(topic.topic)
+            };
             let Some(name) = name else { continue };
             for found in topic.partitions {
                 if found.preferred_read_replica >= 0 {

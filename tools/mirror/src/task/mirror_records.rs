@@ -76,9 +76,8 @@ async fn gather(
     let mut reader = settings.prefetch_bytes(PREFETCH_BYTES).reader()?;
     // By their indexes in `wanted`, each with the size of its batches.
     let mut open = BTreeMap::<usize, (MirrorRecords, usize)>::new();
-    let place_of = |topic: &str, partition: i32| {
-        wanted.iter().position(|one| one.partition == partition && *one.topic == *topic)
-    };
+    let place_of =
+        |topic: &str, partition: i32| wanted.iter().position(|one| one.partition == partition && *one.topic == *topic);
     for (index, (one, from)) in wanted.iter().zip(starts).enumerate() {
         let read = MirrorRecords { offsets: from..from, records: Vec::new(), mirror_end: from };
         if from >= one.offsets.end {

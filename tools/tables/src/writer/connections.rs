@@ -35,7 +35,8 @@ impl Connections {
     pub(super) fn for_member(&self) -> Result<Arc<Client>> {
         let mut clients = self.clients.lock();
         clients.retain(|client| client.strong_count() > 0);
-        if let Some(client) = clients.iter().filter(|it| it.strong_count() < MEMBERS_PER_CLIENT).find_map(Weak::upgrade) {
+        if let Some(client) = clients.iter().filter(|it| it.strong_count() < MEMBERS_PER_CLIENT).find_map(Weak::upgrade)
+        {
             return Ok(client);
         }
         let client = Arc::new(self.builder.clone().client_id("flowstone-table").connect_lazy().map_err(of_cluster)?);

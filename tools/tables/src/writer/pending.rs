@@ -42,6 +42,11 @@ impl<'a> Pending<'a> {
         settings: &'a Settings,
     ) -> Result<Self> {
         let columns = columns_of(version)?;
+        let mut rows = Rows::new(columns.clone()).expecting(settings.commit_bytes);
+        // Storing the rows reports partitions that no writer can fill.
+        if let Ok(Some(period)) = version.period() {
+            rows = rows.by_period(move |time_us| period.number_of(time_us));
+        }
         let unmoved = |&partition: &i32| {
             let from = version.progress.position(partition);
             (partition, Advance { partition, from, to: from })
@@ -51,7 +56,7 @@ impl<'a> Pending<'a> {
             registry: registry.clone(),
             converter: Converter::new(registry.clone(), &settings.topic, settings.schema),
             generation: version.generation,
-            rows: Rows::new(columns.clone()).expecting(settings.commit_bytes),
+            rows,
             base: (version.schema(), columns),
             tombstones: Tombstones::new(&version.progress, partitions, starts),
             advances: partitions.iter().map(unmoved).collect(),

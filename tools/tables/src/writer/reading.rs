@@ -294,13 +294,13 @@ impl Writer<'_> {
         let files = pending.rows.finish().map_err(of_columns)?;
         let mut change = pending.change();
         let began = Instant::now();
-        for file in files {
+        if !files.is_empty() {
             let columns = pending.rows.columns();
             // The check comes first, so that rows from before an erasure are not even stored.
             let store = || async {
                 let version = self.table.load().await?;
                 match change.check(&version) {
-                    Ok(()) => data::store(&self.table, &version, columns, &file).await.map(Ok),
+                    Ok(()) => data::store(&self.table, &version, columns, &files).await.map(Ok),
                     Err(refusal) => Ok(Err(refusal)),
                 }
             };

@@ -114,7 +114,7 @@ impl Writer<'_> {
         ends: Option<&BTreeMap<i32, i64>>,
     ) -> Result<Result<Turn, Refusal>> {
         let settings = self.settings;
-        // The file of a partitioned table is split before it is stored.
+        // A file with rows of several periods is split before it is stored.
         let copies = if version.period()?.is_some() { 2 } else { 1 };
         let share = tokio::select! {
             Ok(_) = self.stop.wait_for(|is_asked| *is_asked) => {

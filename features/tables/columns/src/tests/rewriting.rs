@@ -73,7 +73,7 @@ fn file_of_several_row_groups_is_split_into_many_parts_at_once() {
     (0..3000).for_each(|offset| rows.push(&record(offset, Some(value.as_bytes()), Reading::Plain)).unwrap());
     let file = rows.finish().unwrap().remove(0);
 
-    for (periods, parts, periods_in_part) in [(1, 1, 1), (30, 30, 1), (100, 25, 4)] {
+    for (periods, parts, periods_in_part) in [(1, 1, 1), (30, 30, 1), (100, 50, 2)] {
         let period_of = |time_micros: i64| (time_micros / 1000 - 1000) % periods;
         let files = crate::split(rows.columns(), file.bytes.clone(), &period_of).unwrap();
         assert_eq!(files.len(), parts);
@@ -81,6 +81,24 @@ fn file_of_several_row_groups_is_split_into_many_parts_at_once() {
             let mut offsets = Vec::new();
             crate::scan(rows.columns(), file.bytes, &mut |row| offsets.push(row.offset)).unwrap();
             assert_eq!(offsets, Vec::from_iter((0..3000).filter(|offset| offset % periods / periods_in_part == part)));
+        }
+    }
+}
+
+#[test]
+fn rows_go_straight_into_the_files_of_their_periods_and_only_the_surplus_needs_a_split() {
+    let value = "x".repeat(5000);
+    for (periods, files) in [(1, 1), (30, 30), (100, 64)] {
+        let period_of = move |time_micros: i64| (time_micros / 1000 - 1000) % periods;
+        let mut rows = Rows::new(Columns::new()).by_period(period_of);
+        (0..3000).for_each(|offset| rows.push(&record(offset, Some(value.as_bytes()), Reading::Plain)).unwrap());
+
+        let written = rows.finish().unwrap();
+        assert_eq!(written.len() as i64, files);
+        for (file, part) in written.into_iter().zip(0..) {
+            let mut offsets = Vec::new();
+            crate::scan(rows.columns(), file.bytes, &mut |row| offsets.push(row.offset)).unwrap();
+            assert_eq!(offsets, Vec::from_iter((0..3000).filter(|offset| (offset % periods).min(files - 1) == part)));
         }
     }
 }

@@ -47,7 +47,8 @@ async fn partitions_cost_no_calls_of_their_own_at_a_start_and_no_visits_at_rest(
     assert!(before > 0 && visits().await - before < i64::from(PARTITIONS));
 
     send(&from, "t", 7, &["second"]).await.unwrap();
-    until("the new record", async || (records(&to, "t", 7).await.len() == 2).then_some(()).ok_or_else(String::new)).await;
+    until("the new record", async || (records(&to, "t", 7).await.len() == 2).then_some(()).ok_or_else(String::new))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
