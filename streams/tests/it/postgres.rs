@@ -1,14 +1,9 @@
 //! The example `hashtags_postgres`, against a real PostgreSQL.
 
-use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-
 use flowstone_client::Record;
 use flowstone_streams::{Timestamp, Windowed};
-use flowstone_test_support::{PATIENCE, Process, free_address, until};
-use rustix::process::{Signal, geteuid};
+use flowstone_test_support::postgres::Postgres;
+use flowstone_test_support::{Process, until};
 use serde_json::json;
 use tokio_postgres::NoTls;
 
@@ -17,20 +12,12 @@ use crate::support::Brokers;
 const PARTITIONS: i32 = 2;
 /// The example's window, and also its grace.
 const WINDOW_MS: i64 = 5000;
-/// The user and the group that PostgreSQL gets if the test runs as root, which it refuses.
-const NOBODY: u32 = 65534;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hashtags_equal_a_recount_after_an_outage_a_restored_backup_and_a_kill() {
-    let Some(programs) = programs() else {
-        // `eprintln!` would be captured.
-        let line = b"SKIPPED: no PostgreSQL on the PATH or in /usr/lib/postgresql, so its sink is not tested\n";
-        return std::io::Write::write_all(&mut std::io::stderr(), line).unwrap();
-    };
-    let mut database = Postgres::create(programs);
-    database.start();
+    let Some(mut database) = Postgres::start() else { return };
     let brokers = Brokers::with(&[("posts", PARTITIONS), ("mentions", PARTITIONS)]).await;
-    let config = database.config();
+    let config = database.url("postgres");
     let start_worker = || Process::logged(brokers.example("hashtags_postgres").arg(&config)).unwrap();
     let worker = start_worker();
     let mut posts = Posts::new();
@@ -46,12 +33,12 @@ async fn hashtags_equal_a_recount_after_an_outage_a_restored_backup_and_a_kill()
         records.iter().any(|record| counted(record.value_bytes().unwrap()).end.0 == posts.closed_until())
     })
     .await;
-    database.start();
+    database.restart();
     posts.until_recounted(&database).await;
 
     // The positions are no longer those that the worker knows. Its next write must fail, and it must begin again.
     let empty_backup = "delete from mentions; update positions set next_offset = 0";
-    database.connect().await.batch_execute(empty_backup).await.unwrap();
+    connect(&database).await.batch_execute(empty_backup).await.unwrap();
     posts.send(&brokers).await;
     posts.until_recounted(&database).await;
 
@@ -61,7 +48,7 @@ async fn hashtags_equal_a_recount_after_an_outage_a_restored_backup_and_a_kill()
     posts.send(&brokers).await;
     posts.until_recounted(&database).await;
 
-    let connection = database.connect().await;
+    let connection = connect(&database).await;
     let count = |value: u64| {
         json!(Windowed { start: Timestamp(0), end: Timestamp(WINDOW_MS), value, is_final: true }).to_string()
     };
@@ -128,7 +115,7 @@ impl Posts {
     }
 
     async fn until_recounted(&self, database: &Postgres) {
-        let connection = database.connect().await;
+        let connection = connect(database).await;
         until("a table that equals the recount", async || {
             let rows = connection.query(DIFFERENCES, &[&self.times, &self.texts, &self.closed_until()]).await;
             let differences: Vec<String> =
@@ -139,72 +126,8 @@ impl Posts {
     }
 }
 
-/// A server on loopback, with its data in a temporary folder.
-struct Postgres {
-    server: Option<Process>,
-    data: tempfile::TempDir,
-    programs: PathBuf,
-    address: SocketAddr,
-}
-
-impl Postgres {
-    fn create(programs: PathBuf) -> Self {
-        let this = Self { server: None, data: tempfile::tempdir().unwrap(), programs, address: free_address() };
-        if geteuid().is_root() {
-            std::os::unix::fs::chown(this.data.path(), Some(NOBODY), Some(NOBODY)).unwrap();
-        }
-        let options = ["--username=postgres", "--auth=trust", "--encoding=UTF8", "--no-locale", "--no-sync"];
-        let output = this.command("initdb").args(options).output().unwrap();
-        assert!(output.status.success(), "initdb: {}", String::from_utf8_lossy(&output.stderr));
-        this
-    }
-
-    fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(self.programs.join(program));
-        command.arg("-D").arg(self.data.path()).current_dir("/");
-        if geteuid().is_root() {
-            command.uid(NOBODY).gid(NOBODY);
-        }
-        command
-    }
-
-    fn start(&mut self) {
-        let mut command = self.command("postgres");
-        command.args([format!("--listen_addresses={}", self.address.ip()), format!("--port={}", self.address.port())]);
-        command.args(["--unix_socket_directories=", "--log_min_messages=fatal"]);
-        self.server = Some(Process::logged(&mut command).unwrap());
-    }
-
-    fn stop(&mut self) {
-        if let Some(mut server) = self.server.take() {
-            // SIGINT ends all connections and stops the server. After SIGKILL, its other processes would remain.
-            let _ = (server.signal(Signal::INT), server.wait(PATIENCE));
-        }
-    }
-
-    fn config(&self) -> String {
-        format!("host={} port={} user=postgres", self.address.ip(), self.address.port())
-    }
-
-    async fn connect(&self) -> tokio_postgres::Client {
-        let config = self.config();
-        let connect = async || tokio_postgres::connect(&config, NoTls).await.map_err(|error| format!("{error:?}"));
-        let (connection, socket) = until("a connection to PostgreSQL", connect).await;
-        tokio::spawn(socket);
-        connection
-    }
-}
-
-impl Drop for Postgres {
-    fn drop(&mut self) {
-        self.stop();
-    }
-}
-
-/// Returns the folder with PostgreSQL's programs. Debian does not put the server on the `PATH`.
-fn programs() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let debian = Path::new("/usr/lib/postgresql").read_dir().into_iter().flatten().flatten();
-    let mut folders = std::env::split_paths(&path).chain(debian.map(|version| version.path().join("bin")));
-    folders.find(|folder| ["postgres", "initdb"].iter().all(|program| folder.join(program).is_file()))
+async fn connect(database: &Postgres) -> tokio_postgres::Client {
+    let (connection, socket) = tokio_postgres::connect(&database.url("postgres"), NoTls).await.unwrap();
+    tokio::spawn(socket);
+    connection
 }

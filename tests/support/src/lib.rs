@@ -1,6 +1,6 @@
 //! What the tests of several crates share: child processes ([`Process`]), the program
-//! ([`flowstone_binary`]), ports ([`free_address`]), the [`stores`] of all releases, and waiting for a condition with a
-//! time limit.
+//! ([`flowstone_binary`]), ports ([`free_address`]), the [`stores`] of all releases, a real [`postgres`], and
+//! waiting for a condition with a time limit.
 //!
 //! | the test waits for | async | blocking |
 //! |---|---|---|
@@ -14,6 +14,7 @@
 mod binary;
 pub mod blocking;
 mod ports;
+pub mod postgres;
 mod process;
 pub mod stores;
 
