@@ -2,25 +2,22 @@
 //!
 //! Reading uses no network. It reports all mistakes at once, each with its line. Paths are relative to the file.
 
-mod names;
 mod sides;
-mod table;
 #[cfg(test)]
 mod tests;
-mod text;
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use flowstone_coordination::config::{topic, units};
 use flowstone_notation::moment;
 use flowstone_protocol::{Timestamp, TopicName};
 use flowstone_registry::Remote;
+use flowstone_tool_file::{Table, misplaced, names};
 
-pub use names::Names;
+pub use flowstone_tool_file::FileError;
+pub use flowstone_tool_file::names::Names;
 pub use sides::{AccessKinds, Destination};
-use table::{Mistake, Mistakes, Table};
 
 use crate::settings::Start;
 use crate::source::SourceSettings;
@@ -75,30 +72,15 @@ pub struct MirrorFile {
     pub topic: BTreeMap<String, String>,
 }
 
-/// All mistakes in a copier's file. It prints one in each line.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FileError {
-    path: PathBuf,
-    mistakes: Vec<Mistake>,
-}
-
 impl MirrorFile {
     /// Reads the file at `path`, and checks the certificates, keys and passwords that it names. Blocks the thread.
     pub fn read(path: &Path) -> Result<MirrorFile, FileError> {
-        let text = text::read(path).map_err(|mistake| FileError { path: path.to_owned(), mistakes: vec![mistake] })?;
-        Self::parse(&text, path)
+        flowstone_tool_file::read(path, Self::from_table)
     }
 
     /// Parses `text` as the content of the file at `path`.
     pub fn parse(text: &str, path: &Path) -> Result<MirrorFile, FileError> {
-        let fail = |mistakes| FileError { path: path.to_owned(), mistakes };
-        let document = text::parse(text).map_err(|mistake| fail(vec![mistake]))?;
-        let mistakes = Mistakes::new(document.raw());
-        let mut folder = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        folder.pop();
-        let file = Self::from_table(&Table::top(document.as_table(), &mistakes), &folder);
-        let mistakes = mistakes.into_sorted();
-        file.filter(|_| mistakes.is_empty()).ok_or_else(|| fail(mistakes))
+        flowstone_tool_file::parse(text, path, Self::from_table)
     }
 
     /// Returns whether the mirror keeps its records for a time or size of its own, and not as long as the source does.
@@ -107,7 +89,8 @@ impl MirrorFile {
     }
 
     /// Returns `None` only after noting a mistake. Reads every key first, so that all mistakes are noted.
-    fn from_table(top: &Table<'_>, folder: &Path) -> Option<MirrorFile> {
+    fn from_table(top: &Table<'_>) -> Option<MirrorFile> {
+        let folder = top.folder();
         top.allow(KEYS, &[]);
         top.require("name", "name = \"standby\"");
         let everything = top.flag("everything").unwrap_or_default();
@@ -121,8 +104,8 @@ impl MirrorFile {
         top.require("from", "from = { kafka = \"127.0.0.1:9092\" }");
         top.require("to", "to = { server = \"127.0.0.1:7070\" }");
         let name = top.text("name", name);
-        let topics = top.list("topics", names::topic).map(Names::from_items).or_else(all);
-        let excluded = top.list("exclude_topics", names::topic).unwrap_or_default();
+        let topics = top.list("topics", topic_item).map(Names::from_items).or_else(all);
+        let excluded = top.list("exclude_topics", topic_item).unwrap_or_default();
         let topics = topics.map(|topics| topics.without(excluded));
         if top.is_empty_list("topics") {
             top.note("topics", "`topics` is empty; list names or patterns, or write [\".*\"] for all topics");
@@ -161,6 +144,13 @@ fn name(name: &str) -> Result<String, String> {
     }
 }
 
+fn topic_item(text: &str) -> Result<names::Item, String> {
+    if text.starts_with("__") {
+        return Err(format!("`{text}` is internal, and is never mirrored; `groups` copies the offsets of groups"));
+    }
+    names::topic(text)
+}
+
 fn prefix(prefix: &str) -> Result<String, String> {
     if prefix.starts_with("__") {
         return Err("names that begin with `__` are for internal topics; choose another prefix".to_owned());
@@ -196,20 +186,7 @@ fn rate(text: &str) -> Result<u64, String> {
 
 fn setting(key: &str, value: &str) -> Result<String, String> {
     if KEYS.contains(&key) {
-        return Err(table::misplaced(key));
+        return Err(misplaced(key));
     }
     topic::canonical_value(key, value).map_err(|error| error.message)
 }
-
-impl fmt::Display for FileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let path = self.path.display();
-        let lines = self.mistakes.iter().map(|Mistake { line, message }| match line {
-            Some(line) => format!("{path}, line {line}: {message}"),
-            None => format!("{path}: {message}"),
-        });
-        f.write_str(&lines.collect::<Vec<_>>().join("\n"))
-    }
-}
-
-impl std::error::Error for FileError {}

@@ -4,15 +4,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use flowstone_client::internal::{ServerAddress, TlsFiles, passwords};
+use flowstone_client::internal::{ServerAddress, TlsFiles};
 use flowstone_client::{Client, ClientBuilder, Secret, Tls};
 use flowstone_registry::Remote;
 use flowstone_security::oauth;
 use flowstone_security::scram::Hash;
 use flowstone_security::tls::Roots;
+use flowstone_tool_file::Table;
+use flowstone_tool_file::paths::{existing, resolve, secret};
 use http::Uri;
 
-use super::table::Table;
 use crate::source::{Login, Mechanism, Provider, SourceSettings, Tokens};
 
 const SOURCE_KEYS: &[&str] = &[
@@ -360,31 +361,5 @@ fn mechanism(name: &str) -> Result<Mechanism, String> {
             "write SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN; for OAUTHBEARER, set `token_file` or `oauth` in `from`"
                 .to_owned()
         }),
-    }
-}
-
-fn secret(folder: &Path, path: &str) -> Result<Secret, String> {
-    let secret = Secret::file(existing(folder, path)?);
-    passwords(&secret).map_err(|error| error.message().to_owned())?;
-    Ok(secret)
-}
-
-fn existing(folder: &Path, path: &str) -> Result<PathBuf, String> {
-    let resolved = resolve(folder, path);
-    match resolved.metadata() {
-        Ok(found) if found.is_dir() => Err(format!("`{}` is a folder; name a file", resolved.display())),
-        Ok(_) => Ok(resolved),
-        Err(error) => {
-            let hint = if Path::new(path).is_relative() { "; paths are relative to the copier's file" } else { "" };
-            Err(format!("cannot read `{}`: {error}{hint}", resolved.display()))
-        }
-    }
-}
-
-/// Returns the path that `path` stands for in a file in `folder`. `~/` stands for the home directory.
-fn resolve(folder: &Path, path: &str) -> PathBuf {
-    match (path.strip_prefix("~/"), std::env::home_dir()) {
-        (Some(rest), Some(home)) => home.join(rest),
-        _ => folder.join(path),
     }
 }

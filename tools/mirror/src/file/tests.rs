@@ -141,7 +141,7 @@ fn each_mistake_is_named_with_its_line_and_remedy() {
         ("password_file = \"keys/password\"", "password = \"pencil\"", "put the password into a file"),
         ("password_file = \"keys/password\"", "password = pencil", "line 6: this is not valid TOML"),
         ("user = \"local\",", "", "line 6: `from.user` is missing"),
-        ("keys/password", "password", "paths are relative to the copier's file"),
+        ("keys/password", "password", "paths are relative to this file"),
         ("keys/password", "keys/empty", "the file is empty"),
         ("keys/ca.crt", "keys", "line 7: `to.ca`: `keys` is a folder"),
         ("keys/ca.crt", "keys/password", "line 7: cannot use the CA file"),

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::Path;
 
 use flowstone_basics::text::printable;
 use flowstone_coordination::config::units::did_you_mean;
@@ -17,24 +18,24 @@ const KEY_CHARS_MAX: usize = 60;
 type Parse<'p, T> = &'p dyn Fn(&str) -> Result<T, String>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Mistake {
+pub(crate) struct Mistake {
     /// Number of the line, from 1; `None` for the file as a whole.
-    pub(super) line: Option<usize>,
-    pub(super) message: String,
+    pub(crate) line: Option<usize>,
+    pub(crate) message: String,
 }
 
 /// The mistakes found so far in a file's text.
-pub(super) struct Mistakes<'a> {
+pub(crate) struct Mistakes<'a> {
     text: &'a str,
     found: RefCell<Vec<Mistake>>,
 }
 
 impl<'a> Mistakes<'a> {
-    pub(super) fn new(text: &'a str) -> Self {
+    pub(crate) fn new(text: &'a str) -> Self {
         Self { text, found: RefCell::default() }
     }
 
-    pub(super) fn into_sorted(self) -> Vec<Mistake> {
+    pub(crate) fn into_sorted(self) -> Vec<Mistake> {
         let mut found = self.found.into_inner();
         found.sort_by_key(|mistake| mistake.line.unwrap_or(usize::MAX));
         found
@@ -50,52 +51,62 @@ impl<'a> Mistakes<'a> {
 }
 
 /// Returns the number of the line that has the byte `at`.
-pub(super) fn line_at(text: &[u8], at: usize) -> usize {
+pub(crate) fn line_at(text: &[u8], at: usize) -> usize {
     1 + text.iter().take(at).filter(|byte| **byte == b'\n').count()
 }
 
 /// Returns the message for a key of the top level that follows a header such as `[to]`, and so belongs to that table.
-pub(super) fn misplaced(key: &str) -> String {
+pub fn misplaced(key: &str) -> String {
     format!("`{key}` does not belong in this table; move it above the first line in square brackets")
 }
 
 /// A table of the file. Its getters return `None` if the key is absent, or after they have noted a mistake.
-pub(super) struct Table<'a> {
+pub struct Table<'a> {
     /// The table's name with a dot, such as `from.`; empty for the top level.
     path: String,
     span: Option<Range<usize>>,
     items: &'a dyn TableLike,
+    folder: &'a Path,
     mistakes: &'a Mistakes<'a>,
 }
 
 impl<'a> Table<'a> {
-    pub(super) fn top(items: &'a dyn TableLike, mistakes: &'a Mistakes<'a>) -> Self {
-        Self { path: String::new(), span: None, items, mistakes }
+    pub(crate) fn top(items: &'a dyn TableLike, folder: &'a Path, mistakes: &'a Mistakes<'a>) -> Self {
+        Self { path: String::new(), span: None, items, folder, mistakes }
     }
 
-    pub(super) fn has(&self, key: &str) -> bool {
+    /// Returns the folder of the file, to which its paths are relative.
+    pub fn folder(&self) -> &'a Path {
+        self.folder
+    }
+
+    /// Returns whether the table has `key`, with any value.
+    pub fn has(&self, key: &str) -> bool {
         self.items.contains_key(key)
     }
 
-    pub(super) fn is_true(&self, key: &str) -> bool {
+    /// Returns whether `key` is `true`. Notes no mistake.
+    pub fn is_true(&self, key: &str) -> bool {
         self.items.get(key).and_then(Item::as_bool) == Some(true)
     }
 
-    pub(super) fn is_table(&self, key: &str) -> bool {
+    /// Returns whether `key` is a table.
+    pub fn is_table(&self, key: &str) -> bool {
         self.items.get(key).is_some_and(Item::is_table_like)
     }
 
-    pub(super) fn is_empty_list(&self, key: &str) -> bool {
+    /// Returns whether `key` is `[]`.
+    pub fn is_empty_list(&self, key: &str) -> bool {
         self.items.get(key).and_then(Item::as_array).is_some_and(|list| list.is_empty())
     }
 
     /// Notes a mistake in the line of `key`, or else in the table's first line.
-    pub(super) fn note(&self, key: &str, message: impl Into<String>) {
+    pub fn note(&self, key: &str, message: impl Into<String>) {
         self.mistakes.note(self.span_of(key), message.into());
     }
 
     /// Notes each key that is not `known`. `outer` are the keys of the top level.
-    pub(super) fn allow(&self, known: &[&str], outer: &[&str]) {
+    pub fn allow(&self, known: &[&str], outer: &[&str]) {
         for (key, _) in self.items.iter().filter(|(key, _)| !known.contains(key)) {
             let shown: String = key.chars().take(KEY_CHARS_MAX).collect();
             let hint = match did_you_mean(&shown.to_ascii_lowercase(), known.iter().copied()) {
@@ -108,37 +119,51 @@ impl<'a> Table<'a> {
         }
     }
 
-    pub(super) fn require(&self, key: &str, example: &str) {
+    /// Notes a mistake if `key` is absent. `example` is a whole line.
+    pub fn require(&self, key: &str, example: &str) {
         if !self.has(key) {
             self.note(key, format!("`{}{key}` is missing; add it, as in `{example}`", self.path));
         }
     }
 
-    pub(super) fn table(&self, key: &str) -> Option<Table<'a>> {
+    /// Returns an inner table.
+    pub fn table(&self, key: &str) -> Option<Table<'a>> {
         let Some(items) = self.items.get(key)?.as_table_like() else {
             return self.wrong(key, format!("write a table, as in `{key} = {{ KEY = \"VALUE\" }}`"));
         };
-        Some(Table { path: format!("{}{key}.", self.path), span: self.span_of(key), items, mistakes: self.mistakes })
+        Some(Table { path: format!("{}{key}.", self.path), span: self.span_of(key), items, ..*self })
     }
 
-    pub(super) fn flag(&self, key: &str) -> Option<bool> {
+    /// Reads `true` or `false`.
+    pub fn flag(&self, key: &str) -> Option<bool> {
         self.items.get(key)?.as_bool().or_else(|| self.wrong(key, "write true or false, without quotes".to_owned()))
     }
 
     /// Parses a value in quotes.
-    pub(super) fn text<T>(&self, key: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+    pub fn text<T>(&self, key: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
         let parsed = self.items.get(key)?.as_str().ok_or_else(|| "write one text in quotes".to_owned()).and_then(parse);
         parsed.map_or_else(|why| self.wrong(key, why), Some)
     }
 
+    /// Reads one of the words of `choices`, in any case.
+    pub fn choice<T: Copy>(&self, key: &str, choices: &[(&str, T)]) -> Option<T> {
+        self.text(key, |text| match choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(text.trim())) {
+            Some((_, chosen)) => Ok(*chosen),
+            None => {
+                let words = Vec::from_iter(choices.iter().map(|(word, _)| format!("\"{word}\"")));
+                Err(format!("write {}", words.join(" or ")))
+            }
+        })
+    }
+
     /// Parses a value that may be written with or without quotes.
-    pub(super) fn scalar<T>(&self, key: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+    pub fn scalar<T>(&self, key: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
         let text = self.items.get(key)?.as_value().and_then(plain).ok_or_else(|| "write one value".to_owned());
         text.and_then(|text| parse(&text)).map_or_else(|why| self.wrong(key, why), Some)
     }
 
     /// Parses each text of a list. A single text counts as a list of one.
-    pub(super) fn list<T>(&self, key: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<Vec<T>> {
+    pub fn list<T>(&self, key: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<Vec<T>> {
         match self.items.get(key)?.as_value() {
             Some(Value::Array(values)) => self.each(key, values.iter().collect(), &parse),
             Some(value) => self.each(key, vec![value], &parse),
@@ -147,7 +172,7 @@ impl<'a> Table<'a> {
     }
 
     /// Returns all keys with their checked values. `retention.ms` is one key, with or without quotes around it.
-    pub(super) fn settings(&self, check: fn(&str, &str) -> Result<String, String>) -> BTreeMap<String, String> {
+    pub fn settings(&self, check: fn(&str, &str) -> Result<String, String>) -> BTreeMap<String, String> {
         let mut settings = BTreeMap::new();
         self.collect("", check, &mut settings);
         settings
@@ -190,7 +215,7 @@ impl<'a> Table<'a> {
     }
 
     /// Notes that the value of `key` is wrong, and returns `None`.
-    pub(super) fn wrong<T>(&self, key: &str, why: String) -> Option<T> {
+    pub fn wrong<T>(&self, key: &str, why: String) -> Option<T> {
         self.note(key, format!("`{}{key}`: {why}", self.path));
         None
     }

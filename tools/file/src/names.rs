@@ -16,7 +16,7 @@ pub struct Names {
 
 /// A name, or a pattern with its compiled form.
 #[derive(Clone, Debug)]
-pub(super) struct Item {
+pub struct Item {
     text: String,
     pattern: Option<Regex>,
 }
@@ -36,21 +36,30 @@ impl Names {
         items.iter().map(|text| item(text)).collect::<Result<_, _>>().map(Names::from_items)
     }
 
-    pub(super) fn all() -> Names {
+    /// Selects every name.
+    pub fn all() -> Names {
         Names::from_items(vec![item(".*").expect("a valid pattern")])
     }
 
-    pub(super) fn from_items(items: Vec<Item>) -> Names {
+    /// Selects what any of `items` matches.
+    pub fn from_items(items: Vec<Item>) -> Names {
         Names { items, excluded: Vec::new() }
     }
 
-    pub(super) fn without(self, excluded: Vec<Item>) -> Names {
+    /// Leaves out what any of `excluded` matches.
+    #[must_use]
+    pub fn without(self, excluded: Vec<Item>) -> Names {
         Names { excluded, ..self }
     }
 
     /// Returns whether any item selects `name`, and none excludes it.
     pub fn matches(&self, name: &str) -> bool {
         self.items.iter().any(|item| item.matches(name)) && !self.excluded.iter().any(|item| item.matches(name))
+    }
+
+    /// Returns whether an item is exactly `name`, and not a pattern.
+    pub fn spells_out(&self, name: &str) -> bool {
+        self.items.iter().any(|item| item.text == name)
     }
 
     /// Returns whether there are no items.
@@ -80,7 +89,8 @@ impl fmt::Display for Names {
     }
 }
 
-pub(super) fn item(text: &str) -> Result<Item, String> {
+/// Parses a name or a pattern.
+pub fn item(text: &str) -> Result<Item, String> {
     if text.is_empty() {
         return Err("a name is empty".to_owned());
     }
@@ -88,14 +98,11 @@ pub(super) fn item(text: &str) -> Result<Item, String> {
 }
 
 /// Parses an item that selects topics. Refuses one that can never match.
-pub(super) fn topic(text: &str) -> Result<Item, String> {
+pub fn topic(text: &str) -> Result<Item, String> {
     let item = item(text)?;
     // A comma is valid in a pattern's `{1,3}`.
     if text.contains(char::is_whitespace) || (text.contains(',') && !text.contains('{')) {
         return Err(format!("no topic can match `{text}`; put each name in its own quotes, as in [\"a\", \"b.*\"]"));
-    }
-    if text.starts_with("__") {
-        return Err(format!("`{text}` is internal, and is never mirrored; `groups` copies the offsets of groups"));
     }
     if item.pattern.is_none() {
         TopicName::new(text).map_err(|why| format!("`{text}` is not a topic's name: {why}"))?;

@@ -6,19 +6,19 @@ use std::path::Path;
 
 use toml_edit::Document;
 
-use super::table::{Mistake, line_at};
+use crate::table::{Mistake, line_at};
 
 const BYTES_MAX: usize = 1 << 20;
 
 /// Reads a file in UTF-8, or in UTF-16 with a byte order mark.
-pub(super) fn read(path: &Path) -> Result<String, Mistake> {
+pub(crate) fn read(path: &Path) -> Result<String, Mistake> {
     let whole = |message| Mistake { line: None, message };
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
         .map_err(|error| whole(format!("cannot read the file: {error}")))?;
     if bytes.len() > BYTES_MAX {
-        return Err(whole("the file is larger than 1 MiB, the limit; is it the copier's file?".to_owned()));
+        return Err(whole("the file is larger than 1 MiB, the limit; is it the right file?".to_owned()));
     }
     let text = flowstone_basics::text::decode(&bytes)
         .map_err(|error| Mistake { line: Some(error.line), message: "this is not UTF-8; save it as UTF-8".into() })?;
@@ -26,7 +26,7 @@ pub(super) fn read(path: &Path) -> Result<String, Mistake> {
 }
 
 /// Parses TOML with any line ends. A mistake never quotes the line, because that may contain a password.
-pub(super) fn parse(text: &str) -> Result<Document<String>, Mistake> {
+pub(crate) fn parse(text: &str) -> Result<Document<String>, Mistake> {
     let text = flowstone_basics::text::unmarked(text).replace("\r\n", "\n").replace('\r', "\n");
     Document::parse(text.clone()).map_err(|error| {
         let line = error.span().map(|span| line_at(text.as_bytes(), span.start));
