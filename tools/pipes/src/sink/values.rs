@@ -1,0 +1,219 @@
+//! Turns a value in JSON into the text that PostgreSQL reads for its column. PostgreSQL judges that text.
+
+use std::borrow::Cow;
+use std::fmt::Write as _;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use flowstone_postgres::push_copy_text;
+
+use super::json::{self, Fields};
+use super::table::{Column, Kind};
+use super::units::{Unit, Units};
+
+const DIMENSIONS_MAX: usize = 6;
+const DAY_MICROS: i128 = 86_400_000_000;
+/// The Julian day of 1970-01-01. PostgreSQL reads such days, so no calendar is needed here.
+const EPOCH_DAY: i128 = 2_440_588;
+/// Bounds the work on a number in base64, which is quadratic.
+const DECIMAL_BYTES_MAX: usize = 8192;
+
+/// What is known about the record that a value is in.
+#[derive(Clone, Copy)]
+pub(super) struct Form<'a> {
+    pub(super) is_envelope: bool,
+    pub(super) units: &'a Units,
+}
+
+/// Returns whether `json` stands for a large value that has not changed, as text or as bytes.
+#[inline]
+pub(super) fn is_placeholder(json: &str) -> bool {
+    let json = json.strip_prefix('[').and_then(|json| json.strip_suffix(']')).unwrap_or(json);
+    matches!(json, "\"__debezium_unavailable_value\"" | "\"X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==\"")
+}
+
+/// Appends the value as a cell of `COPY`.
+#[inline]
+pub(super) fn push(out: &mut Vec<u8>, json: &str, column: &Column, form: Form<'_>) -> Result<(), String> {
+    if json == "null" {
+        out.extend_from_slice(b"\\N");
+        return Ok(());
+    }
+    let text = match json.as_bytes()[0] {
+        b'[' if column.is_array => array(json, column, form, 1).map(Cow::Owned),
+        b'"' if column.is_array => json::string(json),
+        _ => scalar(json, column, form),
+    };
+    push_copy_text(out, text.map_err(|why| format!("its field `{}` is wrong: {why}", column.name))?.as_bytes());
+    Ok(())
+}
+
+/// Appends bytes as a cell of `COPY`.
+pub(super) fn push_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
+    match bytes {
+        Some(bytes) => push_copy_text(out, hex(bytes).as_bytes()),
+        None => out.extend_from_slice(b"\\N"),
+    }
+}
+
+fn scalar<'a>(json: &'a str, column: &Column, form: Form<'_>) -> Result<Cow<'a, str>, String> {
+    let unit = || form.units.get(&column.name).copied();
+    Ok(Cow::Owned(match (column.kind, json.as_bytes()[0]) {
+        // An envelope has a document as a string. A plain row has it as it is.
+        (Kind::Json, _) if !form.is_envelope => return Ok(json.into()),
+        (Kind::Bytes, b'"') => hex(&base64(json)?),
+        (Kind::Bits, b't' | b'f') => u8::from(json == "true").to_string(),
+        (Kind::Bits, b'"') if form.is_envelope && !is_bit_string(json) => bits(&base64(json)?, column.modifier),
+        (Kind::Numeric, b'"') if let Some(Unit::Scaled(scale)) = unit() => decimal(&base64(json)?, scale)?,
+        (Kind::Numeric, b'{') => {
+            let [value, scale] = members(json, ["value", "scale"])?;
+            decimal(&base64(value)?, scale.parse().map_err(|_| "the scale is no whole number")?)?
+        }
+        (Kind::Point, b'{') => {
+            let [x, y] = members(json, ["x", "y"])?;
+            format!("({},{})", x.trim_matches('"'), y.trim_matches('"'))
+        }
+        (Kind::Hstore, b'{') => hstore(json)?,
+        (Kind::Hstore, b'"') if json.starts_with("\"{") => hstore(&json::string(json)?)?,
+        (Kind::Date | Kind::Interval | Kind::Time | Kind::Timestamp, b'-' | b'0'..=b'9') => {
+            // Debezium chooses the unit by the precision of the source's column, which a copy has too.
+            let is_fine = form.is_envelope && (column.kind == Kind::Interval || !(0..=3).contains(&column.modifier));
+            time(json, column.kind, unit().unwrap_or(if is_fine { Unit::Micros } else { Unit::Millis }))?
+        }
+        (Kind::Date | Kind::Timestamp, b'"') => return json::string(json).map(with_era),
+        (_, b'"') => return json::string(json),
+        _ => return Ok(json.into()),
+    }))
+}
+
+fn array(json: &str, column: &Column, form: Form<'_>, dimension: usize) -> Result<String, String> {
+    if dimension > DIMENSIONS_MAX {
+        return Err(format!("an array has at most {DIMENSIONS_MAX} dimensions"));
+    }
+    let is_document = column.kind == Kind::Json && !form.is_envelope;
+    let element = |json: &str| match json {
+        "null" => Ok("NULL".to_owned()),
+        _ if json.starts_with('[') && !is_document => array(json, column, form, dimension + 1),
+        _ => scalar(json, column, form).map(|text| quoted(&text)),
+    };
+    let elements = json::elements(json)?.into_iter().map(element).collect::<Result<Vec<_>, _>>()?;
+    Ok(format!("{{{}}}", elements.join(if column.kind == Kind::Box { ";" } else { "," })))
+}
+
+fn hstore(json: &str) -> Result<String, String> {
+    let mut pairs = Vec::new();
+    for (name, value) in Fields::parse(json)?.0 {
+        let value = match value {
+            "null" => "NULL".to_owned(),
+            _ if value.starts_with('"') => quoted(&json::string(value)?),
+            _ => quoted(value),
+        };
+        pairs.push(format!("{}=>{value}", quoted(&name)));
+    }
+    Ok(pairs.join(","))
+}
+
+fn quoted(text: &str) -> String {
+    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+}
+
+fn members<'a>(json: &'a str, names: [&str; 2]) -> Result<[&'a str; 2], String> {
+    let fields = Fields::parse(json)?;
+    let [first, second] = names.map(|name| fields.present(name).ok_or_else(|| format!("it lacks `{name}`")));
+    Ok([first?, second?])
+}
+
+fn time(json: &str, kind: Kind, unit: Unit) -> Result<String, String> {
+    // The microseconds of PostgreSQL's last years do not fit into 64 bits.
+    let number: i128 = json.parse().map_err(|_| "a time is a text, or a whole number")?;
+    let micros = match unit {
+        Unit::Millis => number.saturating_mul(1000),
+        Unit::Nanos => number.div_euclid(1000),
+        Unit::Micros | Unit::Scaled(_) => number,
+    };
+    let clock = |micros: i128| {
+        let seconds = micros / 1_000_000;
+        format!("{:02}:{:02}:{:02}.{:06}", seconds / 3600, seconds / 60 % 60, seconds % 60, micros % 1_000_000)
+    };
+    let (day, rest) = (micros.div_euclid(DAY_MICROS) + EPOCH_DAY, micros.rem_euclid(DAY_MICROS));
+    match (kind, number) {
+        // Debezium's numbers for these are the same in every unit.
+        (Kind::Date, 2_147_483_647) | (Kind::Timestamp, 9_223_372_036_825_200_000) => Ok("infinity".to_owned()),
+        (Kind::Date, -2_147_483_648) | (Kind::Timestamp, -9_223_372_036_832_400_000) => Ok("-infinity".to_owned()),
+        (Kind::Date, _) if number >= -EPOCH_DAY => Ok(format!("J{}", number.saturating_add(EPOCH_DAY))),
+        (Kind::Interval, _) => Ok(format!("{micros} microseconds")),
+        (Kind::Time, _) if (0..=DAY_MICROS).contains(&micros) => Ok(clock(micros)),
+        (Kind::Timestamp, _) if day >= 0 => Ok(format!("J{day} {}", clock(rest))),
+        _ => Err("the time is out of range".to_owned()),
+    }
+}
+
+/// Rewrites a year of ISO 8601 that PostgreSQL does not read: one with a sign, or 0, which is 1 BC.
+fn with_era(time: Cow<'_, str>) -> Cow<'_, str> {
+    let rewritten = || {
+        let (year, rest) = time.split_at(1 + time.get(1..)?.find('-')?);
+        match year.parse::<i32>().ok()? {
+            year @ ..=0 => Some(format!("{:04}{rest} BC", 1 - i64::from(year))),
+            year => Some(format!("{year:04}{rest}")),
+        }
+    };
+    let is_odd = time.starts_with(['+', '-']) || time.starts_with("0000-");
+    is_odd.then(rewritten).flatten().map_or(time, Cow::Owned)
+}
+
+fn base64(json: &str) -> Result<Vec<u8>, String> {
+    let text = if json.starts_with('"') { json::string(json)? } else { "?".into() };
+    BASE64.decode(text.as_bytes()).map_err(|_| "it is not base64".to_owned())
+}
+
+pub(super) fn hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    "\\x".chars().chain(digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))).collect()
+}
+
+fn is_bit_string(json: &str) -> bool {
+    json.bytes().all(|byte| matches!(byte, b'0' | b'1' | b'"'))
+}
+
+/// Debezium has the bits as a number, with its lowest byte first.
+fn bits(bytes: &[u8], length: i32) -> String {
+    let digits = bytes.iter().rev().fold(String::new(), |mut digits, byte| {
+        write!(digits, "{byte:08b}").expect("writing to memory cannot fail");
+        digits
+    });
+    let digits = digits.trim_start_matches('0');
+    "0".repeat(usize::try_from(length).unwrap_or(1).saturating_sub(digits.len())) + digits
+}
+
+/// `bytes` are a whole number in two's complement, with the highest byte first.
+fn decimal(bytes: &[u8], scale: i32) -> Result<String, String> {
+    if bytes.len() > DECIMAL_BYTES_MAX {
+        return Err("the number has too many digits".to_owned());
+    }
+    let is_negative = bytes.first().is_some_and(|first| *first >= 128);
+    // The lowest decimal digit comes first.
+    let mut digits = vec![0_u8];
+    let mut multiply_add = |factor: u32, mut carry: u32| {
+        for digit in &mut digits {
+            carry += u32::from(*digit) * factor;
+            (*digit, carry) = ((carry % 10) as u8, carry / 10);
+        }
+        while carry > 0 {
+            digits.push((carry % 10) as u8);
+            carry /= 10;
+        }
+    };
+    bytes.iter().for_each(|byte| multiply_add(256, u32::from(if is_negative { !byte } else { *byte })));
+    multiply_add(1, u32::from(is_negative));
+
+    let mut text = String::from_iter(digits.iter().rev().map(|digit| char::from(b'0' + digit)));
+    match usize::try_from(scale) {
+        Ok(0) => {}
+        Ok(places @ ..=16_383) => {
+            text.insert_str(0, &"0".repeat((places + 1).saturating_sub(text.len())));
+            text.insert(text.len() - places, '.');
+        }
+        _ => text += &format!("e{}", -i64::from(scale)),
+    }
+    Ok(if is_negative { format!("-{text}") } else { text })
+}

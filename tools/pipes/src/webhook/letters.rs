@@ -1,0 +1,65 @@
+//! The dead letters of a webhook, in the topic `NAME.rejected`.
+
+use flowstone_client::{NewTopic, Producer, Record, RecordRef};
+use flowstone_erasure::{Eraser, Key, Request};
+
+use crate::error::{Error, Result};
+use crate::finding::Finding;
+use crate::pipe::Pipe;
+use crate::{bad_records, own_topic};
+
+pub(super) struct Letters {
+    pipe: Pipe,
+    topic: String,
+    producer: Producer,
+}
+
+fn definition(pipe: &Pipe) -> NewTopic {
+    NewTopic::new(bad_records::topic(&pipe.name)).partitions(1).config("cleanup.policy", "delete")
+}
+
+pub(super) async fn check(pipe: &Pipe) -> Result<Option<Finding>> {
+    own_topic::check_creation(&pipe.client, definition(pipe)).await
+}
+
+impl Letters {
+    /// Creates the topic if it is missing.
+    pub(super) async fn open(pipe: &Pipe) -> Result<Self> {
+        pipe.create_topic(definition(pipe)).await?;
+        let topic = bad_records::topic(&pipe.name);
+        pipe.update(|status| status.topics = vec![topic.clone()]);
+        Ok(Self { pipe: pipe.clone(), topic, producer: pipe.client.producer().build().await? })
+    }
+
+    /// Stores `record` with the headers of a queue's dead letters, by which `flowstone topic resend` finds its topic.
+    pub(super) async fn keep(&self, record: RecordRef<'_>, reason: &str) -> Result<()> {
+        let mut letter = Record::to(&self.topic);
+        // The letter of an erasure only says where it is, and so does not keep the person's key.
+        if !record.is_erasure() {
+            letter = letter.key(record.key_bytes()).value(record.value_bytes());
+            letter = record.headers().fold(letter, |letter, (name, value)| letter.header(name, value));
+        }
+        let letter = letter
+            .header("__dlq.errors.topic", record.topic())
+            .header("__dlq.errors.partition", record.partition().to_string())
+            .header("__dlq.errors.offset", record.offset().to_string())
+            .header("__dlq.errors.message", bad_records::tidy(reason));
+        self.producer.send(letter).await?.await?;
+        bad_records::count(&self.pipe, record, reason, &self.topic);
+        Ok(())
+    }
+}
+
+/// Repeats an erasure in the pipe's dead letters, if it has ever had any.
+pub(super) async fn erase(pipe: &Pipe, key: &[u8]) -> Result<()> {
+    let topic = bad_records::topic(&pipe.name);
+    if !pipe.client.admin().list_topics().await?.iter().any(|found| found.name == topic) {
+        return Ok(());
+    }
+    let report = Eraser::open(&pipe.client, Request::new([&topic], [Key::bytes(key)])).await?.erase().await;
+    match report.topics.into_iter().find_map(|topic| topic.error) {
+        None => Ok(()),
+        Some(error) if error.is_retriable() => Err(error.into()),
+        Some(error) => Err(Error::stop(format!("an erased key cannot be erased from {topic} too: {error}"))),
+    }
+}

@@ -1,0 +1,3 @@
+//! Pipes with a real PostgreSQL, a broker in the test's process, and an HTTP server on loopback.
+
+mod support;
