@@ -55,14 +55,13 @@ const HEADINGS: &[(&str, &[(&str, &str)])] = &[
 ///
 /// clap has only one heading for all commands, so they are hidden from its list, and the template gets ours. Hidden
 /// commands are not completed by a shell, so the result is only for printing help.
-pub(super) fn arranged(mut model: Command) -> Command {
+pub(super) fn arranged(model: Command) -> Command {
     let template = format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}{{all-args}}{{after-help}}", list(&model));
-    for (name, page) in commands() {
-        model = model.mut_subcommand(name, |command| {
-            let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-            command.hide(true).after_help(format!("{examples}\n\nIn the manual: flowstone docs {page}"))
-        });
-    }
+    let model = model.mut_subcommands(|command| {
+        let page = commands().find(|(name, _)| *name == command.get_name()).map_or("", |(_, page)| page);
+        let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        command.hide(true).after_help(format!("{examples}\n\nIn the manual: flowstone docs {page}"))
+    });
     model.override_usage("flowstone [OPTIONS] <COMMAND>").help_template(template)
 }
 

@@ -17,7 +17,7 @@ use crate::commands::{
 };
 use crate::failure::{Failure, Outcome};
 use clap::error::ErrorKind;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, Args, FromArgMatches, Subcommand};
 use std::ffi::OsString;
 
 const EXAMPLES: &str = "\
@@ -34,83 +34,93 @@ Examples:
 Exit codes: 0 ok, 1 failed, 2 usage or invalid config, 3 not found, 4 unreachable or timed out,
 5 denied, 6 the key has changed, 7 a copy is behind, 8 a comparison is incomplete.";
 
-/// Flowstone: a distributed commit log.
-#[derive(Debug, Parser)]
-#[command(name = "flowstone", version = VERSION, arg_required_else_help = true, after_help = EXAMPLES)]
+/// A parsed command line.
+#[derive(Debug)]
 pub(crate) struct Cli {
-    #[command(flatten)]
     pub(crate) common: Common,
-    #[command(subcommand)]
     pub(crate) command: Command,
     /// Names of topics, groups and the like that are on the command line.
-    #[arg(skip)]
     pub(crate) names: Vec<(completion::Kind, String)>,
 }
 
-/// What to do.
-#[derive(Debug, Subcommand)]
-pub(crate) enum Command {
-    Dev(dev::DevArgs),
-    Broker(broker::BrokerArgs),
-    #[command(subcommand, alias = "topics")]
-    Topic(topic::TopicCommand),
-    Produce(produce::ProduceArgs),
-    Consume(consume::ConsumeArgs),
-    #[command(subcommand, alias = "keys")]
-    Key(key::KeyCommand),
-    #[command(subcommand, aliases = ["schemas", "registry", "subject", "subjects"])]
-    Schema(schema::SchemaCommand),
-    #[command(subcommand, aliases = ["groups", "consumer-group", "consumer-groups"])]
-    Group(group::GroupCommand),
-    #[command(subcommand, aliases = ["queues", "share-group", "share-groups"])]
-    Queue(queue::QueueCommand),
-    #[command(subcommand, aliases = ["tables", "iceberg"])]
-    Table(table::TableCommand),
-    #[command(subcommand, aliases = ["transaction", "transactions", "txns"])]
-    Txn(txn::TxnCommand),
-    #[command(subcommand)]
-    Bench(bench::BenchCommand),
-    Verify(verify::VerifyArgs),
-    #[command(subcommand)]
-    Cluster(cluster::ClusterCommand),
-    #[command(subcommand, alias = "brokers")]
-    BrokerAdmin(broker_admin::BrokerAdminCommand),
-    #[command(subcommand, alias = "partitions")]
-    Partition(partition::PartitionCommand),
-    Autopilot(autopilot::AutopilotArgs),
-    #[command(subcommand)]
-    Archive(archive::ArchiveCommand),
-    #[command(subcommand, alias = "backups")]
-    Backup(archive::backup::BackupCommand),
-    #[command(subcommand, alias = "mirrors")]
-    Mirror(mirror::MirrorCommand),
-    #[command(subcommand, alias = "users")]
-    User(user::UserCommand),
-    #[command(subcommand, alias = "roles")]
-    Role(role::RoleCommand),
-    #[command(subcommand, alias = "acls")]
-    Acl(acl::AclCommand),
-    #[command(subcommand, alias = "quotas")]
-    Quota(quota::QuotaCommand),
-    #[command(subcommand, alias = "spaces")]
-    Space(space::SpaceCommand),
-    Apply(apply::ApplyArgs),
-    Export(export::ExportArgs),
-    #[command(subcommand, alias = "certs")]
-    Cert(cert::CertCommand),
-    #[command(subcommand, alias = "clients")]
-    Client(client::ClientCommand),
-    Whoami(whoami::WhoamiArgs),
-    Doctor(doctor::DoctorArgs),
-    #[command(subcommand, alias = "profiles")]
-    Profile(profile::ProfileCommand),
-    #[command(subcommand)]
-    Config(config::ConfigCommand),
-    #[command(subcommand)]
-    Debug(debug::DebugCommand),
-    Completion(completion::CompletionArgs),
-    #[command(aliases = ["doc", "manual", "man"])]
-    Docs(docs::DocsArgs),
+/// One command of the top level. Defining all of them takes longer than most commands run, so [`parse`] defines only
+/// those that the command line names.
+struct Definition {
+    /// The name, and then its aliases.
+    names: &'static [&'static str],
+    /// Adds the help, and the flags or subcommands.
+    define: fn(clap::Command) -> clap::Command,
+    read: fn(&mut ArgMatches) -> Result<Command, clap::Error>,
+}
+
+impl Definition {
+    fn is_named_in(&self, words: &[OsString]) -> bool {
+        words.iter().any(|word| self.names.iter().any(|name| word == name))
+    }
+}
+
+fn single<T: Args>(command: clap::Command) -> clap::Command {
+    T::augment_args(command)
+}
+
+fn group<T: Subcommand>(command: clap::Command) -> clap::Command {
+    T::augment_subcommands(command.subcommand_required(true).arg_required_else_help(true))
+}
+
+/// Makes the enum `Command` and the table `DEFINITIONS` of one list.
+macro_rules! commands {
+    ($($($name:literal)|+ => $variant:ident($define:ident $arguments:ty),)+) => {
+        /// What to do.
+        #[derive(Debug)]
+        pub(crate) enum Command {
+            $($variant($arguments),)+
+        }
+
+        const DEFINITIONS: &[Definition] = &[$(Definition {
+            names: &[$($name),+],
+            define: $define::<$arguments>,
+            read: |matches| <$arguments>::from_arg_matches_mut(matches).map(Command::$variant),
+        }),+];
+    };
+}
+
+commands! {
+    "dev" => Dev(single dev::DevArgs),
+    "broker" => Broker(single broker::BrokerArgs),
+    "topic" | "topics" => Topic(group topic::TopicCommand),
+    "produce" => Produce(single produce::ProduceArgs),
+    "consume" => Consume(single consume::ConsumeArgs),
+    "key" | "keys" => Key(group key::KeyCommand),
+    "schema" | "schemas" | "registry" | "subject" | "subjects" => Schema(group schema::SchemaCommand),
+    "group" | "groups" | "consumer-group" | "consumer-groups" => Group(group group::GroupCommand),
+    "queue" | "queues" | "share-group" | "share-groups" => Queue(group queue::QueueCommand),
+    "table" | "tables" | "iceberg" => Table(group table::TableCommand),
+    "txn" | "transaction" | "transactions" | "txns" => Txn(group txn::TxnCommand),
+    "bench" => Bench(group bench::BenchCommand),
+    "verify" => Verify(single verify::VerifyArgs),
+    "cluster" => Cluster(group cluster::ClusterCommand),
+    "broker-admin" | "brokers" => BrokerAdmin(group broker_admin::BrokerAdminCommand),
+    "partition" | "partitions" => Partition(group partition::PartitionCommand),
+    "autopilot" => Autopilot(single autopilot::AutopilotArgs),
+    "archive" => Archive(group archive::ArchiveCommand),
+    "backup" | "backups" => Backup(group archive::backup::BackupCommand),
+    "mirror" | "mirrors" => Mirror(group mirror::MirrorCommand),
+    "user" | "users" => User(group user::UserCommand),
+    "role" | "roles" => Role(group role::RoleCommand),
+    "acl" | "acls" => Acl(group acl::AclCommand),
+    "quota" | "quotas" => Quota(group quota::QuotaCommand),
+    "space" | "spaces" => Space(group space::SpaceCommand),
+    "apply" => Apply(single apply::ApplyArgs),
+    "export" => Export(single export::ExportArgs),
+    "cert" | "certs" => Cert(group cert::CertCommand),
+    "client" | "clients" => Client(group client::ClientCommand),
+    "whoami" => Whoami(single whoami::WhoamiArgs),
+    "doctor" => Doctor(single doctor::DoctorArgs),
+    "profile" | "profiles" => Profile(group profile::ProfileCommand),
+    "config" => Config(group config::ConfigCommand),
+    "debug" => Debug(group debug::DebugCommand),
+    "completion" => Completion(single completion::CompletionArgs),
+    "docs" | "doc" | "manual" | "man" => Docs(single docs::DocsArgs),
 }
 
 impl Command {
@@ -152,9 +162,25 @@ impl Command {
     }
 }
 
-/// Builds the clap definition of all commands, including aliases known from other tools, such as `ls` for `list`.
+/// Builds the clap definition of all commands, with completion of names.
 pub(crate) fn model() -> clap::Command {
-    completion::with_names(tips::with_usual_names(paths::with_home(Cli::command())))
+    completion::with_names(model_of(|_| true))
+}
+
+/// Builds the clap definition of some commands, including aliases known from other tools, such as `ls` for `list`.
+fn model_of(is_wanted: impl Fn(&Definition) -> bool) -> clap::Command {
+    let commands = DEFINITIONS.iter().filter(|it| is_wanted(it)).map(|Definition { names, define, .. }| {
+        define(clap::Command::new(names[0])).aliases(names[1..].iter().copied())
+    });
+    let root = Common::augment_args(clap::Command::new("flowstone"))
+        .about("Flowstone: a distributed commit log")
+        .long_about(None)
+        .version(VERSION)
+        .after_help(EXAMPLES)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .subcommands(commands);
+    tips::with_usual_names(paths::with_home(root))
 }
 
 /// Parses the command line.
@@ -163,17 +189,39 @@ pub(crate) fn model() -> clap::Command {
 /// The arguments are invalid, or they ask for the help or the version. The error holds the text to print. For common
 /// mistakes, that text includes a tip.
 pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
-    let mut model = model();
-    let matches = model.try_get_matches_from_mut(arguments).map_err(|error| match error.kind() {
-        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            help::arranged(self::model()).try_get_matches_from(arguments).err().unwrap_or(error)
-        }
-        _ => tips::with_tip(error, &model, arguments),
-    })?;
-    let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut model))?;
-    cli.common.given = Given::of(&matches);
-    cli.names = similar_names::typed(&matches);
-    Ok(cli)
+    let mut model = model_of(|command| command.is_named_in(arguments));
+    let mut matches = match model.try_get_matches_from_mut(arguments) {
+        Ok(matches) => matches,
+        Err(error) if error.kind() == ErrorKind::DisplayVersion => return Err(error),
+        Err(error) => return Err(explained(error, model, arguments)),
+    };
+    let names = similar_names::typed(&matches);
+    let common = Common::from_arg_matches(&matches).map_err(|error| error.format(&mut model))?;
+    let common = Common { given: Given::of(&matches), ..common };
+    let (name, mut own) = matches.remove_subcommand().expect("the model requires a command");
+    let definition = DEFINITIONS.iter().find(|it| it.names[0] == name).expect("the model has only these commands");
+    let command = (definition.read)(&mut own).map_err(|error| error.format(&mut model))?;
+    Ok(Cli { common, command, names })
+}
+
+/// Returns the help or the error as users see it. `error` comes from `model`, which has only the named commands.
+fn explained(mut error: clap::Error, mut model: clap::Command, arguments: &[OsString]) -> clap::Error {
+    // Only the help and the suggestions of the top level need the other commands.
+    let first = arguments.get(1..2).unwrap_or_default();
+    let is_top_level = !DEFINITIONS.iter().any(|command| command.is_named_in(first));
+    let needed = || model_of(|command| is_top_level || command.is_named_in(first));
+    if is_top_level && !is_help(&error) {
+        model = needed();
+        error = model.try_get_matches_from_mut(arguments).err().unwrap_or(error);
+    }
+    if is_help(&error) {
+        return help::arranged(needed()).try_get_matches_from(arguments).err().unwrap_or(error);
+    }
+    tips::with_tip(error, &model, arguments)
+}
+
+fn is_help(error: &clap::Error) -> bool {
+    matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand)
 }
 
 #[cfg(test)]
@@ -200,6 +248,23 @@ mod tests {
     fn commands_have_examples_in_help() {
         for command in model().get_subcommands().filter(|command| !command.is_hide_set()) {
             assert_eq!(without_examples(command, command.get_name()), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn commands_that_are_not_named_are_still_suggested_and_listed() {
+        for (line, expected) in [
+            ("flowstone consum topic", "'consume'"),
+            ("flowstone --help topic", "autopilot"),
+            ("flowstone --server h:1", "autopilot"),
+            ("flowstone --server h:1 help", "Keep copies:"),
+            ("flowstone --server h:1 topic --help", "flowstone docs concepts"),
+            ("flowstone help topics create", "--partitions"),
+            ("flowstone --version", VERSION),
+        ] {
+            let arguments: Vec<OsString> = line.split(' ').map(Into::into).collect();
+            let said = parse(&arguments).expect_err(line).to_string();
+            assert!(said.contains(expected), "{line}: {said}");
         }
     }
 
