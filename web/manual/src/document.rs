@@ -119,9 +119,17 @@ impl Page {
 
 /// Returns the text without its markup.
 pub(crate) fn plain(content: &[Inline]) -> String {
-    let texts = content.iter().map(|inline| match inline {
-        Inline::Text { text } | Inline::Code { text } | Inline::Picture { text } => text.clone(),
-        Inline::Strong { content } | Inline::Emphasis { content } | Inline::Link { content, .. } => plain(content),
-    });
-    texts.collect()
+    fn append(all: &mut String, content: &[Inline]) {
+        for inline in content {
+            match inline {
+                Inline::Text { text } | Inline::Code { text } | Inline::Picture { text } => all.push_str(text),
+                Inline::Strong { content } | Inline::Emphasis { content } | Inline::Link { content, .. } => {
+                    append(all, content);
+                }
+            }
+        }
+    }
+    let mut all = String::new();
+    append(&mut all, content);
+    all
 }

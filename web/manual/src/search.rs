@@ -4,6 +4,7 @@
 //! before, and a long section needs more repetitions than a short one. Headings count on top of that.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 use serde::Serialize;
 
@@ -65,8 +66,23 @@ struct Section {
     passages: Vec<String>,
     /// Number of terms in the passages.
     length: usize,
-    /// The terms of the heading without its fillers, or those of the title for the beginning of the page.
-    heading_terms: Vec<String>,
+    heading_terms: OnceLock<Vec<String>>,
+}
+
+/// One place where a term stands.
+#[derive(Clone, Copy)]
+struct Mention {
+    /// Number of the section.
+    section: u32,
+    place: Place,
+}
+
+#[derive(Clone, Copy)]
+enum Place {
+    /// Outside the text, with the weight `IN_HEADING`, `IN_QUESTION` or `IN_TITLE`.
+    Prominent(f32),
+    /// In the passage with this number.
+    Passage(u32),
 }
 
 /// Where a term stands in one section.
@@ -94,49 +110,54 @@ struct Fit {
 /// A term that counts for a word of the question, and the factor with which it does.
 type Reading = (String, f32);
 
-#[derive(Default)]
 pub(crate) struct Index {
     sections: Vec<Section>,
-    /// For each term, its occurrences by the number of the section.
-    terms: BTreeMap<String, BTreeMap<usize, Occurrences>>,
+    /// The mentions of each term, in no order.
+    terms: BTreeMap<String, Vec<Mention>>,
 }
+
+/// The mentions of each word as it is spelled. `flowstone docs --search` builds an index for one question, so a word's
+/// term is worked out once, and not for each mention.
+type Spellings<'a> = foldhash::HashMap<&'a str, Vec<Mention>>;
 
 impl Index {
     /// Indexes the pages of `parts`, which `open` parses.
     pub(crate) fn new(parts: &[Part], open: &dyn Fn(&str) -> Option<Page>) -> Self {
-        let mut index = Self::default();
+        let (mut sections, mut entries) = (Vec::new(), Vec::new());
         for part in parts {
             for entry in part.pages.iter().filter(|entry| !entry.is_list()) {
-                for section in open(&entry.name).iter().flat_map(|page| sections(part, page)) {
-                    index.add(entry, section);
-                }
+                sections.extend(open(&entry.name).iter().flat_map(|page| sections_of(part, page)));
+                entries.resize(sections.len(), entry);
             }
         }
-        index
+        let mut spellings = Spellings::default();
+        let numbered = (0..).zip(sections.iter().zip(entries));
+        let lengths = Vec::from_iter(numbered.map(|(number, (it, entry))| it.note(number, entry, &mut spellings)));
+
+        let mut terms = BTreeMap::<String, Vec<Mention>>::new();
+        for (word, mut mentions) in spellings {
+            let known = terms.entry(words::term(word)).or_default();
+            if known.len() < mentions.len() {
+                std::mem::swap(known, &mut mentions);
+            }
+            known.append(&mut mentions);
+        }
+        sections.iter_mut().zip(lengths).for_each(|(section, length)| section.length = length);
+        Self { sections, terms }
     }
 
-    fn add(&mut self, entry: &Entry, mut section: Section) {
-        let number = self.sections.len();
-        let prominent: &[(&str, f32)] = if section.heading.is_empty() {
-            &[(&section.title, IN_HEADING), (&entry.title, IN_HEADING), (&entry.question, IN_QUESTION)]
-        } else {
-            &[(&section.heading, IN_HEADING), (&section.title, IN_TITLE)]
-        };
-        for (text, weight) in prominent {
-            for (_, term) in words::terms(text) {
-                let occurrences = self.terms.entry(term).or_default().entry(number).or_default();
-                occurrences.prominence = occurrences.prominence.max(*weight);
+    /// Returns the occurrences of a term of the manual, by the number of the section.
+    fn occurrences(&self, term: &str) -> BTreeMap<usize, Occurrences> {
+        let mut found = BTreeMap::<usize, Occurrences>::new();
+        for Mention { section, place } in &self.terms[term] {
+            let occurrences = found.entry(*section as usize).or_default();
+            match *place {
+                Place::Prominent(weight) => occurrences.prominence = occurrences.prominence.max(weight),
+                Place::Passage(number) => occurrences.passages.push(number as usize),
             }
         }
-        for (passage, text) in section.passages.iter().enumerate() {
-            for (_, term) in words::terms(text) {
-                self.terms.entry(term).or_default().entry(number).or_default().passages.push(passage);
-                section.length += 1;
-            }
-        }
-        section.heading_terms =
-            words::asked(if section.heading.is_empty() { &section.title } else { &section.heading });
-        self.sections.push(section);
+        found.values_mut().for_each(|occurrences| occurrences.passages.sort_unstable());
+        found
     }
 
     pub(crate) fn search(&self, question: &str, limit: usize) -> Vec<Hit> {
@@ -174,14 +195,15 @@ impl Index {
     fn weigh(&self, readings: &[Reading], fits: &mut BTreeMap<usize, Fit>) {
         let count = self.sections.len() as f32;
         let average_length = self.sections.iter().map(|section| section.length).sum::<usize>() as f32 / count;
-        let rarity_of = |term: &str| (1.0 + count / self.terms[term].len() as f32).ln();
+        let found = Vec::from_iter(readings.iter().map(|(term, factor)| (self.occurrences(term), factor)));
+        let rarities = found.iter().map(|(sections, _)| (1.0 + count / sections.len() as f32).ln());
         // A word is as common as its most common reading. "Node" is rare here only because the manual says "broker".
-        let Some(rarity) = readings.iter().map(|(term, _)| rarity_of(term)).min_by(f32::total_cmp) else { return };
+        let Some(rarity) = rarities.min_by(f32::total_cmp) else { return };
 
         let mut best = BTreeMap::<usize, (f32, f32, &Occurrences)>::new();
-        for (term, factor) in readings {
-            let rarity = factor * rarity;
-            for (number, occurrences) in &self.terms[term] {
+        for (sections, factor) in &found {
+            let rarity = *factor * rarity;
+            for (number, occurrences) in sections {
                 let weight =
                     rarity * occurrences.weight(self.sections[*number].length as f32 / average_length.max(1.0));
                 if best.get(number).is_none_or(|(known, ..)| weight > *known) {
@@ -193,7 +215,7 @@ impl Index {
             let fit = fits.entry(number).or_default();
             fit.weight += weight;
             fit.rarity += rarity;
-            if readings.iter().any(|(term, _)| self.sections[number].heading_terms.contains(term)) {
+            if readings.iter().any(|(term, _)| self.sections[number].heading_terms().contains(term)) {
                 fit.in_heading.push(rarity);
             }
             for repetitions in occurrences.passages.chunk_by(PartialEq::eq) {
@@ -215,7 +237,7 @@ impl Occurrences {
 impl Fit {
     fn score(&self, section: &Section) -> f32 {
         let audience = if section.page.starts_with("internals/") { INTERNALS } else { 1.0 };
-        let share_of_heading = (self.in_heading.len() as f32 / section.heading_terms.len().max(1) as f32).min(1.0);
+        let share_of_heading = (self.in_heading.len() as f32 / section.heading_terms().len().max(1) as f32).min(1.0);
         let for_heading = IN_WHOLE_HEADING * share_of_heading * self.in_heading.iter().sum::<f32>();
         // The last factor prefers a section with all of the words to one that is full of a single word.
         audience * (self.weight + for_heading + IN_PASSAGE * self.best_passage().1) * self.rarity.sqrt()
@@ -229,6 +251,32 @@ impl Fit {
 }
 
 impl Section {
+    /// Adds the words of this section, which has this `number`, to `spellings`. Returns how many its passages have.
+    fn note<'a>(&'a self, number: u32, entry: &'a Entry, spellings: &mut Spellings<'a>) -> usize {
+        let mut add = |word, place| spellings.entry(word).or_default().push(Mention { section: number, place });
+        let prominent: &[(&'a str, f32)] = if self.heading.is_empty() {
+            &[(&self.title, IN_HEADING), (&entry.title, IN_HEADING), (&entry.question, IN_QUESTION)]
+        } else {
+            &[(&self.heading, IN_HEADING), (&self.title, IN_TITLE)]
+        };
+        for &(text, weight) in prominent {
+            words::each(text, |word| add(word, Place::Prominent(weight)));
+        }
+        let mut length = 0;
+        for (passage, text) in (0..).zip(&self.passages) {
+            words::each(text, |word| {
+                add(word, Place::Passage(passage));
+                length += 1;
+            });
+        }
+        length
+    }
+
+    /// Returns the terms of the heading without its fillers, or those of the title for the beginning of the page.
+    fn heading_terms(&self) -> &[String] {
+        self.heading_terms.get_or_init(|| words::asked(if self.heading.is_empty() { &self.title } else { &self.heading }))
+    }
+
     fn hit(&self, passage: usize, terms: &[&str]) -> Hit {
         let passage = self.passages.get(passage).map_or("", String::as_str);
         let found = words::terms(passage).into_iter().filter(|(_, term)| terms.contains(&term.as_str()));
@@ -244,7 +292,7 @@ impl Section {
     }
 }
 
-fn sections(part: &Part, page: &Page) -> Vec<Section> {
+fn sections_of(part: &Part, page: &Page) -> Vec<Section> {
     let blank =
         Section { page: page.name.clone(), part: part.title.clone(), title: page.title.clone(), ..Section::default() };
     let mut sections = Vec::new();

@@ -43,21 +43,35 @@ const SYNONYMS: &[&[&str]] = &[
 /// Fewest letters that the ending of a noun leaves, so that "union" is no form of "un".
 const STEM_MIN: usize = 4;
 
-/// Returns each term of `text` with its place. A name such as `retention.ms` gives its words, and itself as a whole.
-pub(crate) fn terms(text: &str) -> Vec<(Range<usize>, String)> {
-    let is_joint = |letter: char| matches!(letter, '.' | '_' | '-');
-    let place = |part: &str| {
-        let start = part.as_ptr().addr() - text.as_ptr().addr();
-        start..start + part.len()
-    };
-    let mut terms = Vec::new();
+fn is_joint(letter: char) -> bool {
+    matches!(letter, '.' | '_' | '-')
+}
+
+/// Passes each word of `text` to `visit`. A name such as `retention.ms` gives itself as a whole, and then its words.
+pub(crate) fn each<'a>(text: &'a str, mut visit: impl FnMut(&'a str)) {
     for name in text.split(|letter: char| !letter.is_alphanumeric() && !is_joint(letter)) {
         let name = name.trim_matches(is_joint);
-        if name.contains(is_joint) {
-            terms.push((place(name), name.to_lowercase()));
+        if !name.is_empty() {
+            visit(name);
         }
-        terms.extend(name.split(is_joint).filter(|word| !word.is_empty()).map(|word| (place(word), stem(word))));
+        if name.bytes().any(|byte| is_joint(byte.into())) {
+            name.split(is_joint).filter(|word| !word.is_empty()).for_each(&mut visit);
+        }
     }
+}
+
+/// Returns the term of a word from [`each`].
+pub(crate) fn term(word: &str) -> String {
+    if word.contains(is_joint) { word.to_lowercase() } else { stem(word) }
+}
+
+/// Returns each term of `text` with its place.
+pub(crate) fn terms(text: &str) -> Vec<(Range<usize>, String)> {
+    let mut terms = Vec::new();
+    each(text, |word| {
+        let start = word.as_ptr().addr() - text.as_ptr().addr();
+        terms.push((start..start + word.len(), term(word)));
+    });
     terms
 }
 
