@@ -1,4 +1,4 @@
-//! Serves the metrics of `mirror run` and `table run` over HTTP.
+//! Serves the metrics of `mirror run`, `pipe run` and `table run` over HTTP.
 
 use crate::failure::{Failure, Outcome};
 use bytes::Bytes;
@@ -47,6 +47,14 @@ pub(crate) fn metrics(text: Result<String, std::fmt::Error>) -> Page {
     match text {
         Ok(text) => (StatusCode::OK, "application/openmetrics-text; version=1.0.0; charset=utf-8", text),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, "text/plain", format!("{error}\n")),
+    }
+}
+
+/// Returns the answer to `/readyz`.
+pub(crate) fn readiness(readiness: Result<(), String>) -> Page {
+    match readiness {
+        Ok(()) => (StatusCode::OK, "text/plain", "ready\n".to_owned()),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, "text/plain", format!("{why}\n")),
     }
 }
 

@@ -1,9 +1,11 @@
 //! Receives the signals that stop a command, and the one that makes a broker reload its certificates.
 
 use crate::failure::{Failure, Outcome};
+use crate::output::stdio::say;
 use flowstone_platform::process::ignores_hangup;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
 
 /// Time after the first stop signal during which further ones are ignored as duplicates. Duplicates occur because the
 /// `timeout` command and some shells signal both the process and its process group.
@@ -63,6 +65,14 @@ impl StopSignals {
         }
         self.next().await;
     }
+}
+
+/// Sets `stop` at the first signal. Returns at the second one, or when the work has had `grace` to commit.
+pub(crate) async fn interrupt(mut signals: StopSignals, stop: &watch::Sender<bool>, grace: Duration) {
+    signals.next().await;
+    stop.send_replace(true);
+    let _ = tokio::time::timeout(grace, signals.again()).await;
+    say(format_args!("stopped without a last commit; the next run reads those records again"));
 }
 
 /// Starts listening for SIGHUP, by which a service manager asks a broker to reload its certificates.

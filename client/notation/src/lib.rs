@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod binary;
+pub mod csv;
 mod decoding;
 mod filter;
 pub mod moment;

@@ -274,7 +274,8 @@ impl Section {
 
     /// Returns the terms of the heading without its fillers, or those of the title for the beginning of the page.
     fn heading_terms(&self) -> &[String] {
-        self.heading_terms.get_or_init(|| words::asked(if self.heading.is_empty() { &self.title } else { &self.heading }))
+        self.heading_terms
+            .get_or_init(|| words::asked(if self.heading.is_empty() { &self.title } else { &self.heading }))
     }
 
     fn hit(&self, passage: usize, terms: &[&str]) -> Hit {

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use csv::{QuoteStyle, WriterBuilder};
+use flowstone_notation::csv::cell;
 use flowstone_notation::{RecordView, moment, record_json};
 
 /// Returns the first row. The byte order mark makes spreadsheets read the file as UTF-8.
@@ -38,56 +38,9 @@ fn json_cell(write: impl FnOnce(&mut Vec<u8>), out: &mut Vec<u8>) {
     cell(&json, out);
 }
 
-/// Appends a text in quotes, which tell an empty text from null. A writer has one style of quoting for all its cells,
-/// so each text is written as a row of its own.
-fn cell(text: &[u8], out: &mut Vec<u8>) {
-    let guarded = is_formula(text).then(|| [&b"'"[..], text].concat());
-    let mut builder = WriterBuilder::new();
-    builder.quote_style(QuoteStyle::Always).buffer_capacity(2 * text.len() + 8);
-    // Writing to memory cannot fail. Dropping the writer flushes it.
-    let _ = builder.from_writer(&mut *out).write_record([guarded.as_deref().unwrap_or(text)]);
-    let end = out.pop();
-    assert_eq!(end, Some(b'\n'), "the end of the row");
-}
-
-/// Returns whether a spreadsheet would run a text, unless it has an apostrophe in front. A number is only shown.
-fn is_formula(text: &[u8]) -> bool {
-    match text {
-        [b'+' | b'-', .., b'0'..=b'9'] => String::from_utf8_lossy(text).replacen(',', ".", 1).parse::<f64>().is_err(),
-        [b'=' | b'+' | b'-' | b'@' | b'\t' | b'\r' | b'\n', ..] => true,
-        _ => false,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn cells_are_quoted_and_formulas_become_text() {
-        for (text, expected) in [
-            ("", r#""""#),
-            ("a,b\nc", "\"a,b\nc\""),
-            (r#""a""b""#, r#""""a""""b""""#),
-            ("1=1", r#""1=1""#),
-            ("=1", r#""'=1""#),
-            ("+1", r#""+1""#),
-            ("-1", r#""-1""#),
-            ("-0.25", r#""-0.25""#),
-            ("-0,25", r#""-0,25""#),
-            ("-1.5e-7", r#""-1.5e-7""#),
-            ("-1+1", r#""'-1+1""#),
-            ("+A1", r#""'+A1""#),
-            ("-inf", r#""'-inf""#),
-            ("@a", r#""'@a""#),
-            ("\t=1", "\"'\t=1\""),
-            ("\r=1", "\"'\r=1\""),
-        ] {
-            let mut out = Vec::new();
-            cell(text.as_bytes(), &mut out);
-            assert_eq!(String::from_utf8_lossy(&out), expected);
-        }
-    }
 
     #[test]
     fn null_is_empty_and_binary_is_base64() {

@@ -7,7 +7,6 @@ mod resume;
 mod run;
 mod run_many;
 mod verify;
-mod writing;
 
 use crate::command_line::args::Common;
 use crate::failure::{Exit, Failure, Outcome};

@@ -2,7 +2,6 @@
 
 use super::lake::LakeAccess;
 use super::run_many::{self, Selection};
-use super::writing::{interrupt, readiness_page};
 use crate::command_line::args::Common;
 use crate::connect;
 use crate::connect::registry::OtherRegistry;
@@ -12,7 +11,7 @@ use crate::output::status::LongWait;
 use crate::output::stdio::say;
 use crate::output::{self, Shown, counted, shell};
 use crate::scrapes;
-use crate::signals::StopSignals;
+use crate::signals::{StopSignals, interrupt};
 use crate::values::topics::Topics;
 use crate::values::{moment, name_pattern, size};
 use clap::{Args, ValueEnum};
@@ -251,7 +250,7 @@ async fn run_one(
         let monitor = monitor.clone();
         let answer = move |path: &str| match path {
             "/metrics" => Some(scrapes::metrics(monitor.metrics())),
-            "/readyz" => Some(readiness_page(monitor.readiness())),
+            "/readyz" => Some(scrapes::readiness(monitor.readiness())),
             _ => None,
         };
         let bound = scrapes::listen(address, answer).await?;

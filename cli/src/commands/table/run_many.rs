@@ -1,12 +1,11 @@
 //! `flowstone table run` with a pattern: a table for each matching topic, in one process.
 
-use super::writing::{interrupt, readiness_page};
 use crate::command_line::args::Common;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::output::stdio::say;
 use crate::output::{self, List, Row, counted};
 use crate::scrapes;
-use crate::signals::StopSignals;
+use crate::signals::{StopSignals, interrupt};
 use crate::values::moment;
 use crate::values::topics::Topics;
 use flowstone_table_client::Lake;
@@ -80,7 +79,7 @@ pub(super) async fn run(
         let monitors = monitors.clone();
         let answer = move |path: &str| match path {
             "/metrics" => Some(scrapes::metrics(monitors.metrics())),
-            "/readyz" => Some(readiness_page(monitors.readiness())),
+            "/readyz" => Some(scrapes::readiness(monitors.readiness())),
             _ => None,
         };
         let bound = scrapes::listen(address, answer).await?;
