@@ -49,8 +49,9 @@ async fn download(call: &Call, part: &str, choose: fn(ConsumerRecord) -> Option<
     let (slot, memory) = (state.streams.take(principal, 1)?, Memory(state.memory.take(principal, 0)?));
     let runner =
         Runner { threads: Handle::current(), revoked: call.visitor.revoked(Operation::Read, Resource::topic(name)) };
+    let feed = Feed::new(topic, isolation, state.shelf.of(&*call.visitor)?)?;
     let (record, memory) =
-        runner.run(fetch(topic, partition, offset, isolation, memory)).result().await?.ok_or_else(|| {
+        runner.run(fetch(feed, partition, offset, isolation, memory)).result().await?.ok_or_else(|| {
             let message = format!("partition {partition} of {name} has no readable record at offset {offset}");
             Failure::new(ErrorCode::OffsetOutOfRange, message).with_status(StatusCode::NOT_FOUND)
         })?;
@@ -67,18 +68,17 @@ async fn download(call: &Call, part: &str, choose: fn(ConsumerRecord) -> Option<
 
 /// Returns the record with the memory of its batch, which the record keeps allocated.
 async fn fetch(
-    topic: Topic,
+    mut feed: Feed,
     partition: i32,
     offset: i64,
     isolation: Isolation,
     mut memory: Memory,
 ) -> Result<Option<(ConsumerRecord, Memory)>, Failure> {
-    let logs = topic.look_up(&[partition], OffsetSpec::End).await?;
+    let logs = feed.topic.look_up(&[partition], OffsetSpec::End).await?;
     let Some(log) = logs.iter().find(|log| offset < readable_end(log, isolation)) else { return Ok(None) };
     check_within([(offset, log)], "choose one of these")?;
     memory.admit().await?;
-    let mut feed = Feed::new(topic, isolation)?;
-    feed.start(partition, offset).await?;
+    feed.start(partition, offset..offset + 1);
     let record = loop {
         feed.check()?;
         if let Some(slice) = feed.next(Instant::now() + CHECK_INTERVAL).await? {

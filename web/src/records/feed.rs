@@ -1,23 +1,31 @@
-//! Fetches partitions of one topic, and hands out their records in slices that take little time to scan.
+//! Hands out ranges of offsets of one topic, in slices that take little time to scan. It fetches what it has not kept.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::ops::Range;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use flowstone_client::{Cursor, Error, Fetched, Isolation, Reader, RecordBatch, RecordRef};
+use flowstone_client::{Error, Fetched, Isolation, Reader, RecordBatch, RecordRef};
 use flowstone_notation::Decoding;
 use flowstone_registry::{Decoder, Part};
 use http::StatusCode;
 use tokio::time::{Instant, timeout_at};
 
+use super::kept::{Kept, Piece};
+use super::lane::{Course, Lane};
+use super::range::Span;
 use super::scan::{self, Mark};
+use super::shelf::{Leftover, PageStart, UserShelf};
 use super::topic::{Topic, read_failure};
 use crate::failure::Failure;
 
-/// How far each broker may send ahead. This much is fetched in vain when a read or a window ends.
+/// How far each broker may send ahead of what the feed has received.
 const PREFETCH_BYTES: usize = 2 << 20;
+/// Size of the records that all partitions together fetch before they are asked for.
+const AHEAD_BYTES: usize = 32 << 20;
+/// Longest time for which a page waits for fetches that only the next page needs.
+const AHEAD_WAIT: Duration = Duration::from_millis(500);
 /// Size of a slice. Between two slices other tasks run, and a cancelled read ends.
 const SLICE_BYTES: usize = 256 << 10;
 /// What a record counts in a slice apart from its own bytes.
@@ -31,21 +39,37 @@ pub(super) struct Feed {
     pub(super) topic: Topic,
     reader: Reader,
     decided: Option<Decided>,
-    /// The last fetched batch, and the index of its first record that was not handed out.
-    current: Option<(RecordBatch, usize)>,
-    /// Whether `current` has come from `reader` although aborted records are to be marked.
-    is_undecided: bool,
+    course: Course,
+    lanes: HashMap<i32, Lane>,
+    /// The piece of the last slice.
+    current: Option<Piece>,
+    kept: Kept,
+    shelf: UserShelf,
+    /// Partitions for whose next offset `kept` is to be searched.
+    due: VecDeque<i32>,
+    /// Partitions whose next offset is not kept. They are fetched when none is due.
+    missed: Vec<i32>,
+    /// False once fetching ahead has met an error or the limit of memory.
+    fetches_ahead: bool,
+    /// Whether an earlier page has led to this read, so that a further one is likely.
+    is_continued: bool,
     check_at: Instant,
     /// Checks that found an obstacle, less those that found none. An attempt that is under way looks like none.
     obstructed: u32,
 }
 
 /// The part of an uncommitted read in which all transactions have ended. Brokers name aborted transactions only to a
-/// reader of committed records, so that part has a reader of its own, which hands each partition over at its end.
+/// reader of committed records, so that part has a reader of its own, which fetches up to its end.
 struct Decided {
     reader: Reader,
     /// The last stable offset of each partition when the read began.
     ends: HashMap<i32, i64>,
+}
+
+/// Why a feed has no next slice.
+pub(super) enum Fault {
+    Fetch(Error),
+    Other(Failure),
 }
 
 /// Consecutive records of one partition. There are none if the offsets hold only control records or aborted records.
@@ -56,10 +80,62 @@ pub(super) struct Slice<'a> {
 }
 
 impl Feed {
-    pub(super) fn new(topic: Topic, isolation: Isolation) -> Result<Self, Failure> {
-        let reader = topic.client.consumer().isolation(isolation).prefetch_bytes(PREFETCH_BYTES).reader()?;
-        let check_at = Instant::now() + CHECK_INTERVAL;
-        Ok(Self { topic, reader, decided: None, current: None, is_undecided: false, check_at, obstructed: 0 })
+    pub(super) fn new(topic: Topic, isolation: Isolation, shelf: UserShelf) -> Result<Self, Failure> {
+        Ok(Self {
+            reader: topic.client.consumer().isolation(isolation).prefetch_bytes(PREFETCH_BYTES).reader()?,
+            topic,
+            decided: None,
+            course: Course::default(),
+            lanes: HashMap::new(),
+            current: None,
+            kept: shelf.nothing_kept(),
+            shelf,
+            due: VecDeque::new(),
+            missed: Vec::new(),
+            fetches_ahead: true,
+            is_continued: false,
+            check_at: Instant::now() + CHECK_INTERVAL,
+            obstructed: 0,
+        })
+    }
+
+    /// Tells the feed which offsets the read will ask for. Only those are kept, or fetched ahead.
+    pub(super) fn cover(&mut self, spans: &[Span], course: Course) {
+        let lane = |span: &Span| (span.partition, Lane { rest: span.offsets.clone(), ..Lane::default() });
+        (self.lanes, self.course) = (spans.iter().map(lane).collect(), course);
+    }
+
+    /// Takes over what the page before this one has left, if that is still there.
+    pub(super) fn continue_from(&mut self, start: &PageStart) {
+        let Some(Leftover { kept, pasts }) = self.shelf.take(start) else { return };
+        (self.kept, self.is_continued) = (kept, true);
+        for ((partition, _), past) in start.positions.iter().zip(pasts) {
+            self.lane(*partition).past = past;
+        }
+    }
+
+    /// Leaves the batches that the `next` page needs on the shelf. No slice may be asked for afterwards.
+    pub(super) async fn leave_to(&mut self, next: PageStart) {
+        for &(partition, offset) in &next.positions {
+            let lane = self.lanes.entry(partition).or_default();
+            *(if self.course.is_backwards { &mut lane.rest.end } else { &mut lane.rest.start }) = offset;
+            lane.wanted = 0..0;
+            self.kept.retain(partition, &lane.rest);
+        }
+        if let Some(piece) = self.current.take() {
+            self.keep(piece);
+        }
+        // What is under way would otherwise be fetched twice.
+        let (deadline, bytes_max) = (Instant::now() + AHEAD_WAIT, self.kept.bytes() + AHEAD_BYTES);
+        let is_under_way = |lane: &Lane| !lane.fetching.is_empty() && lane.fetching.end < i64::MAX;
+        while self.is_continued && self.fetches_ahead && self.lanes.values().any(is_under_way) {
+            if self.kept.bytes() >= bytes_max || Instant::now() >= deadline || self.receive(deadline).await.is_err() {
+                break;
+            }
+        }
+        let pasts = next.positions.iter().map(|(partition, _)| self.lane(*partition).past).collect();
+        let kept = std::mem::replace(&mut self.kept, self.shelf.nothing_kept());
+        self.shelf.put(next, Leftover { kept, pasts });
     }
 
     /// Makes an uncommitted read find out which records below these last stable offsets are aborted.
@@ -92,25 +168,115 @@ impl Feed {
 
     /// Returns the size of the last batch. After a large one, the brokers are taken to have sent their prefetch too.
     pub(super) fn memory_bytes(&self) -> usize {
-        let batch = self.current.as_ref().map_or(0, |(batch, _)| batch.memory_bytes());
+        let batch = self.current.as_ref().map_or(0, |piece| piece.batch.memory_bytes());
         batch
             + if batch < SLICE_BYTES { 0 } else { self.readers().map(Reader::brokers).sum::<usize>() * PREFETCH_BYTES }
     }
 
-    /// Starts to fetch a partition at `offset`, or moves its position there.
-    pub(super) async fn start(&mut self, partition: i32, offset: i64) -> Result<(), Failure> {
-        self.stop(partition);
-        let reader = match &mut self.decided {
-            Some(decided) if decided.has(partition, offset) => &mut decided.reader,
-            _ => &mut self.reader,
-        };
-        reader.add(&self.topic.name, partition, Cursor { offset, leader_epoch: -1 }).await?;
-        // The reader has looked the topic up by its name.
-        self.topic.check_id(&self.topic.id).await
+    /// Asks for these offsets of a partition, in place of those that were asked for before.
+    pub(super) fn start(&mut self, partition: i32, offsets: Range<i64>) {
+        self.interrupt(partition);
+        let lane = self.lane(partition);
+        (lane.asked, lane.wanted) = (offsets.clone(), offsets);
+        self.due.push_back(partition);
     }
 
-    pub(super) fn stop(&mut self, partition: i32) {
-        self.current.take_if(|(batch, _)| batch.partition() == partition);
+    /// Hands out no more of a partition until the next [`Self::start`], which will ask for some of `unread`.
+    pub(super) fn stop(&mut self, partition: i32, unread: Range<i64>) {
+        let lane = self.lanes.entry(partition).or_default();
+        lane.rest = match self.course.keeps_passed {
+            true => unread.start.min(lane.asked.start)..unread.end.max(lane.asked.end),
+            false => unread,
+        };
+        self.kept.retain(partition, &lane.rest);
+        self.interrupt(partition);
+    }
+
+    fn interrupt(&mut self, partition: i32) {
+        if let Some(piece) = self.current.take_if(|piece| piece.batch.partition() == partition) {
+            self.keep(piece);
+        }
+        let lane = self.lane(partition);
+        lane.wanted = 0..0;
+        if !lane.is_ahead && !lane.fetching.is_empty() {
+            self.end_fetch(partition);
+        }
+    }
+
+    fn lane(&mut self, partition: i32) -> &mut Lane {
+        self.lanes.entry(partition).or_default()
+    }
+
+    /// Keeps a piece if the read may ask for it, and there is memory.
+    fn keep(&mut self, piece: Piece) {
+        if !piece.has_any_of(&self.lane(piece.batch.partition()).rest) {
+            return;
+        }
+        match self.shelf.reserve(&mut self.kept, piece.memory_bytes()) {
+            true => self.kept.insert(piece),
+            false => self.fetches_ahead = false,
+        }
+    }
+
+    /// Returns the piece that has the next offset of some partition, if none must be fetched for that.
+    fn piece_at_hand(&mut self) -> Option<Piece> {
+        if let Some(piece) = self.current.take() {
+            let (partition, course) = (piece.batch.partition(), self.course);
+            let lane = self.lane(partition);
+            if lane.needs(&piece) {
+                return Some(piece);
+            }
+            // Going backwards, the next window ends where this one has begun.
+            if course.keeps_passed || course.is_backwards && piece.offsets().start < lane.asked.start {
+                self.keep(piece);
+            }
+            self.due.push_back(partition);
+        }
+        while let Some(partition) = self.due.pop_front() {
+            let wanted = self.lane(partition).wanted.clone();
+            if !wanted.is_empty() {
+                match self.kept.take(partition, wanted.start) {
+                    Some(piece) => return Some(piece),
+                    None => self.missed.push(partition),
+                }
+            }
+        }
+        None
+    }
+
+    /// Begins the fetches that are not under way yet.
+    async fn fetch_missed(&mut self) -> Result<(), Failure> {
+        let ahead_bytes = if self.fetches_ahead { PREFETCH_BYTES.min(AHEAD_BYTES / self.lanes.len().max(1)) } else { 0 };
+        let mut has_begun = false;
+        for partition in std::mem::take(&mut self.missed) {
+            let lane = self.lanes.entry(partition).or_default();
+            let next = lane.wanted.start;
+            if lane.wanted.is_empty() || lane.fetching.contains(&next) {
+                continue;
+            }
+            let mut offsets = lane.plan_fetch(self.course, ahead_bytes);
+            if let Some(kept) = self.kept.next(partition, next).filter(|kept| kept.start > next) {
+                offsets.end = offsets.end.min(kept.start);
+            }
+            self.end_fetch(partition);
+            let mut reader = &mut self.reader;
+            if let Some(decided) = &mut self.decided {
+                let end = decided.ends.get(&partition).copied().unwrap_or(0);
+                if next < end {
+                    (reader, offsets.end) = (&mut decided.reader, offsets.end.min(end));
+                } else {
+                    offsets.start = offsets.start.max(end);
+                }
+            }
+            reader.add_batches(&self.topic.name, partition, offsets.clone()).await?;
+            (self.lane(partition).fetching, has_begun) = (offsets, true);
+        }
+        // The reader has looked the topic up by its name.
+        if has_begun { self.topic.check_id(&self.topic.id).await } else { Ok(()) }
+    }
+
+    fn end_fetch(&mut self, partition: i32) {
+        self.lane(partition).fetching = 0..0;
         self.reader.remove(&self.topic.name, partition);
         if let Some(decided) = &mut self.decided {
             decided.reader.remove(&self.topic.name, partition);
@@ -125,43 +291,73 @@ impl Feed {
         }
     }
 
-    async fn fetch(&mut self, deadline: Instant) -> Result<Option<RecordBatch>, Error> {
+    /// Waits for one answer of a broker, until `deadline` at the latest. Returns its piece if that is needed now.
+    async fn receive(&mut self, deadline: Instant) -> Result<Option<Piece>, Error> {
         let next = timeout_at(deadline, poll_fn(|context| self.poll_readers(context))).await;
-        let Ok((fetched, is_decided)) = next else { return Ok(None) };
-        let Fetched { batch, next, .. } = fetched?;
-        self.is_undecided = self.decided.is_some() && !is_decided;
-        if let Some(decided) = self.decided.as_mut().filter(|it| is_decided && !it.has(batch.partition(), next.offset))
-        {
-            decided.reader.remove(&self.topic.name, batch.partition());
-            self.reader.add(&self.topic.name, batch.partition(), next).await?;
+        let piece = match next {
+            Ok((Ok(Fetched { batch, .. }), is_decided)) => {
+                Piece { batch, is_undecided: self.decided.is_some() && !is_decided }
+            }
+            Ok((Err(error), _)) => return self.overlook(error).map(|()| None),
+            Err(_) => return Ok(None),
+        };
+        let (partition, fetches_ahead) = (piece.batch.partition(), self.fetches_ahead);
+        let lane = self.lane(partition);
+        lane.note_fetched(&piece);
+        let is_needed = lane.needs(&piece);
+        if lane.fetching.is_empty() || lane.wanted.is_empty() && !fetches_ahead {
+            self.end_fetch(partition);
         }
-        Ok(Some(batch))
+        if is_needed {
+            return Ok(Some(piece));
+        }
+        self.keep(piece);
+        self.due.push_back(partition);
+        Ok(None)
     }
 
-    /// Waits for the next slice of any partition. Returns `None` at the deadline.
-    pub(super) async fn next(&mut self, deadline: Instant) -> Result<Option<Slice<'_>>, Error> {
+    /// Returns the error, unless it is about offsets that the read has not asked for, and may never need.
+    fn overlook(&mut self, error: Error) -> Result<(), Error> {
+        let Some(partition) = error.partition() else { return Err(error) };
+        let lane = self.lane(partition);
+        if lane.wanted.contains(&lane.fetching.start) {
+            return Err(error);
+        }
+        self.fetches_ahead = false;
+        self.end_fetch(partition);
+        self.due.push_back(partition);
+        Ok(())
+    }
+
+    /// Returns the next slice of any partition. Returns `None` at the deadline, and after a piece that is only kept.
+    pub(super) async fn next(&mut self, deadline: Instant) -> Result<Option<Slice<'_>>, Fault> {
         // Yielding comes first, so that the caller counts the memory of a new batch before other reads run.
         tokio::task::yield_now().await;
-        let current = match self.current.take().filter(|(batch, next)| *next < batch.len()) {
-            Some(rest) => rest,
-            None => match self.fetch(deadline).await? {
-                Some(batch) => (batch, 0),
-                None => return Ok(None),
-            },
-        };
-        let (batch, next) = self.current.insert(current);
-        let (first, mut bytes) = (*next, 0);
-        while let Some(record) = batch.get(*next).filter(|_| bytes < SLICE_BYTES) {
-            bytes += RECORD_BYTES + scan::size(record);
-            *next += 1;
+        self.current = self.piece_at_hand();
+        if self.current.is_none() {
+            self.fetch_missed().await.map_err(Fault::Other)?;
+            self.current = self.receive(deadline).await.map_err(Fault::Fetch)?;
         }
-        Ok(Some(Slice { batch, indexes: first..*next, is_undecided: self.is_undecided }))
+        let Some(piece) = &self.current else { return Ok(None) };
+        let lane = self.lanes.entry(piece.batch.partition()).or_default();
+        let first = piece.index_of(lane.wanted.start);
+        let (mut next, mut bytes) = (first, 0);
+        while let Some(record) = piece.batch.get(next).filter(|it| bytes < SLICE_BYTES && it.offset() < lane.wanted.end) {
+            bytes += RECORD_BYTES + scan::size(record);
+            next += 1;
+        }
+        let slice = Slice { batch: &piece.batch, indexes: first..next, is_undecided: piece.is_undecided };
+        lane.pass(slice.next_offset());
+        Ok(Some(slice))
     }
 }
 
-impl Decided {
-    fn has(&self, partition: i32, offset: i64) -> bool {
-        self.ends.get(&partition).is_some_and(|end| offset < *end)
+impl From<Fault> for Failure {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            Fault::Fetch(error) => error.into(),
+            Fault::Other(failure) => failure,
+        }
     }
 }
 

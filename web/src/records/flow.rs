@@ -28,17 +28,12 @@ pub(super) struct Flow {
 }
 
 impl Flow {
-    pub(super) async fn start(
-        feed: &mut Feed,
-        spans: Vec<Span>,
-        follows: bool,
-        is_whole: bool,
-    ) -> Result<Self, Failure> {
-        for span in spans.iter().filter(|span| follows || !span.offsets.is_empty()) {
-            feed.start(span.partition, span.offsets.start).await?;
+    pub(super) fn start(feed: &mut Feed, spans: Vec<Span>, follows: bool, is_whole: bool) -> Self {
+        for Span { partition, offsets } in &spans {
+            feed.start(*partition, offsets.start..if follows { i64::MAX } else { offsets.end });
         }
         let look_at = (follows && is_whole).then(|| Instant::now() + LOOK_INTERVAL);
-        Ok(Self { spans, follows, look_at, found: VecDeque::new(), current: 0, time: None })
+        Self { spans, follows, look_at, found: VecDeque::new(), current: 0, time: None }
     }
 
     pub(super) fn peek(&self) -> Option<&Scanned> {
@@ -71,16 +66,18 @@ impl Flow {
     }
 
     /// Scans the next slice, or waits for one until `deadline` at the latest. All found records must have been taken.
+    /// The read ends after `matches_left` further ones.
     pub(super) async fn advance(
         &mut self,
         feed: &mut Feed,
         scanner: &mut Scanner,
+        matches_left: u64,
         deadline: Instant,
     ) -> Result<Tally, Failure> {
         if self.look_at.is_some_and(|at| at <= Instant::now()) {
             self.look_at = Some(Instant::now() + LOOK_INTERVAL);
             for partition in feed.topic.partitions().await?.into_iter().skip(self.spans.len()) {
-                feed.start(partition, 0).await?;
+                feed.start(partition, 0..i64::MAX);
                 self.spans.push(Span { partition, offsets: 0..0 });
             }
         }
@@ -90,7 +87,11 @@ impl Flow {
         self.current = self.spans.partition_point(|span| span.partition < slice.partition());
         let span = &mut self.spans[self.current];
         let end = if self.follows { i64::MAX } else { span.offsets.end };
-        for record in slice.records().take_while(|record| record.offset() < end) {
+        for record in slice.records() {
+            // The one record beyond the limit is never taken. It gives the position.
+            if self.found.len() as u64 > matches_left {
+                break;
+            }
             let scanned = scanner.scan(record.into(), slice.mark_of(record));
             tally += scanned.tally;
             self.time = Some(scanned.timestamp);
@@ -99,9 +100,6 @@ impl Flow {
             }
         }
         span.offsets.start = slice.next_offset().min(end);
-        if span.offsets.start == end {
-            feed.stop(span.partition);
-        }
         Ok(tally)
     }
 }

@@ -23,6 +23,8 @@ use super::scan::{Scanned, Tally};
 
 /// Maximum number of windows that are read at once.
 const OPEN_MAX: usize = 8;
+/// The same for the first windows of the partitions. They are small, and the first record waits for all of them.
+const FIRST_OPEN_MAX: usize = 64;
 /// Size of the records in a window at which it stops growing. Then little is fetched in vain behind its end.
 const WINDOW_BYTES: u64 = 32 << 20;
 /// Largest factor by which a window is wider than the one before.
@@ -33,7 +35,13 @@ pub(super) struct Merge {
     lanes: Vec<Lane>,
     /// The rank and the index of each lane that has records left. The first is next.
     queue: BTreeSet<(Option<i64>, usize)>,
-    open: usize,
+    /// The part of `queue` whose lanes have neither found records nor a window.
+    idle: BTreeSet<(Option<i64>, usize)>,
+    /// The indexes of the lanes that have a window.
+    open: BTreeSet<usize>,
+    /// Number of records that the reader wants, and of those that it has taken.
+    limit: u64,
+    taken: u64,
     /// Memory of the found records of all lanes. It exceeds `held_bytes_max` by one record for each open window at most.
     held_bytes: usize,
     held_bytes_max: usize,
@@ -49,8 +57,11 @@ struct Lane {
     time: Option<i64>,
     /// Whether the next record has exceeded the lane's share of the memory. It is read again when it is its turn.
     is_next_too_large: bool,
-    /// Number of offsets in the next window.
+    /// Largest number of offsets in the next window.
     width: u64,
+    /// Number of offsets in all closed windows, and in those since the last one with a wanted record.
+    read: u64,
+    read_in_vain: u64,
     window: Option<Window>,
 }
 
@@ -80,12 +91,20 @@ impl Merge {
             time: None,
             is_next_too_large: false,
             width,
+            read: 0,
+            read_in_vain: 0,
             window: None,
         };
         let lanes: Vec<_> = spans.into_iter().map(lane).collect();
-        let queue =
+        let queue: BTreeSet<_> =
             lanes.iter().enumerate().filter_map(|(index, lane)| Some((lane.rank(is_backwards)?, index))).collect();
-        Self { is_backwards, lanes, queue, open: 0, held_bytes: 0, held_bytes_max }
+        let (idle, open) = (queue.clone(), BTreeSet::new());
+        Self { is_backwards, lanes, queue, idle, open, limit: u64::MAX, taken: 0, held_bytes: 0, held_bytes_max }
+    }
+
+    /// Keeps the windows as narrow as `limit` records allow. More can still be taken.
+    pub(super) fn limited_to(self, limit: u64) -> Self {
+        Self { limit, ..self }
     }
 
     /// Returns the next record; `None` if a window must be read first, or at the end.
@@ -98,11 +117,17 @@ impl Merge {
         let Some(&(_, index)) = self.queue.first() else { return };
         let taken = self.change(index, |lane| lane.found.pop_front());
         self.held_bytes -= taken.as_ref().map_or(0, Scanned::memory_bytes);
+        self.taken += 1;
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.held_bytes
-            + self.lanes.iter().flat_map(|lane| &lane.window).map(|window| window.found_bytes).sum::<usize>()
+        let windows = self.open.iter().flat_map(|index| &self.lanes[*index].window);
+        self.held_bytes + windows.map(|window| window.found_bytes).sum::<usize>()
+    }
+
+    /// Returns the offsets of a partition that no closed window has covered.
+    pub(super) fn unread(&self, partition: i32) -> Range<i64> {
+        self.lanes[self.index(partition)].unread.clone()
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -124,24 +149,26 @@ impl Merge {
         })
     }
 
-    /// Opens the window that is needed soonest, and returns its partition and its first offset.
-    pub(super) fn open_window(&mut self) -> Option<(i32, i64)> {
-        if self.open >= OPEN_MAX {
+    /// Opens the window that is needed soonest, and returns its partition and its offsets.
+    pub(super) fn open_window(&mut self) -> Option<(i32, Range<i64>)> {
+        let (has_room, first) = (self.held_bytes <= self.held_bytes_max, self.queue.first()?.1);
+        let can_open = |index: usize| index == first || has_room && !self.lanes[index].is_next_too_large;
+        let &(rank, index) = self.idle.iter().find(|(_, index)| can_open(*index))?;
+        if self.open.len() >= if rank.is_none() { FIRST_OPEN_MAX } else { OPEN_MAX } {
             return None;
         }
-        let has_room = self.held_bytes <= self.held_bytes_max;
-        let (place, &(_, index)) = self.queue.iter().enumerate().find(|&(place, &(_, index))| {
-            let lane = &self.lanes[index];
-            lane.found.is_empty() && lane.window.is_none() && (place == 0 || has_room && !lane.is_next_too_large)
-        })?;
-        let lane = &mut self.lanes[index];
+        let lane = &self.lanes[index];
+        // The lane is expected to give as large a part of the records that are still wanted as of those taken.
+        let expected = lane.read.saturating_mul(self.limit.saturating_sub(self.taken)).checked_div(self.taken);
+        let needed = expected.map_or(u64::MAX, with_margin).max(lane.read_in_vain.saturating_mul(GROWTH));
         let Range { start, end } = lane.unread;
-        let width = lane.width.min(end.abs_diff(start)) as i64;
+        let width = lane.width.min(needed).min(end.abs_diff(start)) as i64;
         let offsets = if self.is_backwards { end - width..end } else { start..start + width };
-        let first = offsets.start;
-        lane.window = Some(Window { offsets, keeps_one: place == 0 && lane.is_next_too_large, ..Window::default() });
-        self.open += 1;
-        Some((lane.partition, first))
+        let (partition, keeps_one) = (lane.partition, index == first && lane.is_next_too_large);
+        let window = Window { offsets: offsets.clone(), keeps_one, ..Window::default() };
+        self.change(index, |lane| lane.window = Some(window));
+        self.open.insert(index);
+        Some((partition, offsets))
     }
 
     /// Adds the next records of a partition's window. `records` are offsets with a function that scans the record
@@ -165,7 +192,7 @@ impl Merge {
         if next_offset < window.offsets.end && !is_full(window) {
             return None;
         }
-        self.open -= 1;
+        self.open.remove(&index);
         self.held_bytes += window.found_bytes;
         self.change(index, |lane| lane.close_window(is_backwards, share))
     }
@@ -174,11 +201,12 @@ impl Merge {
     /// whether it has.
     pub(super) fn forget_below(&mut self, partition: i32, log_start: i64) -> bool {
         let index = self.index(partition);
-        if !self.is_backwards || self.lanes[index].window.take_if(|window| window.offsets.start < log_start).is_none() {
+        let window = self.lanes[index].window.as_ref();
+        if !self.is_backwards || window.is_none_or(|window| window.offsets.start >= log_start) {
             return false;
         }
-        self.open -= 1;
-        self.change(index, |lane| lane.unread.start = log_start.min(lane.unread.end));
+        self.open.remove(&index);
+        self.change(index, |lane| (lane.window, lane.unread.start) = (None, log_start.min(lane.unread.end)));
         true
     }
 
@@ -189,17 +217,27 @@ impl Merge {
     /// Changes a lane, and moves it to its new place in the queue.
     fn change<T>(&mut self, index: usize, change: impl FnOnce(&mut Lane) -> T) -> T {
         let lane = &mut self.lanes[index];
-        let before = lane.rank(self.is_backwards);
+        let ranks = |lane: &Lane| {
+            let rank = lane.rank(self.is_backwards);
+            [rank, rank.filter(|_| lane.found.is_empty() && lane.window.is_none())]
+        };
+        let before = ranks(lane);
         let result = change(lane);
-        let after = lane.rank(self.is_backwards);
-        if before != after {
-            if let Some(rank) = before {
-                self.queue.remove(&(rank, index));
+        for ((before, after), set) in before.into_iter().zip(ranks(lane)).zip([&mut self.queue, &mut self.idle]) {
+            if before != after {
+                if let Some(rank) = before {
+                    set.remove(&(rank, index));
+                }
+                set.extend(after.map(|rank| (rank, index)));
             }
-            self.queue.extend(after.map(|rank| (rank, index)));
         }
         result
     }
+}
+
+/// Returns a little more than a partition's expected number of offsets, so that a further window is rare.
+pub(super) fn with_margin(offsets: u64) -> u64 {
+    offsets.saturating_add(offsets / 8).saturating_add(8)
 }
 
 impl Lane {
@@ -232,6 +270,8 @@ impl Lane {
         }
         // The next window is as wide as the memory and `WINDOW_BYTES` allow, if its records are like these.
         let width = offsets.end.abs_diff(offsets.start);
+        self.read += width;
+        self.read_in_vain = if self.found.is_empty() { self.read_in_vain + width } else { 0 };
         let scaled = |room: u64, used: u64| width.saturating_mul(room).checked_div(used).unwrap_or(u64::MAX);
         let fitting = scaled(WINDOW_BYTES, tally.bytes).min(scaled(share as u64 * 7 / 8, found_bytes as u64));
         self.width = if self.is_next_too_large { 1 } else { fitting.min(width.saturating_mul(GROWTH)).max(1) };

@@ -7,7 +7,8 @@
 //!                         |-- indexed (one key)         ------------> scan
 //! ```
 //!
-//! The broker keeps nothing between two requests of a reader: a [`cursor::Cursor`] holds all of its positions.
+//! A [`cursor::Cursor`] holds all positions of a reader, so any broker can answer its next request. The [`shelf`] only
+//! saves that broker from fetching the same batches again.
 
 mod body;
 mod commit;
@@ -23,7 +24,9 @@ mod feed;
 mod flow;
 mod indexed;
 mod jobs;
+mod kept;
 mod keys;
+mod lane;
 mod memory;
 mod merge;
 mod offsets;
@@ -40,6 +43,7 @@ mod request;
 mod resend;
 mod scan;
 mod schemas;
+mod shelf;
 pub(crate) mod slots;
 pub(crate) mod state;
 mod tasks;

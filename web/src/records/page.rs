@@ -45,6 +45,7 @@ async fn fill(mut reading: Reading, wait: Duration) -> Result<Counted<Vec<u8>>, 
         }
         reading.advance(deadline, &taken).await?;
     };
+    reading.leave_to_next_page().await;
     let mut text = taken.into_array_after(BEGINNING);
     let mut progress = reading.progress();
     progress.start = Some(start);

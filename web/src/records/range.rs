@@ -36,6 +36,8 @@ pub(super) struct Covered {
     pub(super) left_out: LeftOut,
     /// The last stable offset of each partition.
     pub(super) stable_ends: HashMap<i32, i64>,
+    /// The version of each partition's erasures; `None` if a broker does not tell it.
+    pub(super) erasures: Option<Vec<u64>>,
 }
 
 pub(super) async fn find(call: &Call, topic: &Topic, request: &ReadRequest) -> Result<Covered, Failure> {
@@ -72,6 +74,7 @@ pub(super) async fn find(call: &Call, topic: &Topic, request: &ReadRequest) -> R
         spans,
         left_out,
         stable_ends: logs.iter().map(|log| (log.partition, log.last_stable_offset)).collect(),
+        erasures: logs.iter().map(|log| log.erasures_version).collect(),
     })
 }
 

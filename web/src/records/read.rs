@@ -4,6 +4,7 @@ use flowstone_client::security::{Operation, Resource};
 use flowstone_registry::Decoder;
 use tokio::runtime::Handle;
 
+use super::feed::Feed;
 use super::memory::Memory;
 use super::reading::Reading;
 use super::request::{Output, ReadRequest, compile_filter};
@@ -38,7 +39,8 @@ pub(super) async fn records(call: Call) -> Answer {
     let covered = range::find(&call, &topic, &request).await?;
     let (output, form) = (request.output, request.scanner.form);
     let memory = Memory(state.memory.take(principal, 0)?);
-    let reading = Reading::start(topic, covered, request, search, memory).await?;
+    let feed = Feed::new(topic, request.isolation, state.shelf.of(&*call.visitor)?)?;
+    let reading = Reading::start(feed, covered, request, search, memory).await?;
     let runner = Runner { threads, revoked: call.visitor.revoked(Operation::Read, Resource::topic(name)) };
     match output {
         Output::Page { wait } => page::answer(reading, wait, runner, slot).await,

@@ -9,11 +9,13 @@ use super::cursor::Cursor;
 use super::feed::{CHECK_INTERVAL, Feed};
 use super::flow::{self, Flow};
 use super::indexed::Indexed;
+use super::lane::Course;
 use super::memory::{Memory, READ_BYTES_MIN};
-use super::merge::Merge;
+use super::merge::{Merge, with_margin};
 use super::range::{Covered, LeftOut, Span};
-use super::request::{Order, ReadRequest};
+use super::request::{Order, Output, ReadRequest};
 use super::scan::{Scanned, Scanner, Tally};
+use super::shelf::PageStart;
 use super::slots::Slot;
 use super::topic::Topic;
 use super::windows;
@@ -32,6 +34,8 @@ pub(super) struct Reading {
     limit: u64,
     follows: bool,
     is_whole: bool,
+    /// The version of each partition's erasures, if this is a page that shares batches with the pages around it.
+    erasures: Option<Vec<u64>>,
     progress: Progress,
     /// Held until the range is read. Following with a filter does not count as a search.
     search: Option<Slot>,
@@ -79,36 +83,47 @@ pub(super) struct Taken {
 
 impl Reading {
     pub(super) async fn start(
-        topic: Topic,
-        Covered { spans, left_out, stable_ends }: Covered,
+        mut feed: Feed,
+        Covered { spans, left_out, stable_ends, erasures }: Covered,
         request: ReadRequest,
         search: Option<Slot>,
         mut memory: Memory,
     ) -> Result<Self, Failure> {
-        let (follows, indexed) = (request.follows(), Indexed::start(&topic, &spans, &request).await);
-        let ReadRequest { partitions, order, cursor, isolation, limit, scanner, .. } = request;
+        let (follows, indexed) = (request.follows(), Indexed::start(&feed.topic, &spans, &request).await);
+        let ReadRequest { partitions, order, cursor, isolation, limit, scanner, output, .. } = request;
         let is_whole = partitions.is_empty() && cursor.is_none_or(|cursor| cursor.is_whole);
         let total = spans.iter().map(|span| span.offsets.end.abs_diff(span.offsets.start)).sum();
         let filled = spans.iter().filter(|span| !span.offsets.is_empty()).count() as u64;
         if filled > 0 {
             memory.admit().await?;
         }
-        let mut feed = Feed::new(topic, isolation)?;
         if scanner.has_marks {
             feed.mark_aborted(stable_ends)?;
         }
+        // A mark of a transaction that was undecided may be outdated by the next page.
+        let erasures =
+            erasures.filter(|_| matches!(output, Output::Page { .. }) && !scanner.has_marks && indexed.is_none());
+        let is_backwards = order == Order::Newest;
+        let is_merged = is_backwards || order == Order::Oldest && filled > 1;
+        // Without a filter, a partition's share of the limit is mostly enough.
+        let share = with_margin(limit / filled.max(1));
+        let keeps_passed = erasures.is_some() && is_merged && !scanner.is_search();
+        let first_fetch = (!is_merged && limit < u64::MAX).then_some(share);
+        feed.cover(&spans, Course { is_backwards, keeps_passed, first_fetch });
         let progress = Progress { total, indexed: indexed.is_some(), left_out, ..Progress::default() };
         let source = if let Some(indexed) = indexed.filter(|_| filled > 0) {
             Source::Indexed(Box::new(indexed))
-        } else if order == Order::Newest || order == Order::Oldest && filled > 1 {
-            // Without a filter, twice a partition's share of the limit is mostly enough.
-            let width = if scanner.is_search() { u64::MAX } else { (limit / filled.max(1)).saturating_add(4) };
-            let width = width.saturating_mul(2).min(FIRST_WIDTH_MAX);
-            Source::Merge(Merge::new(spans, order == Order::Newest, width, MERGED_BYTES_MAX))
+        } else if is_merged {
+            let width = if scanner.is_search() { FIRST_WIDTH_MAX } else { share.min(FIRST_WIDTH_MAX) };
+            Source::Merge(Merge::new(spans, is_backwards, width, MERGED_BYTES_MAX).limited_to(limit))
         } else {
-            Source::Flow(Flow::start(&mut feed, spans, follows, is_whole).await?)
+            Source::Flow(Flow::start(&mut feed, spans, follows, is_whole))
         };
-        let mut reading = Self { source, feed, scanner, isolation, limit, follows, is_whole, progress, search, memory };
+        let mut reading =
+            Self { source, feed, scanner, isolation, limit, follows, is_whole, erasures, progress, search, memory };
+        if let Some(start) = reading.page_start() {
+            reading.feed.continue_from(&start);
+        }
         reading.note_progress();
         Ok(reading)
     }
@@ -145,14 +160,15 @@ impl Reading {
         self.feed.check()?;
         let deadline = deadline.min(Instant::now() + CHECK_INTERVAL);
         match &mut self.source {
-            Source::Merge(merge) if merge.is_finished() => self.flow_on().await?,
-            Source::Indexed(indexed) if indexed.is_finished() => self.flow_on().await?,
+            Source::Merge(merge) if merge.is_finished() => self.flow_on(),
+            Source::Indexed(indexed) if indexed.is_finished() => self.flow_on(),
             Source::Indexed(indexed) => self.progress.tally += indexed.advance(&mut self.scanner).await?,
             Source::Merge(merge) => {
                 self.progress.tally += windows::advance(merge, &mut self.feed, &mut self.scanner, deadline).await?
             }
             Source::Flow(flow) => {
-                self.progress.tally += flow.advance(&mut self.feed, &mut self.scanner, deadline).await?
+                let matches_left = self.limit - self.progress.matches;
+                self.progress.tally += flow.advance(&mut self.feed, &mut self.scanner, matches_left, deadline).await?
             }
         }
         let found = match &self.source {
@@ -165,17 +181,29 @@ impl Reading {
     }
 
     /// Follows from where the range has ended.
-    async fn flow_on(&mut self) -> Result<(), Failure> {
+    fn flow_on(&mut self) {
         let spans = self.positions().into_iter().map(|(partition, offset)| Span { partition, offsets: offset..offset });
-        self.source = Source::Flow(Flow::start(&mut self.feed, spans.collect(), self.follows, self.is_whole).await?);
-        Ok(())
+        self.source = Source::Flow(Flow::start(&mut self.feed, spans.collect(), self.follows, self.is_whole));
+    }
+
+    /// Leaves fetched batches to the page that begins at the cursor. No further record may be read.
+    pub(super) async fn leave_to_next_page(&mut self) {
+        if let Some(next) = self.page_start() {
+            self.feed.leave_to(next).await;
+        }
+    }
+
+    /// Describes a page that begins at the cursor; `None` if it has no use for batches of an earlier one.
+    fn page_start(&self) -> Option<PageStart> {
+        let erasures = self.erasures.clone().filter(|_| !self.progress.caught_up)?;
+        Some(PageStart { topic_id: self.feed.topic.id.clone(), positions: self.positions(), erasures })
     }
 
     /// Passes over all but the newest `kept` records, and follows from there.
     pub(super) async fn skip_ahead(&mut self, kept: u64) -> Result<(), Failure> {
         let positions = self.positions();
         let (spans, skipped) = flow::skip_ahead(&mut self.feed, &positions, self.isolation, kept).await?;
-        self.source = Source::Flow(Flow::start(&mut self.feed, spans, self.follows, self.is_whole).await?);
+        self.source = Source::Flow(Flow::start(&mut self.feed, spans, self.follows, self.is_whole));
         self.progress.skipped += skipped;
         Ok(())
     }

@@ -6,6 +6,7 @@ use flowstone_registry::{Registry, SchemaCache};
 
 use super::memory;
 use super::once::Remembered;
+use super::shelf::Shelf;
 use super::slots::Slots;
 use super::tasks::SearchThreads;
 use crate::Limits;
@@ -15,6 +16,7 @@ pub(crate) struct State {
     pub(crate) streams: Slots,
     pub(crate) searches: Slots,
     pub(super) memory: Slots,
+    pub(super) shelf: Shelf,
     pub(super) search_threads: SearchThreads,
     pub(super) remembered: Remembered,
     /// The parsed schemas of the cluster's registry.
@@ -29,6 +31,7 @@ impl State {
             streams: Slots::new("reads (limits.http_streams)", limits.streams),
             searches: Slots::new("searches (limits.http_searches)", limits.searches),
             memory: memory::budget(),
+            shelf: Shelf::default(),
             search_threads: SearchThreads::default(),
             remembered: Remembered::default(),
             schemas: SchemaCache::default(),

@@ -3,7 +3,7 @@
 use flowstone_client::{ErrorCode, OffsetSpec};
 use tokio::time::Instant;
 
-use super::feed::Feed;
+use super::feed::{Fault, Feed};
 use super::merge::Merge;
 use super::scan::{Scanner, Tally};
 use crate::failure::Failure;
@@ -15,8 +15,8 @@ pub(super) async fn advance(
     scanner: &mut Scanner,
     deadline: Instant,
 ) -> Result<Tally, Failure> {
-    while let Some((partition, offset)) = merge.open_window() {
-        feed.start(partition, offset).await?;
+    while let Some((partition, offsets)) = merge.open_window() {
+        feed.start(partition, offsets);
     }
     let error = match feed.next(deadline).await {
         Ok(None) => return Ok(Tally::default()),
@@ -28,15 +28,16 @@ pub(super) async fn advance(
                 (record.offset(), move || scanner.scan(record.into(), mark))
             });
             let closed = merge.add(partition, records, slice.next_offset());
-            return Ok(closed.inspect(|_| feed.stop(partition)).unwrap_or_default());
+            return Ok(closed.inspect(|_| feed.stop(partition, merge.unread(partition))).unwrap_or_default());
         }
-        Err(error) => error,
+        Err(Fault::Fetch(error)) => error,
+        Err(Fault::Other(failure)) => return Err(failure),
     };
     // Retention deletes the oldest records while a long search is on its way back to them.
     if let (ErrorCode::OffsetOutOfRange, Some(partition)) = (error.code(), error.partition()) {
         let logs = feed.topic.look_up(&[partition], OffsetSpec::Start).await?;
         if logs.iter().any(|log| merge.forget_below(partition, log.log_start)) {
-            feed.stop(partition);
+            feed.stop(partition, merge.unread(partition));
             return Ok(Tally::default());
         }
     }

@@ -42,7 +42,8 @@ fn logs(random: &mut StdRng, is_ordered: bool) -> Logs {
 
 /// Takes up to `limit` records. Returns them with the number of searched records and the positions.
 fn run(logs: &Logs, is_backwards: bool, limit: usize, random: &mut StdRng) -> (Vec<Stored>, u64, Vec<(i32, i64)>) {
-    let mut merge = Merge::new(logs.spans.clone(), is_backwards, random.random_range(1..20), HELD_BYTES_MAX);
+    let mut merge = Merge::new(logs.spans.clone(), is_backwards, random.random_range(1..20), HELD_BYTES_MAX)
+        .limited_to(limit as u64);
     let (mut taken, mut searched, mut fetching) = (Vec::new(), 0, BTreeMap::new());
     while !merge.is_finished() && taken.len() < limit {
         if let Some(next) = merge.peek() {
@@ -50,7 +51,7 @@ fn run(logs: &Logs, is_backwards: bool, limit: usize, random: &mut StdRng) -> (V
             merge.pop();
             continue;
         }
-        fetching.extend(std::iter::from_fn(|| merge.open_window()));
+        fetching.extend(std::iter::from_fn(|| merge.open_window()).map(|(partition, it)| (partition, it.start)));
         let (&partition, &from) = fetching.iter().nth(random.random_range(0..fetching.len())).expect("a window");
         let ahead = logs.records.iter().filter(|record| record.partition == partition && record.offset >= from);
         let slice: Vec<_> = ahead.take(random.random_range(1..9)).collect();
@@ -111,11 +112,36 @@ fn pages_lose_and_repeat_nothing_even_if_timestamps_are_out_of_order() {
 }
 
 #[test]
+fn first_windows_of_many_partitions_are_read_together() {
+    let spans = (0..300).map(|partition| Span { partition, offsets: 0..100 }).collect();
+    let mut merge = Merge::new(spans, true, 8, HELD_BYTES_MAX);
+    assert_eq!(std::iter::from_fn(|| merge.open_window()).count(), FIRST_OPEN_MAX);
+}
+
+#[test]
+fn page_scans_little_more_than_it_takes() {
+    let spans = (0..8).map(|partition| Span { partition, offsets: 0..1_000_000 }).collect();
+    let (mut merge, mut searched) = (Merge::new(spans, false, 256, usize::MAX / 8).limited_to(10_000), 0);
+    while merge.taken < 10_000 {
+        if merge.peek().is_some() {
+            merge.pop();
+            continue;
+        }
+        while let Some((partition, offsets)) = merge.open_window() {
+            let tally = Tally { searched: 1, bytes: 10, not_decoded: 0 };
+            let record = |offset| (offset, move || Scanned { offset, timestamp: offset, tally, text: vec![b'x'] });
+            searched += merge.add(partition, offsets.clone().map(record), offsets.end).expect("it is closed").searched;
+        }
+    }
+    assert!(searched < 12_000, "{searched}");
+}
+
+#[test]
 fn deleted_records_end_a_backward_merge_but_not_a_forward_one() {
     let merge = |is_backwards| Merge::new(vec![Span { partition: 0, offsets: 0..10 }], is_backwards, 8, 1_000);
     let (mut backwards, mut forwards) = (merge(true), merge(false));
-    assert_eq!((backwards.open_window(), forwards.open_window()), (Some((0, 2)), Some((0, 0))));
+    assert_eq!((backwards.open_window(), forwards.open_window()), (Some((0, 2..10)), Some((0, 0..8))));
     assert!(!forwards.forget_below(0, 5) && !backwards.forget_below(0, 2) && backwards.forget_below(0, 5));
-    assert_eq!(backwards.open_window(), Some((0, 5)));
+    assert_eq!(backwards.open_window(), Some((0, 5..10)));
     assert!(backwards.forget_below(0, 50) && backwards.is_finished());
 }
