@@ -3,6 +3,7 @@
 mod cursors;
 mod erasure;
 mod faults;
+mod fetched;
 mod keys;
 mod limits;
 mod manual;

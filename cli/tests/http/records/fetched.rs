@@ -1,0 +1,90 @@
+//! Tests that reads fetch each batch about once, and that the batches which they keep change no result.
+
+use serde_json::{Value, json};
+
+use super::{BASE_MS, cursor, name, numbers, read, topic, write_numbers};
+use crate::support::{Api, Cluster};
+
+/// Returns the bytes of a topic that the brokers have read for clients.
+async fn fetched(cluster: &Cluster, topic: &str) -> f64 {
+    let (series, mut bytes) = (format!("flowstone_topic_out_bytes_total{{topic=\"{}\"}} ", name(topic)), 0.0);
+    for broker in 1..=3 {
+        let text = Api::at(cluster.broker(broker)["admin"].as_str().expect("an address")).get("/metrics").await.text();
+        bytes += text.lines().find_map(|line| line.strip_prefix(&series)?.parse::<f64>().ok()).unwrap_or(0.0);
+    }
+    bytes
+}
+
+/// Follows the cursor from `page` to the end, and returns all pages.
+async fn pages_from(api: &Api, topic: &str, query: &str, page: Value) -> Vec<Value> {
+    let mut pages = vec![page];
+    while let Some(last) = pages.last().filter(|last| last["reason"] != "end") {
+        let next = read(api, topic, &format!("{query}&cursor={}", cursor(last))).await;
+        pages.push(next);
+    }
+    pages
+}
+
+#[tokio::test]
+async fn pages_and_exports_fetch_each_byte_at_most_twice() {
+    const RECORDS: i64 = 1_800;
+    let cluster = Cluster::open();
+    let (api, topic) = (cluster.api(1), topic(&cluster.api(1), 3).await);
+    // A batch is larger than a page, and than the first window of a merge.
+    for numbers in [0..900, 900..RECORDS] {
+        write_numbers(&api, &topic, numbers, 3).await;
+    }
+    let export = async |order: &str| api.get(&format!("{topic}/records?format=jsonl&order={order}")).await.text();
+    export("any").await;
+    let stored = fetched(&cluster, &topic).await;
+    assert!(stored > 0.0);
+
+    for order in ["oldest", "newest", "any"] {
+        let (query, before) = (format!("order={order}&limit=100"), fetched(&cluster, &topic).await);
+        let pages = pages_from(&api, &topic, &query, read(&api, &topic, &query).await).await;
+        let mut taken: Vec<_> = pages.iter().flat_map(numbers).collect();
+        match order {
+            "newest" => taken.reverse(),
+            "any" => taken.sort_unstable(),
+            _ => {}
+        }
+        assert_eq!(taken, Vec::from_iter(0..RECORDS), "{order}");
+        let paged = fetched(&cluster, &topic).await;
+        assert!(paged - before <= 2.0 * stored, "{order}: {} bytes of {stored}", paged - before);
+
+        assert_eq!(export(order).await.lines().count() as i64, RECORDS);
+        assert_eq!(fetched(&cluster, &topic).await - paged, stored, "{order}");
+    }
+}
+
+#[tokio::test]
+async fn short_page_fetches_no_batch_far_behind_its_records() {
+    let cluster = Cluster::open();
+    let (api, topic) = (cluster.api(2), topic(&cluster.api(2), 1).await);
+    for first in (0..100).step_by(20) {
+        write_numbers(&api, &topic, first..first + 20, 1).await;
+    }
+    assert_eq!(numbers(&read(&api, &topic, "limit=1").await), [0]);
+    let one = fetched(&cluster, &topic).await;
+    read(&api, &topic, "limit=100").await;
+    assert!(one > 0.0 && fetched(&cluster, &topic).await >= 5.0 * one, "{one}");
+}
+
+#[tokio::test]
+async fn next_page_lacks_what_was_erased_and_has_what_was_written_since() {
+    let cluster = Cluster::open();
+    let (api, topic) = (cluster.api(1), topic(&cluster.api(1), 1).await);
+    let record = |number: i64| json!({"key": format!("k{number}"), "value": number, "timestamp": BASE_MS + number});
+    api.post(&format!("{topic}/records"), json!({"records": (0..6).map(record).collect::<Vec<_>>()})).await.ok();
+    let (forwards, backwards) = ("limit=2", "limit=2&order=newest");
+    let firsts = [read(&api, &topic, forwards).await, read(&api, &topic, backwards).await];
+    api.post("erasures", json!({"topics": [name(&topic)], "keys": ["k3"]})).await.ok();
+    api.post(&format!("{topic}/records"), json!({"records": [record(6)]})).await.ok();
+
+    let expected = [&["0", "1", "2", "4", "5", "6"][..], &["5", "4", "2", "1", "0"]];
+    for ((query, first), expected) in [forwards, backwards].into_iter().zip(firsts).zip(expected) {
+        let pages = pages_from(&api, &topic, query, first).await;
+        let records = pages.iter().flat_map(|page| page["records"].as_array().expect("records"));
+        assert_eq!(Vec::from_iter(records.filter_map(|record| record["value"].as_str())), expected);
+    }
+}
