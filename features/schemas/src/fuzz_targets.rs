@@ -8,6 +8,8 @@ use crate::{Form, Format, Newer, Schema, Strictness};
 pub fn schema_and_record(format: Format, bytes: &[u8]) {
     let mut parts = bytes.splitn(2, |byte| *byte == 0xFF);
     let (text, record) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(record).is_ok();
+    assert_eq!(crate::json::syntax::is_valid(record), is_json, "both parsers of JSON agree");
     let Ok(text) = std::str::from_utf8(text) else { return };
     let Ok(schema) = Schema::parse(format, text, &[], Strictness::Strict) else { return };
     for form in [

@@ -1,11 +1,13 @@
 //! JSON as a tree that keeps what `serde_json::Value` drops: the order of members, the digits of numbers, and the
-//! position of each value. `serde_json` does the parsing.
+//! position of each value.
+
+pub mod syntax;
 
 use std::fmt;
 
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use self::syntax::{Malformed, Quoted};
 use crate::error::SchemaError;
 
 /// A JSON value. Its `Display` has no whitespace. Equality ignores positions.
@@ -52,38 +54,21 @@ impl Json {
     /// # Errors
     /// With the line and column of the fault.
     pub fn parse(text: &str, levels_max: usize) -> Result<Self, SchemaError> {
-        // This pass does not recurse.
-        let raw: &RawValue = serde_json::from_str(text).map_err(|error| {
+        let (bytes, parser) = (text.as_bytes(), Parser { text, levels_max });
+        let fault = match parser.value(syntax::skip_space(bytes, 0), levels_max) {
+            Ok((json, end)) if syntax::skip_space(bytes, end) == text.len() => return Ok(json),
+            Ok((_, end)) => Fault::Syntax((end, "bytes are left over")),
+            Err(fault) => fault,
+        };
+        // A mistake in the syntax comes first, in the words of `serde_json`. This pass does not recurse.
+        serde_json::from_str::<&RawValue>(text).map_err(|error| {
             let line_start: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
             malformed(text, line_start + error.column().saturating_sub(1), &error)
         })?;
-        Self::build(text, raw.get(), levels_max, levels_max)
-    }
-
-    /// `raw` is a well-formed slice of `text`.
-    fn build(text: &str, raw: &str, levels_left: usize, levels_max: usize) -> Result<Self, SchemaError> {
-        let at = raw.as_ptr().addr() - text.as_ptr().addr();
-        let failed = |error| malformed(text, at, &error);
-        let inner = |raw: &RawValue| Self::build(text, raw.get(), levels_left - 1, levels_max);
-        let kind = match raw.as_bytes().first() {
-            Some(b'[' | b'{') if levels_left == 0 => {
-                return Err(SchemaError::at(text, at, format!("it is nested more than {levels_max} levels deep")));
-            }
-            Some(b'[') => {
-                let items: Vec<&RawValue> = serde_json::from_str(raw).map_err(failed)?;
-                Kind::Array(items.into_iter().map(inner).collect::<Result<_, _>>()?)
-            }
-            Some(b'{') => {
-                let Members(members) = serde_json::from_str(raw).map_err(failed)?;
-                let members = members.into_iter().map(|(name, raw)| Ok((name, inner(raw)?)));
-                Kind::Object(members.collect::<Result<_, SchemaError>>()?)
-            }
-            Some(b'"') => Kind::String(serde_json::from_str(raw).map_err(failed)?),
-            Some(b't' | b'f') => Kind::Bool(raw == "true"),
-            Some(b'n') => Kind::Null,
-            _ => Kind::Number(raw.to_owned()),
-        };
-        Ok(Self { kind, at })
+        Err(match fault {
+            Fault::Syntax((at, cause)) => SchemaError::at(text, at, format!("this is not JSON: {cause}")),
+            Fault::Other(error) => *error,
+        })
     }
 
     /// Returns the member `name`, if this is an object that has it.
@@ -139,33 +124,83 @@ pub fn quoted(text: &str) -> String {
     serde_json::to_string(text).expect("every string can be written as JSON")
 }
 
+/// Appends `text` as a JSON string.
+#[inline]
+pub(crate) fn push_quoted(out: &mut String, text: &str) {
+    if syntax::skip_plain(text.as_bytes(), 0) < text.len() {
+        return out.push_str(&quoted(text));
+    }
+    out.push('"');
+    out.push_str(text);
+    out.push('"');
+}
+
 fn malformed(text: &str, offset: usize, error: &serde_json::Error) -> SchemaError {
     let message = error.to_string();
     let cause = message.rsplit_once(" at line ").map_or(message.as_str(), |(cause, _)| cause);
     SchemaError::at(text, offset, format!("this is not JSON: {cause}"))
 }
 
-/// The members of an object, in their order and not parsed.
-struct Members<'a>(Vec<(String, &'a RawValue)>);
+struct Parser<'a> {
+    text: &'a str,
+    levels_max: usize,
+}
 
-impl<'a> Deserialize<'a> for Members<'a> {
-    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Self(Vec::new()))
+enum Fault {
+    Syntax(Malformed),
+    Other(Box<SchemaError>),
+}
+
+impl From<Malformed> for Fault {
+    fn from(malformed: Malformed) -> Self {
+        Self::Syntax(malformed)
     }
 }
 
-impl<'a> Visitor<'a> for Members<'a> {
-    type Value = Self;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
+impl Parser<'_> {
+    /// Returns the value at `at`, and the offset after it.
+    fn value(&self, at: usize, levels_left: usize) -> Result<(Json, usize), Fault> {
+        let bytes = self.text.as_bytes();
+        let (kind, end) = match bytes.get(at) {
+            Some(b'[' | b'{') if levels_left == 0 => {
+                let cause = format!("it is nested more than {} levels deep", self.levels_max);
+                return Err(Fault::Other(Box::new(SchemaError::at(self.text, at, cause))));
+            }
+            Some(first @ (b'[' | b'{')) => {
+                let (mut items, mut members) = (Vec::new(), Vec::new());
+                let end = syntax::walk(bytes, at, |name, start| {
+                    let name = name.map(|name| self.string(name, at)).transpose()?;
+                    let (json, end) = self.value(start, levels_left - 1)?;
+                    match name {
+                        Some(name) => members.push((name, json)),
+                        None => items.push(json),
+                    }
+                    Ok::<_, Fault>(end)
+                })?;
+                (if *first == b'[' { Kind::Array(items) } else { Kind::Object(members) }, end)
+            }
+            Some(b'"') => {
+                let string = syntax::string(bytes, at)?;
+                (Kind::String(self.string(string, at)?), string.end)
+            }
+            Some(b'-' | b'0'..=b'9') => {
+                let (_, end) = syntax::number(bytes, at)?;
+                (Kind::Number(self.text[at..end].to_owned()), end)
+            }
+            Some(b'n') => (Kind::Null, syntax::word(bytes, at)?),
+            first => (Kind::Bool(first == Some(&b't')), syntax::word(bytes, at)?),
+        };
+        Ok((Json { kind, at }, end))
     }
 
-    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Self, A::Error> {
-        while let Some(member) = map.next_entry()? {
-            self.0.push(member);
+    /// Returns the text of a string. Half a surrogate pair is a fault of the value at `at`.
+    #[inline]
+    fn string(&self, Quoted { start, end, has_escapes }: Quoted, at: usize) -> Result<String, Fault> {
+        if !has_escapes {
+            return Ok(self.text[start + 1..end - 1].to_owned());
         }
-        Ok(self)
+        serde_json::from_str(&self.text[start..end])
+            .map_err(|error| Fault::Other(Box::new(malformed(self.text, at, &error))))
     }
 }
 

@@ -5,7 +5,8 @@ use std::cell::{Cell, OnceCell};
 
 use flowstone_basics::text::without_mark;
 use flowstone_registry::Part;
-use serde::de::IgnoredAny;
+use flowstone_schemas::json::syntax::{each_member, is_valid};
+use smallvec::SmallVec;
 
 use crate::Decoding;
 use crate::binary::Type;
@@ -46,16 +47,30 @@ pub(super) enum Found<'a> {
 
 type Test<'a> = &'a dyn Fn(Found<'_>) -> bool;
 
-/// The record under test. It checks only once whether its key and its value are JSON.
+/// The names with which a filter's paths begin, for the key and for the value.
+pub(super) type FirstNames = [Vec<String>; 2];
+
+/// The record under test. It passes the JSON of its key and of its value only once, however many fields are compared.
 pub(super) struct Subject<'a> {
     pub(super) decoding: &'a Decoding<'a>,
-    key_json: OnceCell<Option<&'a [u8]>>,
-    value_json: OnceCell<Option<&'a [u8]>>,
+    names: &'a FirstNames,
+    /// `None` in a cell if that part is not JSON.
+    documents: [OnceCell<Option<Document<'a>>>; 2],
 }
 
+/// Valid JSON, without the white space and the byte order mark around it.
+struct Document<'a> {
+    json: &'a [u8],
+    /// If it is an object, its members that have one of the [`FirstNames`].
+    members: Members<'a>,
+}
+
+/// Names, each with the text of its value.
+type Members<'a> = SmallVec<[(&'a str, &'a [u8]); 4]>;
+
 impl<'a> Subject<'a> {
-    pub(super) fn new(decoding: &'a Decoding<'a>) -> Self {
-        Self { decoding, key_json: OnceCell::new(), value_json: OnceCell::new() }
+    pub(super) fn new(decoding: &'a Decoding<'a>, names: &'a FirstNames) -> Self {
+        Self { decoding, names, documents: Default::default() }
     }
 
     /// Returns the texts in which a word is searched.
@@ -74,7 +89,7 @@ impl Field {
         let record = subject.decoding.record;
         let number = |number: i64| Some(test(Found::Number(number.to_string().as_bytes())));
         let whole = |bytes: Option<&[u8]>| test(bytes.map_or(Found::Null, Found::Bytes));
-        let (part, json, path) = match self {
+        let (part, path) = match self {
             Self::As(field, read_as) => return field.any_as(*read_as, subject, test),
             Self::Partition => return number(record.partition.into()),
             Self::Offset => return number(record.offset),
@@ -83,24 +98,26 @@ impl Field {
                 let named = record.headers.iter().filter(|(key, _)| *key == name.as_bytes());
                 return Some(any_or_null(named.map(|(_, value)| whole(*value)), test));
             }
-            Self::Key(path) => (Part::Key, &subject.key_json, path),
-            Self::Value(path) => (Part::Value, &subject.value_json, path),
+            Self::Key(path) => (Part::Key, path),
+            Self::Value(path) => (Part::Value, path),
         };
-        if let Some(json) = subject.decoding.json(part) {
-            let is_avro = subject.decoding.get(part).is_some_and(|decoded| decoded.format == Some("AVRO"));
-            return Some(any_at(json.as_bytes(), path, is_avro, test));
-        }
-        let bytes = record.part(part);
-        match bytes.filter(|_| !path.is_empty()) {
-            Some(bytes) => json.get_or_init(|| as_json(bytes)).map(|json| any_at(json, path, false, test)),
-            None => Some(whole(bytes)).filter(|holds| *holds || !subject.decoding.is_withheld(part)),
+        let decoded = subject.decoding.json(part).map(str::as_bytes);
+        let is_avro = decoded.is_some() && subject.decoding.get(part).is_some_and(|it| it.format == Some("AVRO"));
+        match (decoded, decoded.or(record.part(part))) {
+            (_, Some(bytes)) if !path.is_empty() => {
+                let read = || Document::read(bytes, &subject.names[part as usize]);
+                let document = subject.documents[part as usize].get_or_init(read);
+                document.as_ref().map(|document| document.any_at(path, is_avro, test))
+            }
+            (Some(json), _) => Some(any_at(json, path, is_avro, test)),
+            (None, bytes) => Some(whole(bytes)).filter(|holds| *holds || !subject.decoding.is_withheld(part)),
         }
     }
 
     fn any_as(&self, read_as: Type, subject: &Subject<'_>, test: Test<'_>) -> Option<bool> {
         let has_misfit = Cell::new(false);
         let stored = Decoding::new(subject.decoding.record, None);
-        let holds = self.any(&Subject::new(&stored), &|found| {
+        let holds = self.any(&Subject::new(&stored, subject.names), &|found| {
             let Found::Bytes(bytes) = found else { return test(found) };
             match read_as.read(bytes) {
                 Some(text) if read_as == Type::Uuid => test(Found::Text(text.as_bytes())),
@@ -123,6 +140,15 @@ impl Field {
         }
     }
 
+    /// Adds the name with which the field's path begins, if it has one.
+    pub(super) fn note_name(&self, names: &mut FirstNames) {
+        if let (Some(part), Self::Key(path) | Self::Value(path)) = (self.part(), self)
+            && let Some(Step::Name(name)) = path.first()
+        {
+            names[part as usize].push(name.clone());
+        }
+    }
+
     /// Returns whether this is a whole key, value or header.
     pub(super) fn is_bytes(&self) -> bool {
         match self {
@@ -132,10 +158,31 @@ impl Field {
     }
 }
 
-/// Returns valid JSON without the white space and the byte order mark around it.
-fn as_json(bytes: &[u8]) -> Option<&[u8]> {
-    let json = without_mark(bytes).trim_ascii();
-    serde_json::from_slice::<IgnoredAny>(json).ok().map(|_| json)
+impl<'a> Document<'a> {
+    fn read(bytes: &'a [u8], names: &'a [String]) -> Option<Self> {
+        let (json, mut members) = (without_mark(bytes).trim_ascii(), Members::new());
+        let is_json = match json.first() {
+            Some(b'{') => each_member(json, |given, member| {
+                let find = |given: &[u8]| names.iter().find(|name| name.as_bytes() == given);
+                if let Some(name) = given.plain.map_or_else(|| find(&unquoted(given.json)), find) {
+                    members.push((name.as_str(), member));
+                }
+            }),
+            _ => is_valid(json),
+        };
+        is_json.then_some(Self { json, members })
+    }
+
+    fn any_at(&self, path: &[Step], is_avro: bool, test: Test<'_>) -> bool {
+        let is_wrapper = is_avro && unwrapped(self.json, path.first()).is_some();
+        match (self.json.first(), path) {
+            (Some(b'{'), [Step::Name(name), rest @ ..]) if !is_wrapper => {
+                let named = self.members.iter().filter(|(given, _)| given == name);
+                any_or_null(named.map(|(_, member)| any_at(member, rest, is_avro, test)), test)
+            }
+            _ => any_at(self.json, path, is_avro, test),
+        }
+    }
 }
 
 fn any_at(json: &[u8], path: &[Step], is_avro: bool, test: Test<'_>) -> bool {

@@ -38,13 +38,16 @@ use flowstone_registry::Part;
 use regex::bytes::Regex;
 
 use self::comparison::Comparison;
-use self::field::{Field, Subject};
+use self::field::{Field, FirstNames, Subject};
 use self::time::TimeComparison;
 use crate::{Decoding, RecordView, binary};
 
 /// A parsed filter.
 #[derive(Clone, Debug)]
-pub struct Filter(Condition);
+pub struct Filter {
+    condition: Condition,
+    names: FirstNames,
+}
 
 /// What a filter says of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +88,9 @@ impl Filter {
 
     /// Like [`Self::parse`], but a time such as `-1h` counts from `now_ms`.
     pub fn parse_at(text: &str, now_ms: i64) -> Result<Self, FilterError> {
-        parse::parse(text, now_ms).map(Self)
+        let (condition, mut names) = (parse::parse(text, now_ms)?, FirstNames::default());
+        condition.note_names(&mut names);
+        Ok(Self { condition, names })
     }
 
     /// Tests a record.
@@ -95,27 +100,36 @@ impl Filter {
 
     /// Tests a record whose [parts](Self::parts) may name schemas.
     pub fn test_decoded(&self, decoding: &Decoding<'_>) -> Verdict {
-        self.0.test(&Subject::new(decoding))
+        self.condition.test(&Subject::new(decoding, &self.names))
     }
 
     /// Returns the parts of a record that the filter would decode.
     pub fn parts(&self) -> Vec<Part> {
-        Part::ALL.into_iter().filter(|part| self.0.decodes(*part)).collect()
+        Part::ALL.into_iter().filter(|part| self.condition.decodes(*part)).collect()
     }
 
     /// Returns keys of which every selected record has one, as for `key = ada and paid`. `key = 17` gives that text,
     /// and the number in each length.
     pub fn only_keys(&self) -> Option<Vec<Vec<u8>>> {
-        self.0.only_keys()
+        self.condition.only_keys()
     }
 
     /// Returns whether the filter reads bytes as a type, with `as`.
     pub fn has_types(&self) -> bool {
-        self.0.has_types()
+        self.condition.has_types()
     }
 }
 
 impl Condition {
+    fn note_names(&self, names: &mut FirstNames) {
+        match self {
+            Self::Word(_) => {}
+            Self::Compare(field, ..) => field.note_name(names),
+            Self::Not(condition) => condition.note_names(names),
+            Self::All(conditions) | Self::Any(conditions) => conditions.iter().for_each(|it| it.note_names(names)),
+        }
+    }
+
     fn decodes(&self, part: Part) -> bool {
         match self {
             Self::Word(_) => true,

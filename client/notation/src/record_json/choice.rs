@@ -1,6 +1,7 @@
 //! Parses a key or value that is to be encoded with a schema.
 
 use flowstone_registry::Version;
+use flowstone_schemas::json::syntax;
 
 use super::parts::members;
 
@@ -45,12 +46,16 @@ impl SchemaChoice {
 /// string that holds an object or array stands for that, as `consume -o json` prints JSON that was stored as text.
 pub(super) fn to_encode(json: &[u8], is_decoded: bool) -> Option<Vec<u8>> {
     let is_document = |text: &String| {
-        text.trim_start().starts_with(['{', '[']) && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()
+        text.trim_start().starts_with(['{', '[']) && syntax::is_valid(text.as_bytes())
     };
     match json {
         _ if is_decoded => Some(json.to_vec()),
         b"null" => None,
-        _ => Some(serde_json::from_slice(json).ok().filter(is_document).map_or(json.to_vec(), String::into_bytes)),
+        [b'"', ..] => {
+            let document = serde_json::from_slice(json).ok().filter(is_document);
+            Some(document.map_or_else(|| json.to_vec(), String::into_bytes))
+        }
+        _ => Some(json.to_vec()),
     }
 }
 

@@ -19,7 +19,6 @@ pub use decoded::{add_decoded, write_decoded};
 pub use parse::{HEADERS_TOO_LARGE, Parsed, parse, parse_for_schemas};
 pub use request::{parse_lines, parse_list};
 pub use shown::{Shown, write_shown};
-use std::io::Write as _;
 
 /// Appends the record as one line of JSON, including the line end.
 pub fn write(record: &RecordView<'_>, out: &mut Vec<u8>) {
@@ -34,9 +33,15 @@ type Writer = fn(Option<&[u8]>, &mut Vec<u8>);
 fn write_members(record: &RecordView<'_>, [write_key, write_value]: [Writer; 2], out: &mut Vec<u8>) {
     out.extend_from_slice(b"{\"topic\":");
     text(record.topic, out);
-    let RecordView { partition, offset, timestamp, .. } = record;
-    // Writing to memory cannot fail.
-    let _ = write!(out, ",\"partition\":{partition},\"offset\":{offset},\"timestamp\":{timestamp},\"key\":");
+    let mut number = |before: &[u8], number: i64| {
+        out.extend_from_slice(before);
+        // Writing to memory cannot fail. The library is faster than `write!`.
+        let _ = serde_json::to_writer(&mut *out, &number);
+    };
+    number(b",\"partition\":", record.partition.into());
+    number(b",\"offset\":", record.offset);
+    number(b",\"timestamp\":", record.timestamp);
+    out.extend_from_slice(b",\"key\":");
     write_key(record.key, out);
     out.extend_from_slice(b",\"value\":");
     write_value(record.value, out);
@@ -73,9 +78,34 @@ pub fn nullable(bytes: Option<&[u8]>, out: &mut Vec<u8>) {
     }
 }
 
+/// Appends a JSON string, with the bytes that `serde_json` writes.
+///
+/// The library makes two calls for each quote, and most values are JSON that is full of them. Here a quote costs no
+/// branch. The checks do not stop early, so that the compiler can test many bytes at once.
 fn text(string: &str, out: &mut Vec<u8>) {
-    // Writing a string to memory cannot fail.
-    let _ = serde_json::to_writer(out, string);
+    const CHUNK_BYTES: usize = 128;
+    let needs_backslash = |byte: u8| (byte == b'"') | (byte == b'\\');
+    if string.bytes().fold(u8::MAX, u8::min) < b' ' {
+        // Writing a string to memory cannot fail.
+        let _ = serde_json::to_writer(out, string);
+        return;
+    }
+    out.push(b'"');
+    for chunk in string.as_bytes().chunks(CHUNK_BYTES) {
+        if !chunk.iter().fold(false, |found, byte| found | needs_backslash(*byte)) {
+            out.extend_from_slice(chunk);
+            continue;
+        }
+        let (mut escaped, mut length) = ([b'\\'; 2 * CHUNK_BYTES], 0);
+        for &byte in chunk {
+            length += usize::from(needs_backslash(byte));
+            // The remainder changes nothing, but saves the check of the index.
+            escaped[length % (2 * CHUNK_BYTES)] = byte;
+            length += 1;
+        }
+        out.extend_from_slice(&escaped[..length]);
+    }
+    out.push(b'"');
 }
 
 #[cfg(test)]
@@ -202,6 +232,13 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn string_is_written_as_by_serde_json(string in r#"["\\]{0,140}[a"\\é\x7f]{0,140}[b-z]{0,140}[c-z\x1f\n]?"#) {
+            let mut out = Vec::new();
+            text(&string, &mut out);
+            prop_assert_eq!(out, serde_json::to_vec(&string).expect("a string"));
+        }
+
         #[test]
         fn written_record_is_parsed_unchanged(
             key in option::of(vec(any::<u8>(), 0..20)),

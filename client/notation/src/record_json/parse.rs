@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use flowstone_client::Event;
 use flowstone_client::keys::APPEND_ID_HEADER;
+use flowstone_schemas::json::syntax::{Name, each_member};
 use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 use std::borrow::Cow;
@@ -133,13 +134,19 @@ pub fn parse(line: &[u8]) -> Result<Parsed, String> {
 /// # Errors
 /// A text that describes the mistake.
 pub fn parse_for_schemas(line: &[u8], are_encoded: [bool; 2]) -> Result<Parsed, String> {
-    parse_object(checked_object(line)?, Origin::Command(are_encoded), &mut HeaderBudget::of(line))
+    parse_line(line, Origin::Command(are_encoded), &mut HeaderBudget::of(line))
 }
 
-/// Checks that `line` is one JSON object, and returns it without the white space around it.
-pub(super) fn checked_object(line: &[u8]) -> Result<&[u8], String> {
-    let object = line.trim_ascii();
-    match object.first() {
+/// Parses a record from any text. A mistake in its syntax is named before any other.
+#[inline]
+pub(super) fn parse_line(line: &[u8], origin: Origin, budget: &mut HeaderBudget) -> Result<Parsed, String> {
+    parse_object(line, origin, budget).map_err(|error| check_object(line).err().unwrap_or(error))
+}
+
+/// Checks that `line` is one JSON object.
+#[cold]
+fn check_object(line: &[u8]) -> Result<(), String> {
+    match line.trim_ascii().first() {
         Some(b'{') => {}
         Some(b'[') => {
             return Err(
@@ -155,12 +162,21 @@ pub(super) fn checked_object(line: &[u8]) -> Result<&[u8], String> {
         let text = error.to_string().replace(" at line 1 column ", " at column ");
         if error.is_eof() { format!("{text}; a record must be on one line, as `jq -c` prints it") } else { text }
     })?;
-    Ok(object)
+    Ok(())
 }
 
-/// Parses a record from an object whose syntax is valid.
+/// Parses a record from an object. The error for wrong syntax does not say where that is.
 pub(super) fn parse_object(object: &[u8], origin: Origin, budget: &mut HeaderBudget) -> Result<Parsed, String> {
-    let fields = Fields::of(object, origin)?;
+    let (mut fields, mut added) = (Fields::default(), Ok(()));
+    let is_object = each_member(object, |name, json| {
+        if added.is_ok() {
+            added = fields.add(name, json, origin);
+        }
+    });
+    added?;
+    if !is_object {
+        return Err("expected a JSON object".to_owned());
+    }
     // kcat copies the bytes of a binary key or value into the string.
     if !fields.is_from_kcat && std::str::from_utf8(object).is_err() {
         return Err(
@@ -233,37 +249,37 @@ pub(super) fn parse_object(object: &[u8], origin: Origin, budget: &mut HeaderBud
 }
 
 impl<'a> Fields<'a> {
-    fn of(object: &'a [u8], origin: Origin) -> Result<Self, String> {
-        let mut fields = Fields::default();
-        for (name, json) in members(object) {
-            let name = string(name)?;
-            let name = String::from_utf8_lossy(&name);
-            fields.is_from_kcat |= name == "payload";
+    fn add(&mut self, name: Name<'a>, json: &'a [u8], origin: Origin) -> Result<(), String> {
+        let name = match name.plain {
+            Some(plain) => Cow::Borrowed(plain),
+            None => string(name.json)?,
+        };
+        self.is_from_kcat |= *name == *b"payload";
             let field = match &*name {
-                "partition" => &mut fields.partition,
-                "offset" => &mut fields.offset,
-                "timestamp" | "ts" => &mut fields.timestamp,
-                "key" => &mut fields.key,
-                "value" | "payload" => &mut fields.value,
-                "headers" => &mut fields.headers,
-                "key_record_name" => &mut fields.record_names[0],
-                "value_record_name" => &mut fields.record_names[1],
-                "key_decoded" => &mut fields.decoded[0],
-                "value_decoded" => &mut fields.decoded[1],
-                "topic" | "tstype" | "broker" => continue,
+                b"partition" => &mut self.partition,
+                b"offset" => &mut self.offset,
+                b"timestamp" | b"ts" => &mut self.timestamp,
+                b"key" => &mut self.key,
+                b"value" | b"payload" => &mut self.value,
+                b"headers" => &mut self.headers,
+                b"key_record_name" => &mut self.record_names[0],
+                b"value_record_name" => &mut self.record_names[1],
+                b"key_decoded" => &mut self.decoded[0],
+                b"value_decoded" => &mut self.decoded[1],
+                b"topic" | b"tstype" | b"broker" => return Ok(()),
                 // The mark in an export of uncommitted records.
-                "transaction" if matches!(json, b"\"aborted\"" | b"\"undecided\"") => {
+                b"transaction" if matches!(json, b"\"aborted\"" | b"\"undecided\"") => {
                     return Err(format!(
                         "the record's transaction is {}, and a copy would count as committed; export with the \
                          isolation read_committed, or remove the field `transaction` to store it all the same",
                         String::from_utf8_lossy(json).trim_matches('"')
                     ));
                 }
-                "key_schema_id" | "value_schema_id" => {
-                    fields.are_decoded[usize::from(name != "key_schema_id")] = true;
-                    continue;
+                b"key_schema_id" | b"value_schema_id" => {
+                    self.are_decoded[usize::from(*name != *b"key_schema_id")] = true;
+                    return Ok(());
                 }
-                "key_error" | "payload_error" => {
+                b"key_error" | b"payload_error" => {
                     return Err(
                         "kcat could not decode this record and left its content out; run kcat without -s".into()
                     );
@@ -275,15 +291,14 @@ impl<'a> Fields<'a> {
                     };
                     return Err(format!(
                         "unknown field `{}`; a record has `key`, `value`, `headers` and `timestamp`. To store {remedy}",
-                        name.escape_debug()
+                        String::from_utf8_lossy(&name).escape_debug()
                     ));
                 }
             };
-            if field.replace(json).is_some() {
-                return Err(format!("duplicate field `{name}`"));
-            }
+        match field.replace(json) {
+            Some(_) => Err(format!("duplicate field `{}`", String::from_utf8_lossy(&name))),
+            None => Ok(()),
         }
-        Ok(fields)
     }
 
     /// Returns the record name of the key (0) or of the value (1), as the command line or the HTTP API gives it.

@@ -3,7 +3,7 @@
 //! This keeps the order of members and the digits of numbers in a record's value. It also lets through strings that are
 //! not UTF-8, which kcat writes and which `serde_json`'s `RawValue` refuses.
 
-use serde::de::IgnoredAny;
+use flowstone_schemas::json::syntax::value_end;
 
 /// Returns the elements of an array, or the names and values of an object in turn. `json` must be a valid array or
 /// object, without white space before it.
@@ -12,9 +12,7 @@ pub(crate) fn parts(json: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let [b'{' | b'[' | b',' | b':', after @ ..] = rest.trim_ascii_start() else { return None };
         let after = after.trim_ascii_start();
-        let mut values = serde_json::Deserializer::from_slice(after).into_iter::<IgnoredAny>();
-        values.next()?.ok()?;
-        let (part, behind) = after.split_at(values.byte_offset());
+        let (part, behind) = after.split_at(value_end(after, 0)?);
         rest = behind;
         Some(part)
     })

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::parse::{HeaderBudget, Origin, Parsed, checked_object, parse_object};
+use super::parse::{HeaderBudget, Origin, Parsed, parse_line, parse_object};
 use super::parts::parts;
 
 /// The form of a body. Parsing it checks the syntax, and takes no memory.
@@ -31,11 +31,13 @@ pub fn parse_list(object: &[u8]) -> Result<impl Iterator<Item = Result<Parsed, S
 
 /// Parses one record from each line that is not blank. An error is a text that names the line and the mistake.
 pub fn parse_lines(body: &[u8]) -> impl Iterator<Item = Result<Parsed, String>> {
-    let lines = body.split(|byte| *byte == b'\n').zip(1_usize..).filter(|(line, _)| !line.trim_ascii().is_empty());
+    let ends = memchr::memchr_iter(b'\n', body).chain([body.len()]);
+    let lines = ends.scan(0, move |start, end| Some(&body[std::mem::replace(start, end + 1)..end]));
+    let lines = lines.zip(1_usize..).filter(|(line, _)| !line.trim_ascii().is_empty());
     let mut budget = HeaderBudget::of(body);
     lines.map(move |(line, number)| {
-        checked_object(line)
-            .and_then(|json| record(json, &mut budget))
+        parse_line(line, Origin::Request, &mut budget)
+            .and_then(Parsed::with_required_value)
             .map_err(|error| format!("line {number}: {error}"))
     })
 }

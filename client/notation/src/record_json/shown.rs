@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use serde::de::IgnoredAny;
+use flowstone_schemas::json::syntax;
 
 use super::{Writer, nullable, write_members};
 use crate::RecordView;
@@ -83,7 +83,7 @@ fn decoded(value: Option<&[u8]>, out: &mut Vec<u8>) {
 }
 
 fn is_json(bytes: &[u8]) -> bool {
-    std::str::from_utf8(bytes).is_ok_and(|text| serde_json::from_str::<IgnoredAny>(text).is_ok()) && !is_too_deep(bytes)
+    std::str::from_utf8(bytes).is_ok() && syntax::is_valid(bytes) && !is_too_deep(bytes)
 }
 
 pub(super) fn is_too_deep(json: &[u8]) -> bool {

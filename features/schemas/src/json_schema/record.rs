@@ -8,6 +8,7 @@ use super::graph::{ARRAY, BOOLEAN, FRACTION, INTEGER, NULL, NUMBER, OBJECT, STRI
 use super::number::Number;
 use crate::error::RecordError;
 use crate::json::quoted;
+use crate::json::syntax::{self, Malformed, Quoted, skip_space};
 use crate::limits::LEVELS_MAX;
 
 /// Index of a value in its record. The whole record is 0. A property's value follows its name.
@@ -30,8 +31,6 @@ struct Value {
     next: u32,
 }
 
-/// The offset of a fault, and what it is.
-type Malformed = (usize, &'static str);
 const TOO_DEEP: &str = "too deep";
 
 impl<'a> Record<'a> {
@@ -45,76 +44,45 @@ impl<'a> Record<'a> {
         }
         let mut record = Self { text, values: Vec::with_capacity((text.len() / 8 + 1).min(1024)) };
         let end = record.value(skip_space(text.as_bytes(), 0), LEVELS_MAX).map_err(malformed)?;
+        let end = skip_space(text.as_bytes(), end);
         if end < text.len() { Err(malformed((end, "bytes are left over"))) } else { Ok(record) }
     }
 
-    /// Parses the value at `start`, and returns the offset after it and its whitespace.
+    /// Parses the value at `start`, and returns the offset after it.
     fn value(&mut self, start: usize, levels_left: usize) -> Result<usize, Malformed> {
         let bytes = self.text.as_bytes();
-        let (kind, end) = match &bytes[start..] {
-            [b'"', ..] => return self.string(start),
-            [b'{' | b'[', ..] if levels_left == 0 => return Err((start, TOO_DEEP)),
-            [b'{', ..] => return self.container(OBJECT, start, levels_left - 1),
-            [b'[', ..] => return self.container(ARRAY, start, levels_left - 1),
-            [b'-' | b'0'..=b'9', ..] => number(self.text, start)?,
-            [b't', b'r', b'u', b'e', ..] => (BOOLEAN, start + 4),
-            [b'f', b'a', b'l', b's', b'e', ..] => (BOOLEAN, start + 5),
-            [b'n', b'u', b'l', b'l', ..] => (NULL, start + 4),
-            _ => return Err((start, "expected a value")),
+        let (kind, end) = match bytes.get(start) {
+            Some(b'"') => return Ok(self.push_string(syntax::string(bytes, start)?)),
+            Some(b'{' | b'[') if levels_left == 0 => return Err((start, TOO_DEEP)),
+            Some(b'{') => return self.container(OBJECT, start, levels_left - 1),
+            Some(b'[') => return self.container(ARRAY, start, levels_left - 1),
+            Some(b'-' | b'0'..=b'9') => number(self.text, start)?,
+            Some(b'n') => (NULL, syntax::word(bytes, start)?),
+            _ => (BOOLEAN, syntax::word(bytes, start)?),
         };
         self.push(kind, false, start, end);
-        Ok(skip_space(bytes, end))
+        Ok(end)
     }
 
     fn container(&mut self, kind: Types, start: usize, levels_left: usize) -> Result<usize, Malformed> {
-        let bytes = self.text.as_bytes();
-        let (close, expected) =
-            if kind == OBJECT { (b'}', "expected `,` or `}`") } else { (b']', "expected `,` or `]`") };
-        let index = self.values.len();
+        let (bytes, index) = (self.text.as_bytes(), self.values.len());
         self.push(kind, false, start, start);
-        let mut at = skip_space(bytes, start + 1);
-        if bytes.get(at) != Some(&close) {
-            loop {
-                if kind == OBJECT {
-                    if bytes.get(at) != Some(&b'"') {
-                        return Err((at, "expected a name in double quotes"));
-                    }
-                    at = self.string(at)?;
-                    if bytes.get(at) != Some(&b':') {
-                        return Err((at, "expected `:`"));
-                    }
-                    at = skip_space(bytes, at + 1);
-                }
-                at = self.value(at, levels_left)?;
-                match bytes.get(at) {
-                    Some(b',') => at = skip_space(bytes, at + 1),
-                    Some(byte) if *byte == close => break,
-                    _ => return Err((at, expected)),
-                }
+        let end = syntax::walk(bytes, start, |name, at| {
+            if let Some(name) = name {
+                self.push_string(name);
             }
-        }
-        self.values[index].end = at as u32 + 1;
+            self.value(at, levels_left)
+        })?;
+        self.values[index].end = end as u32;
         self.values[index].next = self.values.len() as u32;
-        Ok(skip_space(bytes, at + 1))
+        Ok(end)
     }
 
-    fn string(&mut self, start: usize) -> Result<usize, Malformed> {
-        let bytes = self.text.as_bytes();
-        let (mut at, mut has_escapes) = (start + 1, false);
-        loop {
-            at = skip_plain(bytes, at);
-            at += match &bytes[at..] {
-                [b'"', ..] => break,
-                [b'\\', b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
-                [b'\\', b'u', a, b, c, d, ..] if [a, b, c, d].iter().all(|digit| digit.is_ascii_hexdigit()) => 6,
-                [b'\\', ..] => return Err((at, "invalid escape")),
-                [] => return Err((at, "expected the end of the string")),
-                _ => return Err((at, "a control character must be escaped")),
-            };
-            has_escapes = true;
-        }
-        self.push(STRING, has_escapes, start, at + 1);
-        Ok(skip_space(bytes, at + 1))
+    /// Returns the offset after the string.
+    #[inline]
+    fn push_string(&mut self, Quoted { start, end, has_escapes }: Quoted) -> usize {
+        self.push(STRING, has_escapes, start, end);
+        end
     }
 
     #[inline]
@@ -236,47 +204,15 @@ fn malformed((offset, what): Malformed) -> RecordError {
     })
 }
 
-#[inline]
-fn skip_space(bytes: &[u8], mut at: usize) -> usize {
-    while matches!(bytes.get(at), Some(b' ' | b'\n' | b'\r' | b'\t')) {
-        at += 1;
-    }
-    at
-}
-
-/// Returns the offset of the next quote, backslash or control character, or the end.
-#[inline]
-fn skip_plain(bytes: &[u8], mut at: usize) -> usize {
-    const ONES: u64 = u64::MAX / 255;
-    // Sets the high bit of the first byte that is below `limit`, and of no byte before that one.
-    let below = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word & (ONES << 7);
-    while let Some(chunk) = bytes[at..].first_chunk() {
-        let word = u64::from_le_bytes(*chunk);
-        let found = below(word, 0x20) | below(word ^ (ONES * 0x22), 1) | below(word ^ (ONES * 0x5c), 1);
-        if found != 0 {
-            return at + found.trailing_zeros() as usize / 8;
-        }
-        at += 8;
-    }
-    at + bytes[at..].iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..0x20)).count()
-}
-
 /// Returns the type and the end of the number at `start`.
 fn number(text: &str, start: usize) -> Result<(Types, usize), Malformed> {
-    let bytes = text.as_bytes();
-    let digits = |at: usize| match bytes[at..].iter().take_while(|byte| byte.is_ascii_digit()).count() {
-        0 => Err((at, "expected a digit")),
-        count => Ok(at + count),
+    let (whole_end, end) = syntax::number(text.as_bytes(), start)?;
+    let is_integer = match &text.as_bytes()[whole_end..end] {
+        [] => true,
+        [b'.', digits @ .., b'1'..=b'9'] if digits.iter().all(u8::is_ascii_digit) => false,
+        _ => Number::new(&text[start..end]).is_integer(),
     };
-    let first = start + usize::from(bytes[start] == b'-');
-    let whole_end = if bytes.get(first) == Some(&b'0') { first + 1 } else { digits(first)? };
-    let mut end = if bytes.get(whole_end) == Some(&b'.') { digits(whole_end + 1)? } else { whole_end };
-    if matches!(bytes.get(end), Some(b'e' | b'E')) {
-        end = digits(end + 1 + usize::from(matches!(bytes.get(end + 1), Some(b'+' | b'-'))))?;
-    } else if end > whole_end && bytes[end - 1] != b'0' {
-        return Ok((FRACTION, end));
-    }
-    Ok((if end == whole_end || Number::new(&text[start..end]).is_integer() { INTEGER } else { FRACTION }, end))
+    Ok((if is_integer { INTEGER } else { FRACTION }, end))
 }
 
 /// `rest` is the inside of a well-formed string.
