@@ -1,10 +1,10 @@
 //! Turns the keys and values that name a schema into JSON.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use flowstone_client::internal::original_topic;
 use flowstone_schemas::wire::{self, Payload, SchemaId};
+use foldhash::HashMap;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -128,7 +128,7 @@ impl Part {
 impl Decoder {
     /// Creates a decoder. It asks `registry` only for the ids that records name.
     pub fn new(registry: Registry) -> Self {
-        let (noted, unloaded) = (HashMap::new(), Vec::new());
+        let (noted, unloaded) = (HashMap::default(), Vec::new());
         Self { registry, noted, unloaded, refusals_left: REFUSALS_MAX, counted_at: Instant::now(), outage: None }
     }
 

@@ -3,6 +3,7 @@
 use super::descriptor::Label;
 use super::reader::{Reader, TOO_DEEP, Value};
 use super::types::{MessageId, Target, Types, WellKnown};
+use super::values::Values;
 use crate::error::RecordError;
 use crate::limits::LEVELS_MAX;
 
@@ -109,15 +110,15 @@ pub(super) fn has_unknown_fields(types: &Types, id: MessageId, body: &[u8], leve
 /// Checks the required fields of a well-formed message that is encoded in `parts`.
 fn required(types: &Types, id: MessageId, parts: &[Value<'_>]) -> Result<(), Misfit> {
     let message = &types[id];
-    let values = message.values(parts);
+    let values = Values::read(message, parts);
     let is_required = |index: &usize| message.fields[*index].label == Label::Required;
-    if values.keys().copied().filter(is_required).count() < message.required_count as usize
-        && let Some(index) = (0..message.fields.len()).find(|index| is_required(index) && !values.contains_key(index))
+    if values.fields().map(|(index, _)| index).filter(is_required).count() < message.required_count as usize
+        && let Some(index) = (0..message.fields.len()).find(|index| is_required(index) && values.of(*index).is_empty())
     {
         return Err(Misfit::from("this required field is missing").within(&message.fields[index].name));
     }
-    for (index, values) in &values {
-        let field = &message.fields[*index];
+    for (index, values) in values.fields() {
+        let field = &message.fields[index];
         let Target::Message(inner) = field.target else { continue };
         for parts in values.chunks(if field.is_repeated() { 1 } else { values.len() }) {
             required(types, inner, parts).map_err(|it| it.within(&field.name))?;

@@ -4,6 +4,7 @@
 //! value has no standard JSON is shown as an ordinary message, so that the rest of the record stays readable.
 
 use std::collections::BTreeMap;
+use std::fmt::Write as _;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -12,8 +13,9 @@ use prost_reflect::prost_types::{Duration, Timestamp};
 use super::check::{self, Misfit};
 use super::descriptor::{Type, camel_case};
 use super::reader::Value;
-use super::types::{Field, Message, MessageId, Target, Types, Values, WellKnown};
-use crate::json::quoted;
+use super::types::{Field, Message, MessageId, Target, Types, WellKnown};
+use super::values::Values;
+use crate::json::{push_quoted, quoted};
 use crate::limits::{LEVELS_MAX, values_max};
 
 /// Seconds of the years 1 to 9999.
@@ -50,7 +52,7 @@ pub(super) fn part(types: &Types, message: MessageId, parts: &[Value<'_>]) -> St
 fn json<'a>(types: &'a Types, message: MessageId, parts: &[Value<'_>], longs: Longs) -> Writer<'a> {
     let size: usize = parts.iter().map(|part| part.bytes().len()).sum();
     let write = |defaults_left| {
-        let mut writer = Writer { types, longs, defaults_left, cut: None, out: String::with_capacity(2 * size) };
+        let mut writer = Writer { types, longs, defaults_left, cut: None, out: String::with_capacity(2 * size + 64) };
         writer.message(message, parts, LEVELS_MAX);
         writer
     };
@@ -73,7 +75,7 @@ impl Writer<'_> {
     /// `parts` are well-formed within `levels_left`.
     fn message(&mut self, id: MessageId, parts: &[Value<'_>], levels_left: usize) {
         let message = &self.types[id];
-        let (values, levels_left) = (message.values(parts), levels_left.saturating_sub(1));
+        let (values, levels_left) = (Values::read(message, parts), levels_left.saturating_sub(1));
         if !self.well_known(message, &values, levels_left) {
             self.out.push('{');
             self.members(message, &values, levels_left);
@@ -84,27 +86,41 @@ impl Writer<'_> {
     fn members(&mut self, message: &Message, values: &Values<'_>, levels_left: usize) {
         if let Some(left) = self.defaults_left {
             // A long name counts as several values.
-            let unset = message.fields.iter().enumerate().filter(|(index, _)| !values.contains_key(index));
-            self.defaults_left = left.checked_sub(unset.map(|(_, it)| 1 + it.name.len() / 32).sum());
+            let cost = |field: &Field| 1 + field.name.len() / 32;
+            let of_set: usize = values.fields().map(|(index, _)| cost(&message.fields[index])).sum();
+            self.defaults_left = left.checked_sub(message.fields.iter().map(cost).sum::<usize>() - of_set);
         }
-        let is_shown = |index: &usize| {
-            values.contains_key(index) || !(message.fields[*index].has_presence || message.fields[*index].is_extension)
-        };
-        let shown: Vec<usize> = match self.defaults_left {
-            Some(_) => (0..message.fields.len()).filter(is_shown).collect(),
-            None => values.keys().copied().collect(),
-        };
-        for index in shown {
-            let field = &message.fields[index];
-            self.comma();
-            // Names need no escapes.
-            self.out.extend(["\"", &field.name, "\":"]);
-            self.field(field, of(values, index), levels_left);
+        let (shows_defaults, mut next) = (self.defaults_left.is_some(), 0);
+        for (index, values) in values.fields() {
+            if shows_defaults {
+                self.defaults(&message.fields[next..index], levels_left);
+            }
+            self.member(&message.fields[index], values, levels_left);
+            next = index + 1;
+        }
+        if shows_defaults {
+            self.defaults(&message.fields[next..], levels_left);
         }
     }
 
+    #[inline]
+    fn defaults(&mut self, unset: &[Field], levels_left: usize) {
+        for field in unset.iter().filter(|field| !field.has_presence && !field.is_extension) {
+            self.member(field, &[], levels_left);
+        }
+    }
+
+    fn member(&mut self, field: &Field, values: &[Value<'_>], levels_left: usize) {
+        self.comma();
+        // Names need no escapes.
+        self.out.push('"');
+        self.out.push_str(&field.name);
+        self.out.push_str("\":");
+        self.field(field, values, levels_left);
+    }
+
     fn comma(&mut self) {
-        if !self.out.ends_with(['{', '[']) {
+        if !matches!(self.out.as_bytes().last(), Some(b'{' | b'[')) {
             self.out.push(',');
         }
     }
@@ -126,12 +142,13 @@ impl Writer<'_> {
 
     fn map(&mut self, entry: &Message, entries: &[Value<'_>], levels_left: usize) {
         if self.longs == Longs::Numbers {
-            entries.chunks(1).for_each(|part| self.note_cut(&entry.fields[0], of(&entry.values(part), 0)));
+            entries.chunks(1).for_each(|part| self.note_cut(&entry.fields[0], Values::read(entry, part).of(0)));
         }
         self.out.push('{');
         for ((_, key), value) in sorted_entries(entry, entries) {
             self.comma();
-            self.out.extend([&quoted(&key), ":"]);
+            push_quoted(&mut self.out, &key);
+            self.out.push(':');
             self.single(&entry.fields[1], &value, levels_left);
         }
         self.out.push('}');
@@ -144,7 +161,7 @@ impl Writer<'_> {
         }
         self.note_cut(field, values);
         let value = values.last().copied().unwrap_or_else(|| self.types.default_of(field));
-        self.out.push_str(&scalar(self.types, field, value, self.longs));
+        push_scalar(&mut self.out, self.types, field, value, self.longs);
     }
 
     fn note_cut(&mut self, field: &Field, values: &[Value<'_>]) {
@@ -164,12 +181,12 @@ impl Writer<'_> {
     fn well_known(&mut self, message: &Message, values: &Values<'_>, levels_left: usize) -> bool {
         let Some(well_known) = message.well_known else { return false };
         match well_known {
-            WellKnown::Wrapper => self.field(&message.fields[0], of(values, 0), levels_left),
-            WellKnown::Value => match values.first_key_value() {
-                Some((index, values)) => self.single(&message.fields[*index], values, levels_left),
+            WellKnown::Wrapper => self.field(&message.fields[0], values.of(0), levels_left),
+            WellKnown::Value => match values.fields().next() {
+                Some((index, values)) => self.single(&message.fields[index], values, levels_left),
                 None => self.out.push_str("null"),
             },
-            WellKnown::Any => self.any(last(values, 0).bytes(), last(values, 1).bytes(), levels_left),
+            WellKnown::Any => self.any(values.last(0).bytes(), values.last(1).bytes(), levels_left),
             WellKnown::Timestamp | WellKnown::Duration | WellKnown::FieldMask => {
                 let Some(text) = as_text(well_known, values) else { return false };
                 self.out.push_str(&quoted(&text));
@@ -191,7 +208,7 @@ impl Writer<'_> {
                 self.out.push_str(",\"value\":");
                 self.message(id, &[Value::Bytes(value)], levels_left);
             }
-            Some(id) => self.members(&types[id], &types[id].values(&[Value::Bytes(value)]), levels_left - 1),
+            Some(id) => self.members(&types[id], &Values::read(&types[id], &[Value::Bytes(value)]), levels_left - 1),
             None => self.out.extend([",\"@value\":\"", &BASE64_STANDARD.encode(value), "\""]),
         }
         self.out.push('}');
@@ -202,45 +219,72 @@ impl Writer<'_> {
 pub(super) fn sorted_entries<'a>(entry: &Message, entries: &[Value<'a>]) -> BTreeMap<(i128, String), Vec<Value<'a>>> {
     let (key_field, mut sorted) = (&entry.fields[0], BTreeMap::new());
     for part in entries.chunks(1) {
-        let mut values = entry.values(part);
-        let key = last(&values, 0);
+        let values = Values::read(entry, part);
+        let key = values.last(0);
         let key = match key_field.kind {
             Type::String => (0, String::from_utf8_lossy(key.bytes()).into_owned()),
             Type::Bool => (0, (key.number() != 0).to_string()),
             _ => (key_field.integer(key.number()), key_field.integer(key.number()).to_string()),
         };
-        sorted.insert(key, values.remove(&1).unwrap_or_default());
+        sorted.insert(key, values.of(1).to_vec());
     }
     sorted
 }
 
 /// Returns the JSON of a value that is not a message.
 pub(super) fn scalar(types: &Types, field: &Field, value: Value<'_>, longs: Longs) -> String {
-    let bits = value.number();
+    let mut out = String::new();
+    push_scalar(&mut out, types, field, value, longs);
+    out
+}
+
+fn push_scalar(out: &mut String, types: &Types, field: &Field, value: Value<'_>, longs: Longs) {
+    let (bits, mut digits) = (value.number(), itoa::Buffer::new());
     if let Some(it) = types.enum_of(field.target) {
-        let named = if it.is_null() { Some("null".into()) } else { it.name_of(bits as i32).map(quoted) };
-        return named.unwrap_or_else(|| (bits as i32).to_string());
+        return match it.name_of(bits as i32) {
+            _ if it.is_null() => out.push_str("null"),
+            Some(name) => push_quoted(out, name),
+            None => out.push_str(digits.format(bits as i32)),
+        };
     }
-    let float = |digits: String| match digits.as_str() {
-        "NaN" => "\"NaN\"".into(),
-        "inf" => "\"Infinity\"".into(),
-        "-inf" => "\"-Infinity\"".into(),
-        _ => digits,
-    };
     match field.kind {
-        Type::String => quoted(&String::from_utf8_lossy(value.bytes())),
-        Type::Bytes => format!("\"{}\"", BASE64_STANDARD.encode(value.bytes())),
-        Type::Bool => (bits != 0).to_string(),
-        Type::Double => float(format!("{:?}", f64::from_bits(bits))),
-        Type::Float => float(format!("{:?}", f32::from_bits(bits as u32))),
-        _ if field.is_long() && longs == Longs::Strings => format!("\"{}\"", field.integer(bits)),
-        _ => field.integer(bits).to_string(),
+        Type::String => match str::from_utf8(value.bytes()) {
+            Ok(text) => push_quoted(out, text),
+            Err(_) => push_quoted(out, &String::from_utf8_lossy(value.bytes())),
+        },
+        Type::Bytes => out.extend(["\"", &BASE64_STANDARD.encode(value.bytes()), "\""]),
+        Type::Bool => out.push_str(if bits != 0 { "true" } else { "false" }),
+        Type::Double => push_float(out, f64::from_bits(bits)),
+        Type::Float => push_float(out, f32::from_bits(bits as u32)),
+        _ => {
+            let integer = field.integer(bits);
+            let digits = match i64::try_from(integer) {
+                Ok(short) => digits.format(short),
+                Err(_) => digits.format(integer),
+            };
+            match field.is_long() && longs == Longs::Strings {
+                true => out.extend(["\"", digits, "\""]),
+                false => out.push_str(digits),
+            }
+        }
+    }
+}
+
+fn push_float(out: &mut String, value: impl Into<f64> + Copy + std::fmt::Debug) {
+    let wide: f64 = value.into();
+    if wide.is_finite() {
+        // Writing to memory cannot fail.
+        let _ = write!(out, "{value:?}");
+    } else if wide.is_nan() {
+        out.push_str("\"NaN\"");
+    } else {
+        out.push_str(if wide > 0.0 { "\"Infinity\"" } else { "\"-Infinity\"" });
     }
 }
 
 /// Returns the string of a timestamp, a duration or a field mask, if its value has one.
 fn as_text(well_known: WellKnown, values: &Values<'_>) -> Option<String> {
-    let (seconds, nanos) = (last(values, 0).number() as i64, last(values, 1).number() as i32);
+    let (seconds, nanos) = (values.last(0).number() as i64, values.last(1).number() as i32);
     let has_valid_nanos = nanos.unsigned_abs() < 1_000_000_000;
     match well_known {
         WellKnown::Timestamp => (has_valid_nanos && nanos >= 0 && TIMESTAMP_SECONDS.contains(&seconds))
@@ -255,7 +299,7 @@ fn as_text(well_known: WellKnown, values: &Values<'_>) -> Option<String> {
                 let path = str::from_utf8(value.bytes()).ok().filter(|it| !it.is_empty() && !it.contains(','))?;
                 Some(camel_case(path)).filter(|it| snake_case(it) == path)
             };
-            of(values, 0).iter().map(path).collect::<Option<Vec<_>>>().map(|paths| paths.join(","))
+            values.of(0).iter().map(path).collect::<Option<Vec<_>>>().map(|paths| paths.join(","))
         }
     }
 }
@@ -268,12 +312,4 @@ pub(super) fn snake_case(path: &str) -> String {
         result.push(letter.to_ascii_lowercase());
     }
     result
-}
-
-pub(super) fn of<'a, 'b>(values: &'a Values<'b>, index: usize) -> &'a [Value<'b>] {
-    values.get(&index).map_or(&[], Vec::as_slice)
-}
-
-pub(super) fn last<'a>(values: &Values<'a>, index: usize) -> Value<'a> {
-    of(values, index).last().copied().unwrap_or(Value::Number(0))
 }

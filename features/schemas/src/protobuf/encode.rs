@@ -3,6 +3,7 @@
 //! Fields are written by number and maps by key, so equal JSON gives equal bytes, and a key keeps its partition.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
@@ -19,25 +20,26 @@ use crate::json::{Json, Kind};
 use crate::limits::LEVELS_MAX;
 
 pub(super) fn record(types: &Types, message: MessageId, json: &str, out: &mut Vec<u8>) -> Result<(), RecordError> {
+    out.reserve(json.len());
     // Each message may have a list or a map around the next one.
     let json = Json::parse(json, 2 * LEVELS_MAX + 1).map_err(|error| RecordError::new(error.to_string()))?;
-    let body = Encoder { types }.message(message, &json, LEVELS_MAX)?;
-    check::record(types, message, &body)?;
-    out.extend(body);
-    Ok(())
+    let start = out.len();
+    Encoder { types }.message(message, &json, LEVELS_MAX, out)?;
+    Ok(check::record(types, message, &out[start..])?)
 }
 
+/// Appends to `out`. After a fault, that has a part of the record.
 #[derive(Clone, Copy)]
 struct Encoder<'a> {
     types: &'a Types,
 }
 
 impl Encoder<'_> {
-    fn message(self, id: MessageId, json: &Json, levels_left: usize) -> Result<Vec<u8>, Misfit> {
-        let (message, mut out) = (&self.types[id], Vec::new());
+    fn message(self, id: MessageId, json: &Json, levels_left: usize, out: &mut Vec<u8>) -> Result<(), Misfit> {
+        let message = &self.types[id];
         let levels_left = levels_left.checked_sub(1).ok_or(TOO_DEEP)?;
         match (message.well_known, &json.kind) {
-            (Some(WellKnown::Wrapper), _) => self.field(&message.fields[0], json, levels_left, &mut out)?,
+            (Some(WellKnown::Wrapper), _) => self.field(&message.fields[0], json, levels_left, out),
             (Some(WellKnown::Value), kind) => {
                 let index = match kind {
                     Kind::Null => 0,
@@ -47,16 +49,15 @@ impl Encoder<'_> {
                     Kind::Object(_) => 4,
                     Kind::Array(_) => 5,
                 };
-                self.field(&message.fields[index], json, levels_left, &mut out)?;
+                self.field(&message.fields[index], json, levels_left, out)
             }
-            (Some(WellKnown::Any), Kind::Object(members)) => return self.any(json, members, levels_left),
-            (_, Kind::Object(members)) => return self.members(message, members, false, levels_left),
+            (Some(WellKnown::Any), Kind::Object(members)) => self.any(json, members, levels_left, out),
+            (_, Kind::Object(members)) => self.members(message, members, false, levels_left, out),
             (Some(well_known), Kind::String(text)) => {
-                return from_text(well_known, text).ok_or_else(|| misfit(message, json));
+                from_text(well_known, text, out).ok_or_else(|| misfit(message, json))
             }
-            _ => return Err(misfit(message, json)),
+            _ => Err(misfit(message, json)),
         }
-        Ok(out)
     }
 
     fn members(
@@ -65,13 +66,13 @@ impl Encoder<'_> {
         members: &[(String, Json)],
         is_in_any: bool,
         levels_left: usize,
-    ) -> Result<Vec<u8>, Misfit> {
-        let mut out = Vec::new();
+        out: &mut Vec<u8>,
+    ) -> Result<(), Misfit> {
         for (index, json) in self.set_fields(message, members, is_in_any)? {
             let field = &message.fields[index];
-            self.field(field, json, levels_left, &mut out).map_err(|it| it.within(&field.name))?;
+            self.field(field, json, levels_left, out).map_err(|it| it.within(&field.name))?;
         }
-        Ok(out)
+        Ok(())
     }
 
     /// Returns the members that set a field, by the field's index.
@@ -81,11 +82,12 @@ impl Encoder<'_> {
         members: &'a [(String, Json)],
         is_in_any: bool,
     ) -> Result<BTreeMap<usize, &'a Json>, Misfit> {
-        let (mut set, mut chosen) = (BTreeMap::new(), BTreeMap::new());
+        let (mut set, mut chosen, mut next) = (BTreeMap::new(), BTreeMap::new(), 0);
         for (name, json) in members.iter().filter(|(name, _)| !is_in_any || name != "@type") {
             let fault = |cause: String| Misfit::from(cause).within(name);
             let index =
-                message.index_named(name).ok_or_else(|| fault(format!("`{}` has no such field", message.name)))?;
+                message.index_named(name, next).ok_or_else(|| fault(format!("`{}` has no such field", message.name)))?;
+            next = index + 1;
             let field = &message.fields[index];
             if json.kind == Kind::Null && (field.is_repeated() || !self.has_null(field)) {
                 continue;
@@ -118,19 +120,23 @@ impl Encoder<'_> {
             }
             _ if field.is_map => return Err(expected("an object", json)),
             (_, Kind::Array(items)) if field.is_repeated() => {
-                let mut packed = Vec::new();
-                for (index, item) in items.iter().enumerate() {
-                    let value = self.value(field, item, levels_left).map_err(|it| it.within(&index.to_string()))?;
-                    if field.is_packed { packed.extend(value) } else { put(field.number, field.wire, &value, out) }
+                let item = |index: usize, out: &mut Vec<u8>| {
+                    self.value(field, &items[index], levels_left, out).map_err(|it| it.within(&index.to_string()))
+                };
+                if !field.is_packed {
+                    for index in 0..items.len() {
+                        put_with(field.number, field.wire, out, |out| item(index, out))?;
+                    }
+                } else if !items.is_empty() {
+                    put_with(field.number, DELIMITED, out, |out| (0..items.len()).try_for_each(|at| item(at, out)))?;
                 }
-                put_unless_empty(field.number, &packed, out);
             }
             _ if field.is_repeated() => return Err(expected("an array", json)),
             _ => {
-                let value = self.value(field, json, levels_left)?;
-                let is_default = value.iter().all(|byte| *byte == 0 && field.wire != DELIMITED);
-                if field.has_presence || !is_default {
-                    put(field.number, field.wire, &value, out);
+                let start = out.len();
+                let value = put_with(field.number, field.wire, out, |out| self.value(field, json, levels_left, out))?;
+                if !field.has_presence && out[value].iter().all(|byte| *byte == 0 && field.wire != DELIMITED) {
+                    out.truncate(start);
                 }
             }
         }
@@ -151,8 +157,10 @@ impl Encoder<'_> {
                 Ok(key) if key_field.kind == Type::Bool => Kind::Bool(key),
                 _ => Kind::String(name.clone()),
             };
-            let key = self.value(key_field, &key.into(), 0).map_err(|it| it.within(name))?;
-            entries.insert(key, self.value(value_field, json, levels_left).map_err(|it| it.within(name))?);
+            let (mut key_bytes, mut value) = (Vec::new(), Vec::new());
+            self.value(key_field, &key.into(), 0, &mut key_bytes).map_err(|it| it.within(name))?;
+            self.value(value_field, json, levels_left, &mut value).map_err(|it| it.within(name))?;
+            entries.insert(key_bytes, value);
         }
         for (key, value) in entries {
             let mut entry = Vec::new();
@@ -163,35 +171,35 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn any(self, json: &Json, members: &[(String, Json)], levels_left: usize) -> Result<Vec<u8>, Misfit> {
-        let mut out = Vec::new();
+    fn any(self, json: &Json, members: &[(String, Json)], levels_left: usize, out: &mut Vec<u8>) -> Result<(), Misfit> {
         if members.is_empty() {
-            return Ok(out);
+            return Ok(());
         }
         let url = json.get("@type").and_then(Json::as_str).ok_or("an `Any` needs a string `@type`")?;
-        let value = match (json.get("@value"), url.rsplit('/').next().and_then(|name| self.types.message(name))) {
+        let mut value = Vec::new();
+        match (json.get("@value"), url.rsplit('/').next().and_then(|name| self.types.message(name))) {
             (Some(raw), _) if members.len() == 2 => {
-                bytes(raw).ok_or_else(|| expected("base64", raw).within("@value"))?
+                value = bytes(raw).ok_or_else(|| expected("base64", raw).within("@value"))?;
             }
             (_, Some(id)) if self.types[id].well_known.is_some() => {
-                let value = json.get("value").filter(|_| members.len() == 2);
-                self.message(id, value.ok_or("this `Any` needs `value`, and nothing else")?, levels_left)?
+                let inner = json.get("value").filter(|_| members.len() == 2);
+                self.message(id, inner.ok_or("this `Any` needs `value`, and nothing else")?, levels_left, &mut value)?;
             }
             (_, Some(id)) => {
-                self.members(&self.types[id], members, true, levels_left.checked_sub(1).ok_or(TOO_DEEP)?)?
+                self.members(&self.types[id], members, true, levels_left.checked_sub(1).ok_or(TOO_DEEP)?, &mut value)?;
             }
             (_, None) => return Err(format!("the schema lacks `{url}`; give its bytes in base64 as `@value`").into()),
-        };
-        put_unless_empty(1, url.as_bytes(), &mut out);
-        put_unless_empty(2, &value, &mut out);
-        Ok(out)
+        }
+        put_unless_empty(1, url.as_bytes(), out);
+        put_unless_empty(2, &value, out);
+        Ok(())
     }
 
-    /// Returns one value without its tag and length.
-    fn value(self, field: &Field, json: &Json, levels_left: usize) -> Result<Vec<u8>, Misfit> {
+    /// Appends one value without its tag and length.
+    fn value(self, field: &Field, json: &Json, levels_left: usize, out: &mut Vec<u8>) -> Result<(), Misfit> {
         match field.target {
-            Target::Message(id) => self.message(id, json, levels_left),
-            _ => self.scalar(field, json).ok_or_else(|| self.not_scalar(field, json)),
+            Target::Message(id) => self.message(id, json, levels_left, out),
+            _ => self.scalar(field, json, out).ok_or_else(|| self.not_scalar(field, json)),
         }
     }
 
@@ -203,11 +211,11 @@ impl Encoder<'_> {
         }
     }
 
-    fn scalar(self, field: &Field, json: &Json) -> Option<Vec<u8>> {
+    fn scalar(self, field: &Field, json: &Json, out: &mut Vec<u8>) -> Option<()> {
         let enumeration = self.types.enum_of(field.target);
         let bits = match (field.kind, &json.kind) {
-            (Type::String, _) => return json.as_str().map(|text| text.as_bytes().to_vec()),
-            (Type::Bytes, _) => return bytes(json),
+            (Type::String, _) => return json.as_str().map(|text| out.extend_from_slice(text.as_bytes())),
+            (Type::Bytes, _) => return bytes(json).map(|bytes| out.extend(bytes)),
             (Type::Bool, Kind::Bool(value)) => u64::from(*value),
             (Type::Bool, _) => return None,
             (Type::Enum, Kind::Null) => enumeration.filter(|it| it.is_null()).map(|_| 0)?,
@@ -221,35 +229,62 @@ impl Encoder<'_> {
             }
             _ => return None,
         };
-        Some(match field.wire {
-            FIXED64 => bits.to_le_bytes().to_vec(),
-            FIXED32 => bits.to_le_bytes()[..4].to_vec(),
-            _ => varint(bits),
-        })
+        match field.wire {
+            FIXED64 => out.extend_from_slice(&bits.to_le_bytes()),
+            FIXED32 => out.extend_from_slice(&bits.to_le_bytes()[..4]),
+            _ => encode_varint(bits, out),
+        }
+        Some(())
     }
 }
 
-fn put(number: u32, wire: u8, value: &[u8], out: &mut Vec<u8>) {
+fn put_tag(number: u32, wire: u8, out: &mut Vec<u8>) {
     encode_varint(u64::from(number) << 3 | u64::from(wire), out);
+}
+
+/// Appends a field whose value `write` appends. Returns the place of that value.
+#[inline]
+fn put_with<E>(
+    number: u32,
+    wire: u8,
+    out: &mut Vec<u8>,
+    write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+) -> Result<Range<usize>, E> {
+    put_tag(number, wire, out);
+    // Most lengths take one byte.
     if wire == DELIMITED {
-        encode_varint(value.len() as u64, out);
+        out.push(0);
     }
-    out.extend_from_slice(value);
+    let start = out.len();
+    write(out)?;
+    let length = out.len() - start;
+    match wire {
+        DELIMITED if length < 0x80 => out[start - 1] = length as u8,
+        DELIMITED => {
+            let mut varint = Vec::new();
+            encode_varint(length as u64, &mut varint);
+            out.splice(start - 1..start, varint);
+        }
+        _ => {}
+    }
+    let end = out.len();
     if wire == GROUP {
-        encode_varint(u64::from(number) << 3 | u64::from(GROUP_END), out);
+        put_tag(number, GROUP_END, out);
     }
+    Ok(end - length..end)
+}
+
+fn put(number: u32, wire: u8, value: &[u8], out: &mut Vec<u8>) {
+    let Ok(_) = put_with(number, wire, out, |out| {
+        out.extend_from_slice(value);
+        Ok::<_, std::convert::Infallible>(())
+    });
 }
 
 fn put_unless_empty(number: u32, value: &[u8], out: &mut Vec<u8>) {
     if !value.is_empty() {
         put(number, DELIMITED, value, out);
     }
-}
-
-fn varint(bits: u64) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    encode_varint(bits, &mut bytes);
-    bytes
 }
 
 /// Accepts both alphabets of base64, with or without padding.
@@ -267,6 +302,9 @@ fn float(kind: Type, text: &str) -> Option<u64> {
 
 /// Also accepts whole numbers such as `1.0` and `1e3`, exactly.
 fn integer(text: &str) -> Option<i128> {
+    if let Ok(plain) = text.parse::<i64>() {
+        return Some(plain.into());
+    }
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let fraction = fraction.trim_end_matches('0');
@@ -277,8 +315,7 @@ fn integer(text: &str) -> Option<i128> {
 }
 
 /// Encodes a timestamp, a duration or a field mask.
-fn from_text(well_known: WellKnown, text: &str) -> Option<Vec<u8>> {
-    let mut out = Vec::new();
+fn from_text(well_known: WellKnown, text: &str, out: &mut Vec<u8>) -> Option<()> {
     let (seconds, nanos) = match well_known {
         WellKnown::Timestamp => {
             let it: Timestamp = text.parse().ok()?;
@@ -289,17 +326,18 @@ fn from_text(well_known: WellKnown, text: &str) -> Option<Vec<u8>> {
             (it.seconds.unsigned_abs() <= DURATION_SECONDS_MAX).then_some((it.seconds, it.nanos))?
         }
         WellKnown::FieldMask => {
-            text.split(',').for_each(|path| put_unless_empty(1, snake_case(path).as_bytes(), &mut out));
-            return Some(out);
+            text.split(',').for_each(|path| put_unless_empty(1, snake_case(path).as_bytes(), out));
+            return Some(());
         }
         _ => return None,
     };
     for (number, value) in [(1, seconds), (2, nanos.into())] {
         if value != 0 {
-            put(number, VARINT, &varint(value as u64), &mut out);
+            put_tag(number, VARINT, out);
+            encode_varint(value as u64, out);
         }
     }
-    Some(out)
+    Some(())
 }
 
 fn misfit(message: &Message, json: &Json) -> Misfit {

@@ -33,6 +33,7 @@ mod twin;
 mod typed;
 mod types;
 mod validate;
+mod values;
 
 use std::any::Any;
 

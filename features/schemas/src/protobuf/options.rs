@@ -3,6 +3,8 @@
 //! So all spellings of an option print alike. A custom option that cannot be interpreted stays as it was written:
 //! Confluent's registry accepts it, and Kafka Connect writes `(confluent.field_meta)` without its import.
 
+use std::collections::BTreeMap;
+
 use prost::Message as _;
 use prost_reflect::prost_types::UninterpretedOption;
 use prost_reflect::{DescriptorPool, DynamicMessage, ExtensionDescriptor, Kind, MessageDescriptor};
@@ -11,6 +13,7 @@ use super::builtin::STANDARD;
 use super::descriptor::{Fault, File, Type, UNINTERPRETED, qualified};
 use super::reader::{DELIMITED, GROUP, Reader, TOO_DEEP, Value};
 use super::types::{Field, Message, Target, Types};
+use super::values::Values;
 use super::{check, literals, scan};
 use crate::dialect::Strictness;
 use crate::limits::LEVELS_MAX;
@@ -119,11 +122,11 @@ pub(super) fn printed(
         let Some(id) = types.message(kind) else { continue };
         check::encoding(types, id, options, LEVELS_MAX)
             .map_err(|it| format!("an option of `{scope}` is invalid: {}", crate::RecordError::from(it)))?;
-        for (index, values) in types[id].values(&[Value::Bytes(options)]) {
+        for (index, values) in Values::read(&types[id], &[Value::Bytes(options)]).fields() {
             let field = &types[id].fields[index];
             if field.is_extension == is_custom && field.number != UNINTERPRETED {
                 let name = if is_custom { custom_name(types, &types[id], scope, field) } else { field.name.clone() };
-                printed.extend(texts(types, field, &values).into_iter().map(|text| (name.clone(), text)));
+                printed.extend(texts(types, field, values).into_iter().map(|text| (name.clone(), text)));
             }
         }
     }
@@ -149,7 +152,7 @@ fn custom_name(types: &Types, options: &Message, scope: &str, field: &Field) -> 
     let first = name.split('.').next().unwrap_or_default();
     let is_hidden = scope.split('.').skip(1).any(|part| part == first)
         || scopes(scope).any(|scope| {
-            types.has(&qualified(scope, first)) || options.index_named(&format!("[{scope}.{name}]")).is_some()
+            types.has(&qualified(scope, first)) || options.index_named(&format!("[{scope}.{name}]"), 0).is_some()
         });
     format!("({}{name})", if is_hidden { "." } else { "" })
 }
@@ -184,7 +187,7 @@ fn text(types: &Types, field: &Field, parts: &[Value<'_>]) -> String {
 
 fn aggregate(types: &Types, message: &Message, parts: &[Value<'_>]) -> String {
     let mut members = Vec::new();
-    let mut all = message.values(parts);
+    let mut all = BTreeMap::from_iter(Values::read(message, parts).fields().map(|(index, it)| (index, it.to_vec())));
     if message.is_entry {
         // Some writers leave out a key or value that is the default.
         for (index, field) in message.fields.iter().enumerate() {

@@ -1,9 +1,10 @@
 //! Messages as [shapes](Shape), and records as [tokens](Token).
 
-use super::decode::{self, Longs, TIMESTAMP_SECONDS, last, of};
+use super::decode::{self, Longs, TIMESTAMP_SECONDS};
 use super::descriptor::Type;
 use super::reader::Value;
 use super::types::{Field, MessageId, Target, Types, WellKnown};
+use super::values::Values;
 use crate::error::RecordError;
 use crate::typed::{Declared, Member, Nesting, Scalar, Shape, Token, Tokens};
 
@@ -96,8 +97,8 @@ impl Reader<'_> {
         match shape {
             Shape::Scalar(Scalar::Json) => self.out.push_bytes(decode::part(self.types, id, parts).as_bytes()),
             Shape::Scalar(Scalar::Timestamp) => {
-                let values = message.values(parts);
-                let (seconds, nanos) = (last(&values, 0).number() as i64, last(&values, 1).number() as i64);
+                let values = Values::read(message, parts);
+                let (seconds, nanos) = (values.last(0).number() as i64, values.last(1).number() as i64);
                 if !TIMESTAMP_SECONDS.contains(&seconds) || !(0..1_000_000_000).contains(&nanos) {
                     return Err(RecordError::new(format!(
                         "the timestamp of {seconds} s and {nanos} ns is out of range"
@@ -107,14 +108,14 @@ impl Reader<'_> {
                 self.out.list.push(Token::Integer(seconds * 1_000_000 + nanos / 1000));
             }
             Shape::Struct(members) => {
-                let values = message.values(parts);
+                let values = Values::read(message, parts);
                 self.out.list.push(Token::Group(members.len()));
                 for (index, (field, member)) in message.fields.iter().zip(members).enumerate() {
-                    self.field(field, of(&values, index), &member.shape)
+                    self.field(field, values.of(index), &member.shape)
                         .map_err(|error| error.in_field(&field.name))?;
                 }
             }
-            _ => self.single(&message.fields[0], of(&message.values(parts), 0), shape)?,
+            _ => self.single(&message.fields[0], Values::read(message, parts).of(0), shape)?,
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Index;
 
 use super::descriptor::{self, File, Label, Type, camel_case, flag, included_messages, qualified};
-use super::reader::{DELIMITED, FIXED32, FIXED64, GROUP, Reader, VARINT, Value};
+use super::reader::{DELIMITED, FIXED32, FIXED64, GROUP, VARINT, Value};
 
 /// The index of a message in [`Types`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -96,9 +96,6 @@ pub(super) enum WellKnown {
     /// A message that is represented by the JSON of its only field.
     Wrapper,
 }
-
-/// The values of the fields that a record sets, by the field's index. They are in the record's order.
-pub(super) type Values<'a> = BTreeMap<usize, Vec<Value<'a>>>;
 
 impl Types {
     /// Builds the tables. The type names in all files must be resolved already.
@@ -276,32 +273,12 @@ impl Message {
         self.index_of(number).map(|index| &self.fields[index])
     }
 
-    /// Returns the index of the field with this name or JSON name.
-    pub(super) fn index_named(&self, name: &str) -> Option<usize> {
-        self.by_name.get(name).copied()
-    }
-
-    /// Returns the fields of a well-formed message that is encoded in `parts`, which are merged. Unknown fields, and
-    /// values of another wire type, are skipped. Of each `oneof`, the last field stays.
-    pub(super) fn values<'a>(&self, parts: &[Value<'a>]) -> Values<'a> {
-        let (mut values, mut chosen) = (Values::new(), BTreeMap::new());
-        for (number, wire, value) in parts.iter().flat_map(|part| Reader::new(part.bytes())) {
-            let Some(index) = self.index_of(number) else { continue };
-            let field = &self.fields[index];
-            if wire == field.wire {
-                let replaced = field.oneof.and_then(|oneof| chosen.insert(oneof, index));
-                if let Some(other) = replaced.filter(|it| *it != index) {
-                    values.remove(&other);
-                }
-                values.entry(index).or_default().push(value);
-            } else if field.accepts_packed(wire) {
-                let mut packed = Reader::new(value.bytes());
-                while let Ok(value) = packed.value(number, field.wire, 0) {
-                    values.entry(index).or_default().push(value);
-                }
-            }
+    /// Returns the index of the field with this name or JSON name. It is found fastest if it is `guess`.
+    pub(super) fn index_named(&self, name: &str, guess: usize) -> Option<usize> {
+        if self.fields.get(guess).is_some_and(|it| it.name == name) {
+            return Some(guess);
         }
-        values
+        self.by_name.get(name).copied()
     }
 
     fn finish(&mut self) {
