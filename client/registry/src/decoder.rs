@@ -238,13 +238,13 @@ impl Decoder {
         let id = loaded.id.map_or(id, SchemaId::Id);
         let misfit = |error| Error::new(ErrorKind::InvalidRecord, format!("it does not fit schema {id}: {error}"));
         let (format, schema) = (Some(loaded.format_name()), &loaded.schema);
-        match schema.decode(payload) {
-            Ok(json) => Decoded {
+        match schema.decode_noting_unknown(payload) {
+            Ok((json, has_unknown_fields)) => Decoded {
                 id,
                 format,
                 json: Ok(json),
                 record_name: schema.record_name(payload).ok().flatten(),
-                has_unknown_fields: schema.has_unknown_fields(payload),
+                has_unknown_fields,
                 other_record_name: schema.other_record_name(payload),
             },
             Err(error) => Decoded::failed(id, format, misfit(error)),

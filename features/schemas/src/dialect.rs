@@ -99,8 +99,8 @@ pub(crate) trait Dialect: Any + Debug + Send + Sync {
         self.check(payload)
     }
     fn decode(&self, payload: Payload<'_>) -> Result<String, RecordError>;
-    fn has_unknown_fields(&self, _payload: Payload<'_>) -> bool {
-        false
+    fn decode_noting_unknown(&self, payload: Payload<'_>) -> Result<(String, bool), RecordError> {
+        Ok((self.decode(payload)?, false))
     }
     fn decode_for(&self, reader: &dyn Any, payload: Payload<'_>) -> Result<String, RecordError>;
     fn encode(&self, json: &str, message: Option<&str>, out: &mut Vec<u8>) -> Result<(), RecordError>;

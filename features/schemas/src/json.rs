@@ -3,7 +3,7 @@
 
 pub mod syntax;
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 
 use serde_json::value::RawValue;
 
@@ -135,6 +135,35 @@ pub(crate) fn push_quoted(out: &mut String, text: &str) {
     out.push('"');
 }
 
+/// Appends a number with the fewest digits that stand for it, or else its name as a string.
+pub(crate) fn push_double(out: &mut String, value: f64) {
+    // The library is several times as fast as `Debug`. They agree where only one text is the shortest, which holds up
+    // to 15 digits, and where neither uses an exponent.
+    let mut buffer = zmij::Buffer::new();
+    if (1e-4..1e14).contains(&value.abs()) {
+        let text = buffer.format_finite(value);
+        if text.len() <= 16 {
+            return out.push_str(text);
+        }
+    }
+    push_fraction(out, value, &value);
+}
+
+/// Like [`push_double`], with the digits that 32 bits need.
+pub(crate) fn push_float(out: &mut String, value: f32) {
+    push_fraction(out, value.into(), &value);
+}
+
+fn push_fraction(out: &mut String, value: f64, shortest: &dyn fmt::Debug) {
+    match value {
+        f64::INFINITY => out.push_str("\"Infinity\""),
+        f64::NEG_INFINITY => out.push_str("\"-Infinity\""),
+        _ if value.is_nan() => out.push_str("\"NaN\""),
+        // Writing to memory cannot fail.
+        _ => _ = write!(out, "{shortest:?}"),
+    }
+}
+
 fn malformed(text: &str, offset: usize, error: &serde_json::Error) -> SchemaError {
     let message = error.to_string();
     let cause = message.rsplit_once(" at line ").map_or(message.as_str(), |(cause, _)| cause);
@@ -216,6 +245,20 @@ mod tests {
         assert_eq!(json.get("a").unwrap().at, text.find("{\"z").unwrap());
         json.sort();
         assert_eq!(json.to_string(), r#"{"a":{"y":"é\n","z":null},"b":[1.10,12345678901234567890123]}"#);
+    }
+
+    #[test]
+    fn doubles_have_the_digits_of_debug() {
+        let mut random = flowstone_basics::random::Random::from_seed(1);
+        for _ in 0..20_000 {
+            let digits = random.bits() >> random.below(64);
+            let decimal: f64 = format!("{digits}e{}", random.index(40) as i32 - 25).parse().unwrap();
+            for value in [decimal, -decimal, decimal.next_up(), digits as f64 / 1024.0] {
+                let mut out = String::new();
+                push_double(&mut out, value);
+                assert_eq!(out, format!("{value:?}"));
+            }
+        }
     }
 
     #[test]

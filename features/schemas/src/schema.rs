@@ -153,10 +153,13 @@ impl Schema {
         self.dialect.decode(payload)
     }
 
-    /// Returns whether [`Self::decode`] leaves out fields of a Protobuf record, because the schema lacks their numbers or
-    /// gives them another wire type.
-    pub fn has_unknown_fields(&self, payload: Payload<'_>) -> bool {
-        self.dialect.has_unknown_fields(payload)
+    /// Like [`Self::decode`]. Also returns whether the JSON leaves out fields of a Protobuf record, because the schema
+    /// lacks their numbers or gives them another wire type.
+    ///
+    /// # Errors
+    /// As [`Self::decode`].
+    pub fn decode_noting_unknown(&self, payload: Payload<'_>) -> Result<(String, bool), RecordError> {
+        self.dialect.decode_noting_unknown(payload)
     }
 
     /// Returns a record of this schema as the JSON of `reader`, another version: with its names and its defaults.

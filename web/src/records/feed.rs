@@ -246,7 +246,8 @@ impl Feed {
 
     /// Begins the fetches that are not under way yet.
     async fn fetch_missed(&mut self) -> Result<(), Failure> {
-        let ahead_bytes = if self.fetches_ahead { PREFETCH_BYTES.min(AHEAD_BYTES / self.lanes.len().max(1)) } else { 0 };
+        let ahead_bytes =
+            if self.fetches_ahead { PREFETCH_BYTES.min(AHEAD_BYTES / self.lanes.len().max(1)) } else { 0 };
         let mut has_begun = false;
         for partition in std::mem::take(&mut self.missed) {
             let lane = self.lanes.entry(partition).or_default();
@@ -342,7 +343,8 @@ impl Feed {
         let lane = self.lanes.entry(piece.batch.partition()).or_default();
         let first = piece.index_of(lane.wanted.start);
         let (mut next, mut bytes) = (first, 0);
-        while let Some(record) = piece.batch.get(next).filter(|it| bytes < SLICE_BYTES && it.offset() < lane.wanted.end) {
+        while let Some(record) = piece.batch.get(next).filter(|it| bytes < SLICE_BYTES && it.offset() < lane.wanted.end)
+        {
             bytes += RECORD_BYTES + scan::size(record);
             next += 1;
         }

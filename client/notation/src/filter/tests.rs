@@ -38,7 +38,8 @@ fn only_key_is_named_if_no_other_key_can_match() {
 #[test]
 fn every_member_of_a_name_counts_and_a_late_mistake_is_noticed() {
     let repeated = br#"{"a": 1, "b": {"a": 9}, "a": 2, "\u0061": 3, "a": 4, "a": {"b": 5}, "a": 6}"#;
-    for (filter, expected) in [("value.a = 6 value.a = 3 value.a.b = 5 value.b.a = 9", Match), ("value.a = 9", NoMatch)] {
+    for (filter, expected) in [("value.a = 6 value.a = 3 value.a.b = 5 value.b.a = 9", Match), ("value.a = 9", NoMatch)]
+    {
         assert_eq!(verdict(filter, Some(repeated)), expected, "{filter}");
     }
     for broken in [&br#"{"a": 1, "b": [}"#[..], br#"{"a": 1} x"#, br#"{"a": 1,}"#] {

@@ -45,9 +45,7 @@ impl SchemaChoice {
 /// `is_decoded` says that the line has the part's schema id, so that `json` is exact, even if it is `null`. Otherwise a
 /// string that holds an object or array stands for that, as `consume -o json` prints JSON that was stored as text.
 pub(super) fn to_encode(json: &[u8], is_decoded: bool) -> Option<Vec<u8>> {
-    let is_document = |text: &String| {
-        text.trim_start().starts_with(['{', '[']) && syntax::is_valid(text.as_bytes())
-    };
+    let is_document = |text: &String| text.trim_start().starts_with(['{', '[']) && syntax::is_valid(text.as_bytes());
     match json {
         _ if is_decoded => Some(json.to_vec()),
         b"null" => None,

@@ -255,46 +255,44 @@ impl<'a> Fields<'a> {
             None => string(name.json)?,
         };
         self.is_from_kcat |= *name == *b"payload";
-            let field = match &*name {
-                b"partition" => &mut self.partition,
-                b"offset" => &mut self.offset,
-                b"timestamp" | b"ts" => &mut self.timestamp,
-                b"key" => &mut self.key,
-                b"value" | b"payload" => &mut self.value,
-                b"headers" => &mut self.headers,
-                b"key_record_name" => &mut self.record_names[0],
-                b"value_record_name" => &mut self.record_names[1],
-                b"key_decoded" => &mut self.decoded[0],
-                b"value_decoded" => &mut self.decoded[1],
-                b"topic" | b"tstype" | b"broker" => return Ok(()),
-                // The mark in an export of uncommitted records.
-                b"transaction" if matches!(json, b"\"aborted\"" | b"\"undecided\"") => {
-                    return Err(format!(
-                        "the record's transaction is {}, and a copy would count as committed; export with the \
+        let field = match &*name {
+            b"partition" => &mut self.partition,
+            b"offset" => &mut self.offset,
+            b"timestamp" | b"ts" => &mut self.timestamp,
+            b"key" => &mut self.key,
+            b"value" | b"payload" => &mut self.value,
+            b"headers" => &mut self.headers,
+            b"key_record_name" => &mut self.record_names[0],
+            b"value_record_name" => &mut self.record_names[1],
+            b"key_decoded" => &mut self.decoded[0],
+            b"value_decoded" => &mut self.decoded[1],
+            b"topic" | b"tstype" | b"broker" => return Ok(()),
+            // The mark in an export of uncommitted records.
+            b"transaction" if matches!(json, b"\"aborted\"" | b"\"undecided\"") => {
+                return Err(format!(
+                    "the record's transaction is {}, and a copy would count as committed; export with the \
                          isolation read_committed, or remove the field `transaction` to store it all the same",
-                        String::from_utf8_lossy(json).trim_matches('"')
-                    ));
-                }
-                b"key_schema_id" | b"value_schema_id" => {
-                    self.are_decoded[usize::from(*name != *b"key_schema_id")] = true;
-                    return Ok(());
-                }
-                b"key_error" | b"payload_error" => {
-                    return Err(
-                        "kcat could not decode this record and left its content out; run kcat without -s".into()
-                    );
-                }
-                _ => {
-                    let remedy = match origin {
-                        Origin::Command(_) => "each whole line as a value, leave out --input json",
-                        Origin::Request => "the whole object, make it the `value` of a record",
-                    };
-                    return Err(format!(
-                        "unknown field `{}`; a record has `key`, `value`, `headers` and `timestamp`. To store {remedy}",
-                        String::from_utf8_lossy(&name).escape_debug()
-                    ));
-                }
-            };
+                    String::from_utf8_lossy(json).trim_matches('"')
+                ));
+            }
+            b"key_schema_id" | b"value_schema_id" => {
+                self.are_decoded[usize::from(*name != *b"key_schema_id")] = true;
+                return Ok(());
+            }
+            b"key_error" | b"payload_error" => {
+                return Err("kcat could not decode this record and left its content out; run kcat without -s".into());
+            }
+            _ => {
+                let remedy = match origin {
+                    Origin::Command(_) => "each whole line as a value, leave out --input json",
+                    Origin::Request => "the whole object, make it the `value` of a record",
+                };
+                return Err(format!(
+                    "unknown field `{}`; a record has `key`, `value`, `headers` and `timestamp`. To store {remedy}",
+                    String::from_utf8_lossy(&name).escape_debug()
+                ));
+            }
+        };
         match field.replace(json) {
             Some(_) => Err(format!("duplicate field `{}`", String::from_utf8_lossy(&name))),
             None => Ok(()),

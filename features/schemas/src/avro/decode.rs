@@ -1,6 +1,6 @@
 //! Turns a record into plain JSON, from which `encode` makes the same record.
 
-use std::fmt::{self, Write};
+use std::fmt::Write;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,7 +10,7 @@ use super::binary::{Blocks, Cursor, deeper, output_max};
 use super::fault::Fault;
 use super::times::Time;
 use super::types::{DURATION_PARTS, Fixed, Meaning, Record, Shape, Type, TypeId, Types, Union};
-use crate::json::quoted;
+use crate::json::{push_double, push_float, push_quoted, quoted};
 use crate::limits::values_max;
 use crate::wire::SchemaId;
 
@@ -122,16 +122,16 @@ impl<'a> Decoder<'a> {
             Type::Long(time) => integer(out, cursor.long()?, *time),
             Type::Float => {
                 let value = f32::from_le_bytes(cursor.array()?);
-                fraction(out, value.into(), &value);
+                push_float(out, value);
             }
             Type::Double => {
                 let value = f64::from_le_bytes(cursor.array()?);
-                fraction(out, value, &value);
+                push_double(out, value);
             }
             Type::Bytes(None) => base64(out, cursor.bytes()?),
             Type::Bytes(Some(decimal)) => out.push_str(&decimal.format(cursor.decimal()?)),
-            Type::String => string(out, cursor.string()?),
-            Type::Enum(it) => string(out, &it.symbols[cursor.symbol(it)?]),
+            Type::String => push_quoted(out, cursor.string()?),
+            Type::Enum(it) => push_quoted(out, &it.symbols[cursor.symbol(it)?]),
             Type::Fixed(it) => fixed(out, cursor, it)?,
             Type::Union(_) | Type::Record(_) | Type::Array(_) | Type::Map(_) => unreachable!("`value` takes these"),
         }
@@ -142,33 +142,24 @@ impl<'a> Decoder<'a> {
         if index > 0 {
             self.out.push(',');
         }
-        string(&mut self.out, name);
+        push_quoted(&mut self.out, name);
         self.out.push(':');
     }
 }
 
 fn integer(out: &mut String, value: i64, time: Option<Time>) {
     match time.and_then(|time| time.format(value)) {
-        Some(text) => string(out, &text),
+        Some(text) => push_quoted(out, &text),
         None => _ = write!(out, "{value}"),
     }
 }
 
 /// `shortest` is the value in its own width, whose `Debug` is the shortest number that is read as it.
-fn fraction(out: &mut String, value: f64, shortest: &dyn fmt::Debug) {
-    match value {
-        f64::INFINITY => string(out, "Infinity"),
-        f64::NEG_INFINITY => string(out, "-Infinity"),
-        _ if value.is_nan() => string(out, "NaN"),
-        _ => _ = write!(out, "{shortest:?}"),
-    }
-}
-
 fn fixed(out: &mut String, cursor: &mut Cursor<'_>, of: &Fixed) -> Result<(), Fault> {
     match of.meaning {
         Meaning::Bytes => base64(out, cursor.take(of.size)?),
         Meaning::Decimal(decimal) => out.push_str(&decimal.format(cursor.take(of.size)?)),
-        Meaning::Uuid => string(out, &SchemaId::Guid(cursor.array()?).to_string()),
+        Meaning::Uuid => push_quoted(out, &SchemaId::Guid(cursor.array()?).to_string()),
         Meaning::Duration => {
             for (before, part) in ['{', ',', ','].into_iter().zip(DURATION_PARTS) {
                 _ = write!(out, "{before}\"{part}\":{}", u32::from_le_bytes(cursor.array()?));
@@ -183,12 +174,4 @@ fn base64(out: &mut String, bytes: &[u8]) {
     out.push('"');
     STANDARD.encode_string(bytes, out);
     out.push('"');
-}
-
-fn string(out: &mut String, text: &str) {
-    if text.bytes().any(|byte| matches!(byte, ..b' ' | b'"' | b'\\')) {
-        out.push_str(&quoted(text));
-    } else {
-        out.extend(["\"", text, "\""]);
-    }
 }

@@ -4,7 +4,6 @@
 //! value has no standard JSON is shown as an ordinary message, so that the rest of the record stays readable.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -15,7 +14,7 @@ use super::descriptor::{Type, camel_case};
 use super::reader::Value;
 use super::types::{Field, Message, MessageId, Target, Types, WellKnown};
 use super::values::Values;
-use crate::json::{push_quoted, quoted};
+use crate::json::{push_double, push_float, push_quoted, quoted};
 use crate::limits::{LEVELS_MAX, values_max};
 
 /// Seconds of the years 1 to 9999.
@@ -31,9 +30,11 @@ pub(super) enum Longs {
     Numbers,
 }
 
-pub(super) fn record(types: &Types, message: MessageId, body: &[u8]) -> Result<String, Misfit> {
+/// Returns a record's JSON, and whether that leaves out unknown fields.
+pub(super) fn record(types: &Types, message: MessageId, body: &[u8]) -> Result<(String, bool), Misfit> {
     check::encoding(types, message, body, LEVELS_MAX)?;
-    Ok(part(types, message, &[Value::Bytes(body)]))
+    let Writer { out, has_seen_all, .. } = json(types, message, &[Value::Bytes(body)], Longs::Strings);
+    Ok((out, !has_seen_all && check::has_unknown_fields(types, message, body, LEVELS_MAX)))
 }
 
 /// Returns the JSON for a program, and the name of the first field whose type is too narrow for the stored number.
@@ -52,7 +53,14 @@ pub(super) fn part(types: &Types, message: MessageId, parts: &[Value<'_>]) -> St
 fn json<'a>(types: &'a Types, message: MessageId, parts: &[Value<'_>], longs: Longs) -> Writer<'a> {
     let size: usize = parts.iter().map(|part| part.bytes().len()).sum();
     let write = |defaults_left| {
-        let mut writer = Writer { types, longs, defaults_left, cut: None, out: String::with_capacity(2 * size + 64) };
+        let mut writer = Writer {
+            types,
+            longs,
+            defaults_left,
+            cut: None,
+            has_seen_all: true,
+            out: String::with_capacity(2 * size + 64),
+        };
         writer.message(message, parts, LEVELS_MAX);
         writer
     };
@@ -68,6 +76,8 @@ struct Writer<'a> {
     defaults_left: Option<usize>,
     /// The name of the first field whose number was cut to fit its type.
     cut: Option<String>,
+    /// Whether it is certain that no field was skipped. That saves the search for unknown ones.
+    has_seen_all: bool,
     out: String,
 }
 
@@ -76,6 +86,8 @@ impl Writer<'_> {
     fn message(&mut self, id: MessageId, parts: &[Value<'_>], levels_left: usize) {
         let message = &self.types[id];
         let (values, levels_left) = (Values::read(message, parts), levels_left.saturating_sub(1));
+        self.has_seen_all &=
+            !values.has_skipped && !matches!(message.well_known, Some(WellKnown::Any | WellKnown::Value));
         if !self.well_known(message, &values, levels_left) {
             self.out.push('{');
             self.members(message, &values, levels_left);
@@ -141,6 +153,7 @@ impl Writer<'_> {
     }
 
     fn map(&mut self, entry: &Message, entries: &[Value<'_>], levels_left: usize) {
+        self.has_seen_all &= entries.is_empty();
         if self.longs == Longs::Numbers {
             entries.chunks(1).for_each(|part| self.note_cut(&entry.fields[0], Values::read(entry, part).of(0)));
         }
@@ -254,7 +267,7 @@ fn push_scalar(out: &mut String, types: &Types, field: &Field, value: Value<'_>,
         },
         Type::Bytes => out.extend(["\"", &BASE64_STANDARD.encode(value.bytes()), "\""]),
         Type::Bool => out.push_str(if bits != 0 { "true" } else { "false" }),
-        Type::Double => push_float(out, f64::from_bits(bits)),
+        Type::Double => push_double(out, f64::from_bits(bits)),
         Type::Float => push_float(out, f32::from_bits(bits as u32)),
         _ => {
             let integer = field.integer(bits);
@@ -267,18 +280,6 @@ fn push_scalar(out: &mut String, types: &Types, field: &Field, value: Value<'_>,
                 false => out.push_str(digits),
             }
         }
-    }
-}
-
-fn push_float(out: &mut String, value: impl Into<f64> + Copy + std::fmt::Debug) {
-    let wide: f64 = value.into();
-    if wide.is_finite() {
-        // Writing to memory cannot fail.
-        let _ = write!(out, "{value:?}");
-    } else if wide.is_nan() {
-        out.push_str("\"NaN\"");
-    } else {
-        out.push_str(if wide > 0.0 { "\"Infinity\"" } else { "\"-Infinity\"" });
     }
 }
 

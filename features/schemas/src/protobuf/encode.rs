@@ -85,8 +85,9 @@ impl Encoder<'_> {
         let (mut set, mut chosen, mut next) = (BTreeMap::new(), BTreeMap::new(), 0);
         for (name, json) in members.iter().filter(|(name, _)| !is_in_any || name != "@type") {
             let fault = |cause: String| Misfit::from(cause).within(name);
-            let index =
-                message.index_named(name, next).ok_or_else(|| fault(format!("`{}` has no such field", message.name)))?;
+            let index = message
+                .index_named(name, next)
+                .ok_or_else(|| fault(format!("`{}` has no such field", message.name)))?;
             next = index + 1;
             let field = &message.fields[index];
             if json.kind == Kind::Null && (field.is_repeated() || !self.has_null(field)) {

@@ -134,8 +134,9 @@ impl Protobuf {
         other.downcast_ref().expect("both schemas have the same format")
     }
 
-    fn json(&self, message: MessageId, body: &[u8]) -> Result<String, RecordError> {
-        Ok(decode::record(&self.types, message, body)?)
+    fn has_unknown_fields(&self, payload: Payload<'_>) -> bool {
+        indexes::read(&self.types, payload)
+            .is_ok_and(|(message, body)| check::has_unknown_fields(&self.types, message, body, LEVELS_MAX))
     }
 }
 
@@ -186,16 +187,16 @@ impl Dialect for Protobuf {
     }
 
     fn decode(&self, payload: Payload<'_>) -> Result<String, RecordError> {
+        Ok(self.decode_noting_unknown(payload)?.0)
+    }
+
+    fn decode_noting_unknown(&self, payload: Payload<'_>) -> Result<(String, bool), RecordError> {
         let (message, body) = indexes::read(&self.types, payload)?;
-        self.json(message, body).map_err(|error| match self.other_record_name(payload) {
+        let decoded = decode::record(&self.types, message, body).map_err(RecordError::from);
+        decoded.map_err(|error| match self.other_record_name(payload) {
             Some(other) => RecordError::new(format!("{error}; if Java or Go wrote it, it may be a `{other}`")),
             None => error,
         })
-    }
-
-    fn has_unknown_fields(&self, payload: Payload<'_>) -> bool {
-        indexes::read(&self.types, payload)
-            .is_ok_and(|(message, body)| check::has_unknown_fields(&self.types, message, body, LEVELS_MAX))
     }
 
     fn decode_for(&self, reader: &dyn Any, payload: Payload<'_>) -> Result<String, RecordError> {

@@ -111,8 +111,7 @@ impl Reader<'_> {
                 let values = Values::read(message, parts);
                 self.out.list.push(Token::Group(members.len()));
                 for (index, (field, member)) in message.fields.iter().zip(members).enumerate() {
-                    self.field(field, values.of(index), &member.shape)
-                        .map_err(|error| error.in_field(&field.name))?;
+                    self.field(field, values.of(index), &member.shape).map_err(|error| error.in_field(&field.name))?;
                 }
             }
             _ => self.single(&message.fields[0], Values::read(message, parts).of(0), shape)?,

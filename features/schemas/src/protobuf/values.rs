@@ -16,6 +16,8 @@ pub(super) struct Values<'a> {
     /// For each of `values`, its field's index. Sorted.
     indexes: SmallVec<[u32; INLINE]>,
     values: SmallVec<[Value<'a>; INLINE]>,
+    /// Whether the message has values that are not among these.
+    pub(super) has_skipped: bool,
 }
 
 impl<'a> Values<'a> {
@@ -26,7 +28,10 @@ impl<'a> Values<'a> {
         let (mut all, mut has_oneofs) = (Self::default(), false);
         for part in parts {
             for (number, wire, value) in Reader::new(part.bytes()) {
-                let Some(index) = message.index_of(number) else { continue };
+                let Some(index) = message.index_of(number) else {
+                    all.has_skipped = true;
+                    continue;
+                };
                 let field = &message.fields[index];
                 if wire == field.wire {
                     has_oneofs |= field.oneof.is_some();
@@ -36,6 +41,8 @@ impl<'a> Values<'a> {
                     while let Ok(value) = packed.value(number, field.wire, 0) {
                         all.push(index as u32, value);
                     }
+                } else {
+                    all.has_skipped = true;
                 }
             }
         }
@@ -61,6 +68,7 @@ impl<'a> Values<'a> {
             let Some(oneof) = message.fields[*index as usize].oneof else { return true };
             let last = chosen.entry(oneof).or_insert(Some(*index));
             *last = last.filter(|last| last == index);
+            self.has_skipped |= last.is_none();
             last.is_some()
         });
         pairs.reverse();

@@ -181,7 +181,8 @@ fn deepest_record_fits_a_small_stack() {
 fn fields_that_the_json_leaves_out_are_reported() {
     let it = schema(
         "import 'google/protobuf/any.proto';
-        message M { int32 a = 1; repeated int32 b = 2; map<int32, M> c = 3; google.protobuf.Any d = 4; }",
+        message M { int32 a = 1; repeated int32 b = 2; map<int32, M> c = 3; google.protobuf.Any d = 4;
+            oneof x { M e = 5; int32 f = 6; } }",
     );
     let any = |url: &[u8], value: &[u8]| delimited(4, &[delimited(1, url), delimited(2, value)].concat());
     let (known, unknown) = ([8, 1], delimited(9, b"abc"));
@@ -191,11 +192,15 @@ fn fields_that_the_json_leaves_out_are_reported() {
         (delimited(1, b"abc"), true),
         (delimited(3, &delimited(2, &known)), false),
         (delimited(3, &delimited(2, &unknown)), true),
+        (delimited(5, &unknown), true),
+        ([delimited(5, &unknown), vec![6 << 3, 1]].concat(), true),
+        ([delimited(5, &known), vec![6 << 3, 1]].concat(), false),
         (any(b"x/M", &known), false),
         (any(b"x/M", &unknown), true),
         (any(b"x/Other", &unknown), false),
     ] {
-        assert_eq!(it.has_unknown_fields(Payload { indexes: Some(&[0]), body: &body }), expected, "{body:?}");
+        let (_, has_unknown) = it.decode_noting_unknown(Payload { indexes: Some(&[0]), body: &body }).unwrap();
+        assert_eq!(has_unknown, expected, "{body:?}");
     }
 }
 
