@@ -324,6 +324,26 @@ tests:
               description: Its writers are stopped, too few, or cannot commit. Retention does not wait for them.
               command: flowstone table describe NAME --in LAKE
 
+  - name: a pipe whose runners are gone or held up raises an alert, one whose standby has taken over does not
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_pipe_ready{instance="a", pipe="shop"}', values: 1x3 stale }
+      - { series: 'flowstone_pipe_standby{instance="a", pipe="shop"}', values: 0x3 stale }
+      - { series: 'flowstone_pipe_ready{instance="b", pipe="shop"}', values: 1x11 0x10 }
+      - { series: 'flowstone_pipe_standby{instance="b", pipe="shop"}', values: 1x3 0x18 }
+      - { series: 'flowstone_pipe_ready{instance="c", pipe="shop"}', values: 1x22 }
+      - { series: 'flowstone_pipe_standby{instance="c", pipe="shop"}', values: 1x22 }
+    alert_rule_test:
+      - { eval_time: 11m, alertname: FlowstonePipeDown }
+      - eval_time: 19m
+        alertname: FlowstonePipeDown
+        exp_alerts:
+          - exp_labels: { severity: critical, pipe: shop }
+            exp_annotations:
+              summary: Pipe shop has no runner that works
+              description: It has ended or is held up. Meanwhile its slot holds WAL, or its topics lose records to retention.
+              command: flowstone pipe list
+
   - name: vanished files raise an alert for an hour
     interval: 1m
     input_series:

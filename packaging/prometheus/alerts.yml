@@ -330,6 +330,42 @@ groups:
           description: After a promotion, clients may be allowed more or less than at the source.
           command: flowstone mirror describe NAME
 
+  # The runners of pipes serve these metrics, with --metrics.
+  - name: flowstone-pipes
+    rules:
+      - alert: FlowstonePipeDown
+        expr: max by (pipe) (present_over_time(flowstone_pipe_ready[1d])) unless on (pipe) (flowstone_pipe_ready == 1 unless flowstone_pipe_standby == 1)
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Pipe {{ $labels.pipe }} has no runner that works"
+          description: It has ended or is held up. Meanwhile its slot holds WAL, or its topics lose records to retention.
+          command: flowstone pipe list
+      - alert: FlowstonePipeBehind
+        expr: max by (pipe) (flowstone_pipe_lag_offsets) > 100000 or max by (pipe) (flowstone_pipe_lag_bytes) > 1073741824
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Pipe {{ $labels.pipe }} is far behind"
+          description: Its destination is slower than its source.
+          command: flowstone pipe list
+      # Keep the limit well below the free space of the database's disk.
+      - alert: FlowstonePipeHoldsWal
+        expr: max by (pipe) (flowstone_pipe_held_bytes) > 10737418240
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The slot of pipe {{ $labels.pipe }} holds {{ $value | humanize1024 }}B of WAL"
+          description: PostgreSQL stops if its disk fills up. A long transaction in the database holds WAL too.
+          command: flowstone pipe list
+      - alert: FlowstonePipeRejects
+        expr: sum by (pipe) (increase(flowstone_pipe_bad_records_total[1h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Pipe {{ $labels.pipe }} has set bad records aside"
+          description: They are in its dead letters, and not at its destination.
+          command: flowstone pipe list
+
   - name: flowstone-load
     rules:
       - alert: FlowstoneGroupLag

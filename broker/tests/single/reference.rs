@@ -80,6 +80,8 @@ async fn metrics_and_their_documentation_agree() {
     documented.retain(|name| !name.starts_with("flowstone_mirror_"));
     // Only the writer of a table has these. Its tests check them.
     documented.retain(|name| !name.starts_with("flowstone_table_"));
+    // Only the runner of a pipe has these. Its tests check them.
+    documented.retain(|name| !name.starts_with("flowstone_pipe_"));
     // These have values only with a queue. The tests of queues check them.
     documented.retain(|name| !name.starts_with("flowstone_queue_"));
     // These have values only with a space. The tests of spaces and of usage check them.

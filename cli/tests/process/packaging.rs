@@ -178,13 +178,17 @@ fn asked(expression: &str) -> Vec<(&str, Vec<&str>)> {
 #[test]
 fn dashboard_and_alerts_use_existing_metrics() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let series = series(folder.path());
+    let mut series = series(folder.path());
     // The broker's own test of this page runs without an archive.
     let page = shipped("docs/operate/monitoring.md");
     let of_archive = |name: &&str| name.starts_with("flowstone_archive_") || name.starts_with("flowstone_backup_");
     let documented: BTreeSet<&str> = page.split('`').filter(of_archive).collect();
     let whole = series.keys().filter(|name| !name.ends_with("_bucket") && !name.ends_with("_sum"));
     assert_eq!(documented, whole.map(|name| name.trim_end_matches("_count")).filter(of_archive).collect());
+    // The tests of pipes compare these with what a runner serves.
+    for name in page.split('`').filter(|name| name.starts_with("flowstone_pipe_")) {
+        series.insert(name.to_owned(), ["instance", "job", "pipe"].map(str::to_owned).into());
+    }
     let dashboard: Value = serde_json::from_str(&shipped("packaging/grafana/flowstone.json")).expect("a dashboard");
     let mut expressions = Vec::new();
     all(&dashboard, "expr", &mut expressions);

@@ -30,6 +30,7 @@ pub(crate) fn encode(status: &Status, is_ready: bool) -> Result<String, fmt::Err
     }
     registry.register("pipe_records", "Records that the runner has passed on", ConstCounter::new(status.records));
     registry.register("pipe_bad_records", "Bad records that it has set aside", ConstCounter::new(status.bad_records));
+    registry.register("pipe_late_records", "Late records that it has dropped", ConstCounter::new(status.late_records));
 
     let mut encoded = String::new();
     text::encode(&mut encoded, &registry).map(|()| encoded)

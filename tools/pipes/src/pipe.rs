@@ -50,6 +50,15 @@ impl Pipe {
         }
     }
 
+    /// Deletes a topic if it exists, and then returns a line that says so.
+    pub(crate) async fn delete_topic(&self, topic: &str) -> Result<Option<String>> {
+        match self.client.admin().delete_topic(topic).await {
+            Ok(()) => Ok(Some(format!("deleted the topic {topic}"))),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
     /// Waits until the runner is told to stop. It is safe to cancel.
     pub(crate) async fn stopped(&self) {
         if self.stop.clone().wait_for(|is_stopped| *is_stopped).await.is_err() {

@@ -83,7 +83,7 @@ pub async fn list(client: &Client) -> Result<Vec<Status>> {
 }
 
 /// Returns `None` if the topic has no report, and so is not a pipe's.
-async fn last_report(client: &Client, name: String) -> Option<Status> {
+pub(crate) async fn last_report(client: &Client, name: String) -> Option<Status> {
     let topic = format!("{name}{}", own_topic::SUFFIX);
     // Reports are in no transaction, and must not wait for one.
     let reading = own_topic::newest(client, &topic, KEY, Isolation::ReadUncommitted, OFFSETS_MAX);

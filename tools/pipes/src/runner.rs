@@ -14,7 +14,7 @@ use crate::file::{Kind, PipeFile};
 use crate::finding::{Finding, Level};
 use crate::monitor::Monitor;
 use crate::pipe::{Pipe, Reset};
-use crate::reports::Reporter;
+use crate::reports::{self, Reporter};
 use crate::status::State;
 use crate::{capture, own_topic, sink, webhook};
 
@@ -79,11 +79,7 @@ pub fn reset<'a>(client: &'a Client, file: &'a PipeFile, what: &'a Reset) -> Box
             Kind::Webhook(_) => webhook::reset(&pipe).await?,
         };
         if what.remove {
-            match client.admin().delete_topic(&pipe.topic()).await {
-                Ok(()) => done.push(format!("deleted the topic {}", pipe.topic())),
-                Err(error) if error.is_not_found() => {}
-                Err(error) => return Err(error.into()),
-            }
+            done.extend(pipe.delete_topic(&pipe.topic()).await?);
         }
         Ok(done)
     })
@@ -159,15 +155,18 @@ async fn attempt(pipe: &Pipe, file: &PipeFile, has_begun: &mut bool) -> Result<(
 }
 
 /// Fails if the check refuses the pipe. Otherwise creates its own topic.
-async fn prepare(pipe: &Pipe, file: &PipeFile, warns: bool) -> Result<()> {
+async fn prepare(pipe: &Pipe, file: &PipeFile, is_first: bool) -> Result<()> {
     let findings = findings(pipe, file).await?;
     let of = |level| findings.iter().filter(move |finding| finding.level == level).map(Finding::to_string);
     let refusals = Vec::from_iter(of(Level::Refused));
     if !refusals.is_empty() {
         return Err(Error::stop(refusals.join("\n")));
     }
-    if warns {
+    if is_first {
         of(Level::Warning).for_each(|warning| pipe.warn(&warning));
+        // A report without them would let `apply --prune` delete the topics of a pipe that fails as it starts.
+        let topics = reports::last_report(&pipe.client, pipe.name.clone()).await.map(|report| report.topics);
+        pipe.update(|status| status.topics = topics.unwrap_or_default());
     }
     pipe.create_topic(own_topic::definition(&pipe.topic())).await
 }

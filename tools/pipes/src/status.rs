@@ -24,6 +24,8 @@ pub struct Status {
     pub records: u64,
     /// Bad records that were set aside since the runner's start.
     pub bad_records: u64,
+    /// Records that a query has dropped since the runner's start, because they came later than `grace`.
+    pub late_records: u64,
     /// Offsets of its topics that are not passed on yet.
     pub lag_offsets: Option<u64>,
     /// Bytes of PostgreSQL's WAL that are not passed on yet.

@@ -221,9 +221,7 @@ impl Translator {
         let (mut cells, mut unknown, mut likely) = (vec![None; self.table.columns.len()], None, 0);
         for (name, json) in &fields.0 {
             match self.table.place(name, likely) {
-                Some(at) => {
-                    (cells[at], likely) = (Some(*json).filter(|_| !self.table.columns[at].is_generated), at + 1)
-                }
+                Some(at) => (cells[at], likely) = ((!self.table.columns[at].is_generated).then_some(*json), at + 1),
                 None => unknown = unknown.or(Some(&**name)),
             }
         }

@@ -1,3 +1,8 @@
 //! Pipes with a real PostgreSQL, a broker in the test's process, and an HTTP server on loopback.
 
+mod file;
+mod receiver;
+mod runners;
+mod sink;
 mod support;
+mod webhook;

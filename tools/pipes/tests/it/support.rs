@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use flowstone_client::{Client, ConsumerRecord, NewTopic, Producer, Record, StopAt};
+use flowstone_erasure::{Eraser, Key, Outcome, Request};
 use flowstone_pipes::{Error, Event, Monitor, PipeFile, State, Status};
 use flowstone_test_support::{soon, until};
 use flowstone_test_worlds::single;
@@ -111,4 +112,10 @@ impl Drop for Running {
     fn drop(&mut self) {
         self.task.abort();
     }
+}
+
+/// Erases `key` from `topic`, which writes its tombstone.
+pub(crate) async fn erase(client: &Client, topic: &str, key: &str) {
+    let report = Eraser::open(client, Request::new([topic], [Key::text(key)])).await.unwrap().erase().await;
+    assert_eq!(report.result, Outcome::Erasing, "{report:?}");
 }
