@@ -10,7 +10,7 @@ const COMMIT_SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0
 /// The name and the value of a series' own label.
 pub(crate) type Label = [(&'static str, String); 1];
 
-/// How many records have had no effect in this process, since its start.
+/// What has become of the records in this process, since its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counts {
@@ -18,12 +18,15 @@ pub struct Counts {
     pub late: u64,
     /// Records that were set aside as [dead letters](crate::App::dead_letters).
     pub bad: u64,
+    /// Records that were written to outputs.
+    pub written: u64,
 }
 
 /// Records are counted once their commit is known to be done.
 pub(crate) struct Counters {
     pub(crate) late: Counter,
     pub(crate) dead_letters: Counter,
+    pub(crate) written: Counter,
     pub(crate) corrections: Counter,
     pub(crate) commits: Counter,
     pub(crate) failed_commits: Counter,
@@ -33,15 +36,15 @@ pub(crate) struct Counters {
 
 impl Default for Counters {
     fn default() -> Self {
-        let (late, dead_letters, corrections, commits, failed_commits, sink_failures) = Default::default();
+        let (late, dead_letters, written, corrections, commits, failed_commits, sink_failures) = Default::default();
         let commit_seconds = Histogram::new(COMMIT_SECONDS);
-        Self { late, dead_letters, corrections, commits, failed_commits, commit_seconds, sink_failures }
+        Self { late, dead_letters, written, corrections, commits, failed_commits, commit_seconds, sink_failures }
     }
 }
 
 impl Counters {
     pub(crate) fn counts(&self) -> Counts {
-        Counts { late: self.late.get(), bad: self.dead_letters.get() }
+        Counts { late: self.late.get(), bad: self.dead_letters.get(), written: self.written.get() }
     }
 
     /// Returns the counter of a sink's failed calls.

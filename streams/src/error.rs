@@ -79,7 +79,7 @@ impl Error {
     }
 
     /// Returns whether the cause is a call to the cluster that may succeed later.
-    pub(crate) fn is_retriable(&self) -> bool {
+    pub fn is_retriable(&self) -> bool {
         self.0.client.as_ref().is_some_and(flowstone_client::Error::is_retriable)
     }
 }

@@ -142,6 +142,11 @@ impl Outbox {
         })
     }
 
+    /// Returns how many records are for outputs.
+    pub(crate) fn outputs(&self) -> usize {
+        self.destinations.iter().filter(|to| matches!(to, Some(Destination::Output { .. }))).count()
+    }
+
     /// Returns how many records for outputs correct or withdraw a result.
     pub(crate) fn corrections(&self) -> usize {
         let is_output = |index: usize| matches!(self.destinations[index], Some(Destination::Output { .. }));

@@ -174,7 +174,7 @@ impl Running {
         locked(&self.board.borrow().posts).values().map(|post| post.status.clone()).collect()
     }
 
-    /// Returns how many records were late or bad, in the commits of this process.
+    /// Returns how many records were late, bad or written, in the commits of this process.
     pub fn counts(&self) -> Counts {
         self.board.borrow().layout.plan.counters.counts()
     }

@@ -96,6 +96,7 @@ impl Worker {
         counters.late.inc_by(late);
         for outbox in parts.iter().map(|part| &part.commit.outbox) {
             counters.dead_letters.inc_by(outbox.dead_letters.len() as u64);
+            counters.written.inc_by(outbox.outputs() as u64);
             counters.corrections.inc_by(outbox.corrections() as u64);
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use flowstone_client::Record;
 use flowstone_client::placement::KeyPartitioner;
 use flowstone_streams::{App, ErrorKind};
+use flowstone_test_support::until;
 
 use super::scene::{COUNTS, Scene, WORDS, assert_says, count, counting, numbered_words};
 
@@ -126,5 +127,7 @@ async fn other_fingerprint_is_refused_until_a_reset() {
     scene.run(version("first")).await;
     let error = scene.failure(version("second")).await;
     scene.follow(&error, "flowstone-streams reset app");
-    scene.run(version("second")).await;
+    let running = scene.start(version("second")).await;
+    until("the count of both records", async || running.counts().written == 1).await;
+    running.stop().await.unwrap();
 }
