@@ -364,10 +364,11 @@ fn crash_counts_no_word_twice() {
 fn every_block_of_the_manual_is_compiled() {
     let read = |path: &str| fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
     let examples = ["word_count", "windows", "joins", "timers_and_patterns", "queries", "deliveries", "change_capture"];
-    let paths = examples
-        .map(|name| format!("examples/{name}.rs"))
-        .into_iter()
-        .chain(["tests/it/examples.rs".into(), "tests/it/steps/schemas.rs".into()]);
+    let paths = examples.map(|name| format!("examples/{name}.rs")).into_iter().chain([
+        "tests/it/examples.rs".into(),
+        "tests/it/steps/schemas.rs".into(),
+        "tests/it/faults/read_only.rs".into(),
+    ]);
     let sources: Vec<String> = paths.map(|path| squeezed(&read(&path))).collect();
     let page = read("../docs/build/streams.md");
     let blocks: Vec<&str> = page.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();

@@ -153,3 +153,21 @@ async fn follow_gives_changes_and_corrections_counts_late_records_and_notices_ne
     client.admin().alter_topic(AlterTopic::new("words").partitions(3)).await.unwrap();
     assert_says(&soon("the error", sums.next()).await.unwrap_err(), ErrorKind::Setup, &["more partitions"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn example_of_the_manual_ends_also_without_records_and_creates_nothing() -> Result<(), BoxError> {
+    let scene = Scene::new(3).await;
+    let (client, mut found) = (scene.brokers.client.clone(), Vec::new());
+    for words in [&[][..], &["a", "a"]] {
+        scene.send(words.iter().copied()).await;
+        let app = App::new("query");
+        let counts = app.stream(WORDS).shuffle().count("counts");
+        let mut reading = app.read_once(&client, counts.results()).await?;
+        while let Some(rows) = reading.next().await? {
+            found.extend(rows);
+        }
+    }
+    assert_eq!(found, [("a".to_owned(), Some(2))]);
+    assert!(client.admin().list_topics().await?.iter().all(|topic| !topic.name.starts_with("query")));
+    Ok(())
+}
