@@ -1,9 +1,12 @@
 //! The entries of one leaf column in memory. Values have the widest type of their family, so that a widened column
 //! takes the values of older files as they are.
 
+use std::collections::HashSet;
+use std::hash::Hash;
 use std::ops::Range;
 
 use bytes::Bytes;
+use flowstone_basics::random::Random;
 use flowstone_schemas::typed::Scalar;
 use parquet::column::reader::{ColumnReader, ColumnReaderImpl};
 use parquet::column::writer::{ColumnWriter, ColumnWriterImpl};
@@ -12,6 +15,10 @@ use parquet::errors::{ParquetError, Result};
 
 /// Number of entries that are converted for Parquet's writer at once. Each string takes 32 more bytes there.
 const BATCH_ENTRIES: usize = 1024;
+/// A dictionary pays if it has each of its values at least this often.
+const REPEATS_MIN: f64 = 4.0;
+/// Number of values by which that is judged.
+const SAMPLE_MAX: usize = 1024;
 
 /// A value that is not null.
 #[derive(Clone, Copy, Debug)]
@@ -97,6 +104,18 @@ impl Leaf {
     /// Returns the values of a column of integers.
     pub(crate) fn integers(&self) -> &[i64] {
         if let Values::Integers(all) = &self.values { all } else { &[] }
+    }
+
+    /// Returns whether the values repeat so often that a dictionary pays.
+    pub(crate) fn has_repeats(&self) -> bool {
+        match &self.values {
+            Values::Integers(all) => has_repeats(all.len(), |index| all[index]),
+            Values::Fractions(all) => has_repeats(all.len(), |index| all[index].to_bits()),
+            Values::Decimals(all) => has_repeats(all.len(), |index| all[index]),
+            Values::Bytes { all, bounds } => {
+                has_repeats(bounds.len() - 1, |index| &all[bounds[index]..bounds[index + 1]])
+            }
+        }
     }
 
     /// Returns the definition level, the repetition level and the value of each entry.
@@ -241,6 +260,15 @@ impl Values {
             _ => unreachable!("a leaf and its writer come from one layout"),
         }
     }
+}
+
+/// Judges `count` values by a sample. It is random, because one at even steps could fall in with a cycle of the values.
+fn has_repeats<T: Eq + Hash>(count: usize, value_at: impl Fn(usize) -> T) -> bool {
+    let (drawn, mut random) = (count.min(SAMPLE_MAX), Random::from_seed(0));
+    let found: HashSet<T> = (0..drawn).map(|_| value_at(random.index(count))).collect();
+    // So many different values would be found if there were just few enough.
+    let few = count as f64 / REPEATS_MIN;
+    count == 0 || found.len() as f64 <= few * (1.0 - (-(drawn as f64) / few).exp())
 }
 
 /// Clears a buffer. One that was mostly unused is freed, or each column would keep the memory of its largest row group.

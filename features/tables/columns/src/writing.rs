@@ -6,6 +6,7 @@ use bytes::Bytes;
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::file::writer::SerializedFileWriter;
+use parquet::schema::types::SchemaDescriptor;
 
 use crate::columns::Columns;
 use crate::error::Error;
@@ -120,7 +121,7 @@ impl FileWriter {
             none => none.insert(SerializedFileWriter::new(
                 Vec::with_capacity(capacity),
                 self.layout.schema.clone(),
-                properties(),
+                properties(&self.layout, &self.leaves),
             )?),
         };
         let mut group = file.next_row_group()?;
@@ -138,13 +139,19 @@ fn empty_leaves(layout: &Layout) -> Vec<Leaf> {
     layout.leaves.iter().map(|(id, scalar)| Leaf::new(*scalar, layout.places[id].defined)).collect()
 }
 
-/// Only the encodings of Parquet's version 1, which every engine reads.
-fn properties() -> Arc<WriterProperties> {
-    let builder = WriterProperties::builder()
+/// Only the encodings of Parquet's version 1, which every engine reads. `leaves` are the file's first row group.
+///
+/// Building a dictionary is the costliest part of a column, so one whose values seldom repeat does not begin any.
+fn properties(layout: &Layout, leaves: &[Leaf]) -> Arc<WriterProperties> {
+    let mut builder = WriterProperties::builder()
         .set_compression(Compression::ZSTD(ZstdLevel::default()))
         .set_statistics_enabled(EnabledStatistics::Chunk)
-        // A column of unique values gives up its dictionary at this size.
-        .set_dictionary_page_size_limit(128 << 10)
-        .set_column_dictionary_enabled("_offset".into(), false);
+        // A column whose values have stopped repeating gives up its dictionary at this size.
+        .set_dictionary_page_size_limit(512 << 10);
+    for (column, leaf) in SchemaDescriptor::new(layout.schema.clone()).columns().iter().zip(leaves) {
+        if !leaf.has_repeats() {
+            builder = builder.set_column_dictionary_enabled(column.path().clone(), false);
+        }
+    }
     Arc::new(builder.build())
 }

@@ -104,6 +104,24 @@ fn rows_go_straight_into_the_files_of_their_periods_and_only_the_surplus_needs_a
 }
 
 #[test]
+fn only_columns_whose_values_repeat_get_dictionaries() {
+    use parquet::file::reader::FileReader;
+
+    let mut rows = Rows::new(Columns::new());
+    for offset in 0..8000 {
+        let (key, value) = (format!("key-{}", offset % 7000), format!("value-{}", offset % 500));
+        rows.push(&Record { key: Some(key.as_bytes()), ..record(offset, Some(value.as_bytes()), Reading::Plain) })
+            .unwrap();
+    }
+    let file = SerializedFileReader::new(rows.finish().unwrap().remove(0).bytes).unwrap();
+    let has_dictionary = |name: &str| {
+        let mut columns = file.metadata().row_group(0).columns().iter();
+        columns.find(|column| column.column_path().string() == name).unwrap().dictionary_page_offset().is_some()
+    };
+    assert_eq!(["_partition_id", "value", "_offset", "_key"].map(has_dictionary), [true, true, false, false]);
+}
+
+#[test]
 fn long_lists_survive_batches_and_reused_buffers() {
     let (mut table, lists) = (Table::new(), avro(json!([{"name": "f", "type": {"type": "array", "items": "string"}}])));
     for lengths in [[1, 1500, 0, 1024, 1], [1023, 1, 1, 2, 0], [1; 5]] {
