@@ -14,15 +14,17 @@ const SCALE_MAX: u64 = 1_000;
 
 /// A converted value.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Converted {
+pub enum Converted {
+    /// The column holds all of it.
     Exact(Token),
     /// The column holds less than the record, such as a time without its nanoseconds or its offset.
     Near(Token),
+    /// A decimal without a fixed scale.
     Text(String),
 }
 
 /// Returns the shape of the column for a field of the shape `written`, or `None` if such a field cannot be `declared`.
-pub(crate) fn column_shape(declared: Declared, written: &Shape) -> Option<Shape> {
+pub fn column_shape(declared: Declared, written: &Shape) -> Option<Shape> {
     use Scalar::{Bytes, Double, Int, Json, Long};
     let parts: Vec<Scalar> = match written {
         Shape::List(item) => return Some(Shape::List(column_shape(declared, item)?.into())),
@@ -50,7 +52,7 @@ pub(crate) fn column_shape(declared: Declared, written: &Shape) -> Option<Shape>
 }
 
 /// Converts the `tokens` of a value that is not null. Returns `None` if the column cannot hold it.
-pub(crate) fn convert(declared: Declared, written: &Shape, tokens: &[Token], bytes: &[u8]) -> Option<Converted> {
+pub fn convert(declared: Declared, written: &Shape, tokens: &[Token], bytes: &[u8]) -> Option<Converted> {
     use Token::{Group, Integer};
     match (declared, tokens) {
         (Declared::Date, [Integer(days)]) => date(*days),

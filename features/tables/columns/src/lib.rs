@@ -13,7 +13,7 @@
 #![forbid(unsafe_code)]
 
 mod columns;
-mod declared;
+pub mod declared;
 mod digest;
 mod dropped;
 mod error;
