@@ -1,0 +1,135 @@
+//! The steps without state between two steps with state, as one function of a row.
+//!
+//! The function gives all of a row's results or a fault, so a bad record leaves no part of itself behind.
+
+use crate::expr::tree::{Expr, Op};
+use crate::value::datum::{Datum, Fault, memory_bytes};
+use crate::value::packing::Tuple;
+
+/// Most bytes of the rows that `unnest` makes of one row.
+const UNNESTED_BYTES_MAX: usize = 64 << 20;
+
+/// A step whose expression is [placed](Expr::placed).
+#[derive(Clone)]
+pub(crate) enum Instruction {
+    Filter(Expr),
+    Compute(Expr),
+    Unnest(Expr),
+    /// Makes the columns from this position on null, unless the condition of a left join holds.
+    Unmatch(usize, Expr),
+}
+
+pub(crate) struct Program {
+    instructions: Vec<Instruction>,
+    /// Each with whether it may take its column out of the row, because nothing reads that later.
+    outputs: Vec<(Expr, bool)>,
+}
+
+/// The results of one row. There is seldom more than one, which then needs no list.
+#[derive(Clone, Default)]
+pub(crate) struct Results {
+    first: Option<Tuple>,
+    more: Vec<Tuple>,
+    bytes: usize,
+}
+
+impl IntoIterator for Results {
+    type Item = Tuple;
+    type IntoIter = std::iter::Chain<std::option::IntoIter<Tuple>, std::vec::IntoIter<Tuple>>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.first.into_iter().chain(self.more)
+    }
+}
+
+impl Program {
+    pub(crate) fn new(instructions: Vec<Instruction>, outputs: Vec<Expr>) -> Self {
+        let is_once = !instructions.iter().any(|it| matches!(it, Instruction::Unnest(_)));
+        let mut read_later = std::collections::BTreeSet::new();
+        let with_take = |expr: Expr| {
+            let may_take = is_once && expr.as_column().is_some_and(|position| !read_later.contains(&position));
+            read_later.extend(expr.columns());
+            (expr, may_take)
+        };
+        let mut outputs: Vec<_> = outputs.into_iter().rev().map(with_take).collect();
+        outputs.reverse();
+        Self { instructions, outputs }
+    }
+
+    pub(crate) fn can_drop(&self) -> bool {
+        self.instructions.iter().any(|it| matches!(it, Instruction::Filter(_) | Instruction::Unnest(_)))
+    }
+
+    pub(crate) fn can_fail(&self) -> bool {
+        fn can_fail(expr: &Expr) -> bool {
+            matches!(expr.op, Op::Call(_) | Op::Cast | Op::Concat | Op::HasTime) || expr.args.iter().any(can_fail)
+        }
+        let exprs = self.instructions.iter().map(|it| match it {
+            Instruction::Filter(expr)
+            | Instruction::Compute(expr)
+            | Instruction::Unnest(expr)
+            | Instruction::Unmatch(_, expr) => expr,
+        });
+        exprs.chain(self.outputs.iter().map(|(expr, _)| expr)).any(can_fail)
+    }
+
+    #[inline]
+    pub(crate) fn run(&self, Tuple(mut row): Tuple) -> Result<Results, Fault> {
+        let mut results = Results::default();
+        self.run_from(0, &mut row, &mut results).map(|()| results)
+    }
+
+    /// Runs a program without `unnest`.
+    pub(crate) fn run_once(&self, row: Tuple) -> Result<Option<Tuple>, Fault> {
+        Ok(self.run(row)?.first)
+    }
+
+    fn run_from(&self, start: usize, row: &mut Vec<Datum>, results: &mut Results) -> Result<(), Fault> {
+        for (index, instruction) in self.instructions.iter().enumerate().skip(start) {
+            match instruction {
+                Instruction::Filter(condition) if !condition.eval(row)?.is_true() => return Ok(()),
+                Instruction::Unmatch(right, condition) if !condition.eval(row)?.is_true() => {
+                    row[*right..].fill(Datum::Null)
+                }
+                Instruction::Filter(_) | Instruction::Unmatch(_, _) => {}
+                Instruction::Compute(expr) => {
+                    let value = expr.eval(row)?.into_owned();
+                    row.push(value);
+                }
+                Instruction::Unnest(list) => {
+                    let Datum::List(items) = list.eval(row)?.into_owned() else { return Ok(()) };
+                    let length = row.len();
+                    for item in items {
+                        results.bytes += size_of::<Datum>();
+                        if results.bytes > UNNESTED_BYTES_MAX {
+                            return Err(format!(
+                                "`unnest` makes more than {} MiB of rows of it",
+                                UNNESTED_BYTES_MAX >> 20
+                            ));
+                        }
+                        row.truncate(length);
+                        row.push(item);
+                        self.run_from(index + 1, row, results)?;
+                    }
+                    return Ok(());
+                }
+            }
+        }
+
+        let mut values = Vec::with_capacity(self.outputs.len());
+        for (expr, may_take) in &self.outputs {
+            values.push(match expr.op {
+                Op::Column(position) if *may_take => std::mem::take(&mut row[position]),
+                _ => expr.eval(row)?.into_owned(),
+            });
+        }
+        match results.first {
+            None => results.first = Some(Tuple(values)),
+            Some(_) => {
+                results.bytes += memory_bytes(&values);
+                results.more.push(Tuple(values));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,6 @@
+//! Topics as tables: where their columns come from, and how their records become rows.
+
+pub(crate) mod catalog;
+pub(crate) mod reader;
+pub(crate) mod shapes;
+pub(crate) mod topic;

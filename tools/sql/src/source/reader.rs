@@ -1,0 +1,178 @@
+//! Turns the records of a topic into rows, with only the columns that the query reads.
+
+use flowstone_streams::{BoxError, Record, Stop};
+
+use super::shapes::Decoder;
+use super::topic::{Fixed, Source};
+use crate::json::read;
+use crate::value::datum::{Datum, Fault, shortened};
+use crate::value::packing::{Key, Tuple, key_of};
+use crate::value::time;
+use crate::value::types::{Column, Type};
+
+/// What Debezium writes for a long value that an update has not changed.
+const PLACEHOLDER: &str = "__debezium_unavailable_value";
+
+pub(crate) struct Reader {
+    /// The wanted fields; for an envelope, `op` and a struct of them.
+    values: Decoder,
+    is_envelope: Option<bool>,
+    field_count: usize,
+    /// The columns after the fields.
+    fixed: Vec<Fixed>,
+    keys: Decoder,
+    /// Where the row has the columns of its key.
+    key: Vec<usize>,
+}
+
+impl Reader {
+    pub(crate) fn new(source: &Source) -> Self {
+        let decoded = source.decoded();
+        let fixed: Vec<_> = decoded.iter().filter_map(|at| source.fixed(*at)).collect();
+        let field_count = decoded.len() - fixed.len();
+        let mut fields = source.columns_at(&decoded[..field_count]);
+        if source.is_envelope == Some(true) {
+            fields = vec![Column::new("op", Type::Text), Column::new("after", Type::Struct(fields))];
+        }
+        Self {
+            values: Decoder::new(fields, source.latest.clone()),
+            is_envelope: source.is_envelope,
+            field_count,
+            fixed,
+            keys: Decoder::new(source.columns_at(&source.key), None),
+            key: source.key.iter().filter_map(|at| decoded.iter().position(|it| it == at)).collect(),
+        }
+    }
+
+    /// Returns the row of a stream's record. A deletion is no row.
+    #[inline]
+    pub(crate) fn of_stream(&self, record: &Record<'_>) -> Result<Option<Tuple>, BoxError> {
+        if record.is_correction() {
+            return Err("it corrects an earlier record, which a stream cannot take back; declare the topic with a `PRIMARY KEY`".into());
+        }
+        Ok(self.row(record)?.map(Tuple))
+    }
+
+    /// Returns the key of a table's record, and its row unless it deletes that.
+    pub(crate) fn of_table(&self, record: &Record<'_>) -> Result<Option<(Key, Option<Tuple>)>, BoxError> {
+        let (row, named) = (self.row(record)?, self.named_key(record));
+        let Some(mut row) = row else {
+            let named = named.map_err(|fault| format!("it deletes a row, and {fault}"))?;
+            return Ok(Some((key_of(&named), None)));
+        };
+        let own: Vec<Datum> = self.key.iter().map(|at| row[*at].clone()).collect();
+        let key = match named {
+            Ok(named) if own.iter().all(Datum::is_null) => {
+                self.key.iter().zip(&named).for_each(|(at, value)| row[*at] = value.clone());
+                key_of(&named)
+            }
+            // A tombstone has only the record's key, and would delete another row.
+            Ok(named) if key_of(&named) != key_of(&own) => {
+                return Err("its key differs from the primary key in its value; declare `PRIMARY KEY (_key)`".into());
+            }
+            _ if own.iter().any(Datum::is_null) => return Err("a column of its primary key is null".into()),
+            _ => key_of(&own),
+        };
+        Ok(Some((key, Some(Tuple(row)))))
+    }
+
+    #[inline]
+    fn row(&self, record: &Record<'_>) -> Result<Option<Vec<Datum>>, BoxError> {
+        let Some(bytes) = record.value else { return Ok(None) };
+        // Later steps add columns.
+        let mut row = Vec::with_capacity(self.field_count + self.fixed.len() + 2);
+        row.resize(self.values.columns.len(), Datum::Null);
+        if !row.is_empty() {
+            match record.value_schema()? {
+                Some(written) => self.values.read(written, &mut row)?,
+                None => read::record(bytes, &self.values.columns, &mut row)?,
+            }
+        }
+
+        let mut operation = Datum::Null;
+        if self.is_envelope == Some(true) {
+            let after = row.remove(1);
+            operation = row.remove(0);
+            match opened(&operation, after)? {
+                Some(fields) => row.extend(fields),
+                None => return Ok(None),
+            }
+        } else if self.is_envelope.is_none() && bytes.starts_with(br#"{"before":"#) && is_all_null(&row) {
+            return Err(
+                "it looks like an envelope of Debezium; declare the topic `WITH (format = 'debezium')`, or `'plain'`"
+                    .into(),
+            );
+        }
+        for fixed in &self.fixed {
+            row.push(match fixed {
+                Fixed::Key => record.key.map(key_text).transpose()?.unwrap_or_default(),
+                Fixed::Time if record.time.0 < 0 => Datum::Null,
+                Fixed::Time => {
+                    let micros = time::checked(i128::from(record.time.0) * i128::from(time::MILLISECOND));
+                    Datum::Int(micros.ok_or("its timestamp is after the year 9999")?)
+                }
+                Fixed::Partition => Datum::Int(record.partition.into()),
+                Fixed::Offset => Datum::Int(record.offset),
+                Fixed::Operation => std::mem::take(&mut operation),
+            });
+        }
+        Ok(Some(row))
+    }
+
+    /// Returns the primary key that a record's key names: as an object with its columns, or as the only column's value.
+    fn named_key(&self, record: &Record<'_>) -> Result<Vec<Datum>, Fault> {
+        let (bytes, columns) = (record.key.ok_or("it has no key")?, &self.keys.columns);
+        if self.key[0] >= self.field_count {
+            return Ok(vec![key_text(bytes)?]);
+        }
+        let mut values = vec![Datum::Null; columns.len()];
+        let read = match record.key_schema()? {
+            Some(written) => self.keys.read(written, &mut values),
+            None if bytes.starts_with(b"{") => read::record(bytes, columns, &mut values),
+            None => {
+                let (kind, text) = (&columns[0].kind, str::from_utf8(bytes).ok());
+                let bare = |text: &str| {
+                    if *kind == Type::Text { Some(Datum::Text(text.to_owned())) } else { read::of_text(text, kind) }
+                };
+                let value = read::whole(bytes, kind).ok().filter(|value| !value.is_null());
+                values[0] = value.or_else(|| bare(text?)).unwrap_or_default();
+                Ok(())
+            }
+        };
+        if read.is_err() || values.iter().any(Datum::is_null) {
+            let key = shortened(&String::from_utf8_lossy(bytes));
+            return Err(format!("its key `{key}` does not name the primary key; declare `PRIMARY KEY (_key)`"));
+        }
+        Ok(values)
+    }
+}
+
+fn is_all_null(fields: &[Datum]) -> bool {
+    !fields.is_empty() && fields.iter().all(Datum::is_null)
+}
+
+fn key_text(bytes: &[u8]) -> Result<Datum, Fault> {
+    Ok(Datum::Text(str::from_utf8(bytes).map_err(|_| "its key is not UTF-8, so `_key` cannot hold it")?.to_owned()))
+}
+
+/// Returns the fields of an envelope's row, or `None` if it is deleted.
+fn opened(operation: &Datum, after: Datum) -> Result<Option<Vec<Datum>>, BoxError> {
+    let operation = if let Datum::Text(operation) = operation { operation.as_str() } else { "" };
+    match (operation, after) {
+        ("c" | "r" | "u", Datum::List(fields)) => {
+            if fields.iter().any(|field| matches!(field, Datum::Text(text) if text == PLACEHOLDER)) {
+                return Err(
+                    "a column has a placeholder for its unchanged value; give the table `REPLICA IDENTITY FULL`".into(),
+                );
+            }
+            Ok(Some(fields))
+        }
+        ("d", _) => Ok(None),
+        ("t", _) => Err(Box::new(Stop(
+            "it says that the table was truncated, which a query cannot follow; trim the topic to after this record, \
+             and reset the pipe if this is one"
+                .to_owned(),
+        ))),
+        _ => Err("it is no envelope of Debezium, with `op` and `after`".into()),
+    }
+}

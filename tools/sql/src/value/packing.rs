@@ -1,0 +1,140 @@
+//! The bytes of rows and keys in state and shuffles: the number of values, then a tag and the content of each.
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_bytes::ByteBuf;
+
+use super::datum::Datum;
+
+/// Deeper than any type can be.
+const DEPTH_MAX: usize = 128;
+
+const NULL: u8 = 0;
+const FALSE: u8 = 1;
+const TRUE: u8 = 2;
+const INT: u8 = 3;
+const WIDE: u8 = 4;
+const DOUBLE: u8 = 5;
+const TEXT: u8 = 6;
+const LIST: u8 = 7;
+
+/// The values of a group or of a join's key, as [`key_of`] packs them.
+pub(crate) type Key = Vec<u8>;
+
+/// A row on its way through the engine.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Tuple(pub(crate) Vec<Datum>);
+
+/// Returns bytes that are equal if SQL puts the values into one group.
+#[inline]
+pub(crate) fn key_of(values: &[Datum]) -> Key {
+    let mut key = Vec::with_capacity(32);
+    pack(values, true, &mut key);
+    key
+}
+
+/// Returns the values of a key that [`key_of`] has made.
+pub(crate) fn values_of(key: &[u8]) -> Vec<Datum> {
+    unpack(key).expect("the key was packed by this crate")
+}
+
+/// Returns `None` if the bytes are no row.
+pub(crate) fn unpack(mut bytes: &[u8]) -> Option<Vec<Datum>> {
+    take_list(&mut bytes, 0).filter(|_| bytes.is_empty())
+}
+
+fn pack(values: &[Datum], is_key: bool, out: &mut Vec<u8>) {
+    push_number(values.len() as i128, out);
+    for value in values {
+        match value {
+            Datum::Null => out.push(NULL),
+            Datum::Bool(is_true) => out.push(if *is_true { TRUE } else { FALSE }),
+            Datum::Int(number) => {
+                out.push(INT);
+                push_number((*number).into(), out);
+            }
+            Datum::Wide(number) => {
+                out.push(WIDE);
+                push_number(*number, out);
+            }
+            Datum::Double(number) => {
+                // Adding zero turns -0.0 into 0.0.
+                let same = if number.is_nan() { f64::NAN } else { number + 0.0 };
+                out.push(DOUBLE);
+                out.extend_from_slice(&if is_key { same } else { *number }.to_be_bytes());
+            }
+            Datum::Text(text) => {
+                out.push(TEXT);
+                push_number(text.len() as i128, out);
+                out.extend_from_slice(text.as_bytes());
+            }
+            Datum::List(items) => {
+                out.push(LIST);
+                pack(items, is_key, out);
+            }
+        }
+    }
+}
+
+/// Appends a zigzag varint.
+#[inline]
+fn push_number(number: i128, out: &mut Vec<u8>) {
+    let mut bits = ((number << 1) ^ (number >> 127)) as u128;
+    while bits >= 0x80 {
+        out.push(bits as u8 | 0x80);
+        bits >>= 7;
+    }
+    out.push(bits as u8);
+}
+
+fn take_number(bytes: &mut &[u8]) -> Option<i128> {
+    let mut bits = 0_u128;
+    for shift in (0..128).step_by(7) {
+        let byte = *bytes.split_off_first()?;
+        bits |= u128::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some((bits >> 1) as i128 ^ -((bits & 1) as i128));
+        }
+    }
+    None
+}
+
+fn take_length(bytes: &mut &[u8]) -> Option<usize> {
+    usize::try_from(take_number(bytes)?).ok().filter(|length| *length <= bytes.len())
+}
+
+fn take_list(bytes: &mut &[u8], depth: usize) -> Option<Vec<Datum>> {
+    let count = take_length(bytes).filter(|_| depth < DEPTH_MAX)?;
+    let mut values = Vec::with_capacity(count.min(1024));
+    for _ in 0..count {
+        values.push(match *bytes.split_off_first()? {
+            NULL => Datum::Null,
+            FALSE => Datum::Bool(false),
+            TRUE => Datum::Bool(true),
+            INT => Datum::Int(take_number(bytes)?.try_into().ok()?),
+            WIDE => Datum::Wide(take_number(bytes)?),
+            DOUBLE => Datum::Double(f64::from_be_bytes(bytes.split_off(..8)?.try_into().ok()?)),
+            TEXT => {
+                let length = take_length(bytes)?;
+                Datum::Text(str::from_utf8(bytes.split_off(..length)?).ok()?.to_owned())
+            }
+            LIST => Datum::List(take_list(bytes, depth + 1)?),
+            _ => return None,
+        });
+    }
+    Some(values)
+}
+
+impl Serialize for Tuple {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut bytes = Vec::with_capacity(64);
+        pack(&self.0, false, &mut bytes);
+        serializer.serialize_bytes(&bytes)
+    }
+}
+
+impl<'de> Deserialize<'de> for Tuple {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let values = unpack(&ByteBuf::deserialize(deserializer)?);
+        values.map(Self).ok_or_else(|| serde::de::Error::custom("the bytes are no row of a query"))
+    }
+}
