@@ -15,6 +15,8 @@
 mod bind;
 mod error;
 mod expr;
+#[doc(hidden)]
+pub mod fuzz_targets;
 mod json;
 mod order;
 mod output;
@@ -25,11 +27,13 @@ mod rows;
 mod source;
 mod steps;
 mod syntax;
+#[cfg(test)]
+mod tests;
 mod value;
 
 pub use error::{Error, ErrorKind, Place};
 pub use plan::Mode;
-pub use query::{Query, compile, compile_pipe};
+pub use query::{Query, compile, compile_pipe, compile_with};
 pub use rows::{GRACE, Limits, Row, Rows};
 pub use syntax::TEXT_BYTES_MAX;
 pub use value::types::{Column, Type};

@@ -1,0 +1,130 @@
+//! How records become rows, and rows become JSON.
+
+use super::{answer, sent};
+
+#[track_caller]
+fn assert_has(found: &str, part: &str) {
+    assert!(found.contains(part), "`{part}` is not in: {found}");
+}
+
+fn read_as(kind: &str, json: &str) -> String {
+    answer(&format!("CREATE TABLE s (v {kind}); SELECT v FROM s"), &[sent("s", "", &format!(r#"{{"v": {json}}}"#))])
+}
+
+#[test]
+fn json_values_are_read_and_written_exactly() {
+    let rows = [
+        ("BIGINT", "-9223372036854775808", "-9223372036854775808"),
+        ("BIGINT", "1.50e1", "15"),
+        ("DECIMAL(38,2)", "123456789012345678901234567890.1", "123456789012345678901234567890.10"),
+        ("DECIMAL(2,2)", r#""-0.125""#, "-0.13"),
+        ("DOUBLE", "1", "1.0"),
+        ("DOUBLE", r#""-Infinity""#, r#""-Infinity""#),
+        ("TEXT", r#""\u00e9\ud83d\ude00\"\n""#, r#""é😀\"\n""#),
+        ("TIMESTAMP", "1500", r#""1970-01-01T00:00:01.5Z""#),
+        ("TIMESTAMP", r#""2024-03-01t01:30:00.1234567+02:00""#, r#""2024-02-29T23:30:00.123456Z""#),
+        ("JSON", "{ \"a b\" :\n[1, null] }", r#"{"a b":[1,null]}"#),
+        ("STRUCT(a BOOLEAN, b TEXT)[]", r#"[{"c": [{}], "a": true}, null]"#, r#"[{"a":true,"b":null},null]"#),
+    ];
+    for (kind, json, written) in rows {
+        assert_eq!(read_as(kind, json), format!(r#"{{"v":{written}}}"#));
+    }
+}
+
+#[test]
+fn value_that_does_not_fit_is_a_bad_record() {
+    let rows = [
+        ("BIGINT", r#""1""#),
+        ("BIGINT", "1.5"),
+        ("BIGINT", "9223372036854775808"),
+        ("INTEGER", "2147483648"),
+        ("DECIMAL(3,1)", "100"),
+        ("DOUBLE", "1e999"),
+        ("TEXT", "1"),
+        ("BOOLEAN", "0"),
+        ("TIMESTAMP", "1709251200000000"),
+        ("TIMESTAMP", r#""2023-02-29T00:00:00Z""#),
+        ("STRUCT(a INT)", "[]"),
+    ];
+    for (kind, json) in rows {
+        let error = read_as(kind, json);
+        assert_has(&error, "offset 0 of partition 0 of topic `s`");
+        assert_has(&error, &format!("field `v`: `{json}` does not fit"));
+    }
+    for malformed in ["1, ", "1} {", "nul", r#"1, "w": [1 2]"#, r#"1, "w": "a"#, "-"] {
+        assert_has(&read_as("BIGINT", malformed), "not valid JSON");
+    }
+    assert_has(&read_as("BIGINT", &format!(r#"1, "w": {}"#, "[".repeat(100_000))), "levels");
+}
+
+#[test]
+fn name_in_other_case_counts_unless_the_exact_one_is_there() {
+    let records =
+        ["\u{feff}{\"userId\": 1}\r\n", r#"{"USERID": "x", "userid": 2}"#, r#"{"userid": null, "UserId": 3}"#];
+    let found = answer("CREATE TABLE s (userid INT); SELECT USERID FROM s", &records.map(|json| sent("s", "", json)));
+    assert_eq!(found, "{\"userid\":1}\n{\"userid\":2}\n{\"userid\":null}");
+}
+
+#[test]
+fn fixed_columns_describe_the_record_and_are_not_in_the_star() {
+    let text = r#"CREATE TABLE s (v INT) WITH (topic = 'a-b'); SELECT *, _key, _time, _partition_id, _offset FROM s"#;
+    assert_eq!(
+        answer(text, &[sent("a-b", "gone", ""), sent("a-b", "k", "{}")]),
+        r#"{"v":null,"_key":"k","_time":"2024-03-01T00:00:00.001Z","_partition_id":0,"_offset":1}"#
+    );
+}
+
+#[test]
+fn tombstone_deletes_the_row_that_its_key_names_or_is_a_bad_record() {
+    let text = "CREATE TABLE c (id TEXT PRIMARY KEY, v INT); SELECT * FROM c";
+    let rows = [sent("c", "a", r#"{"v": 1}"#), sent("c", "", r#"{"id": "b"}"#), sent("c", r#"{"id": "b"}"#, "")];
+    assert_eq!(answer(text, &rows), r#"{"id":"a","v":1}"#);
+    assert_has(&answer(text, &[sent("c", "user-1", r#"{"id": "1"}"#)]), "its key differs from the primary key");
+    assert_has(&answer(text, &[sent("c", "", "{}")]), "primary key is null");
+    assert_has(&answer(text, &[sent("c", r#"{"other": 1}"#, "")]), "does not name the primary key");
+
+    let by_key = "CREATE TABLE c (id TEXT, PRIMARY KEY (_key)); SELECT * FROM c";
+    let rows = [sent("c", "x", "{}"), sent("c", "user-1", r#"{"id": "1"}"#), sent("c", "x", "")];
+    assert_eq!(answer(by_key, &rows), r#"{"id":"1","_key":"user-1"}"#);
+}
+
+#[test]
+fn envelopes_are_a_table_or_a_stream_of_changes() {
+    let changes = [
+        sent("c", r#"{"id":1}"#, r#"{"before":null,"after":{"id":1,"v":"a"},"op":"r"}"#),
+        sent("c", r#"{"id":2}"#, r#"{"before":null,"after":{"id":2,"v":"b"},"op":"c"}"#),
+        sent("c", r#"{"id":1}"#, r#"{"before":null,"after":{"id":1,"v":"c"},"op":"u"}"#),
+        sent("c", r#"{"id":2}"#, r#"{"before":{"id":2},"after":null,"op":"d"}"#),
+    ];
+    let table = "CREATE TABLE c (id INT PRIMARY KEY, v TEXT) WITH (format = 'debezium'); SELECT v FROM c";
+    assert_eq!(answer(table, &changes), r#"{"v":"c"}"#);
+    let stream = "CREATE TABLE c (v TEXT) WITH (format = 'debezium'); SELECT v FROM c WHERE _op <> 'r'";
+    assert_eq!(answer(stream, &changes), "{\"v\":\"b\"}\n{\"v\":\"c\"}");
+
+    assert_has(&answer("CREATE TABLE c (v TEXT); SELECT v FROM c", &changes), "format = 'debezium'");
+    assert_has(&answer(table, &[sent("c", "1", r#"{"id": 1}"#)]), "no envelope");
+    assert_has(&answer(table, &[sent("c", "{}", r#"{"op":"t"}"#)]), "truncated");
+    let unchanged = r#"{"after":{"id":1,"v":"__debezium_unavailable_value"},"op":"u"}"#;
+    assert_has(&answer(table, &[sent("c", "1", unchanged)]), "placeholder");
+}
+
+#[test]
+fn failed_expression_is_named_with_its_record() {
+    let found = answer("CREATE TABLE s (v INT); SELECT 1 + (7 // v) FROM s", &[sent("s", "", r#"{"v": 0}"#)]);
+    assert_has(&found, "offset 0 of partition 0 of topic `s`: `7 // v` fails: division by zero");
+    let windows = "CREATE TABLE s (t TIMESTAMP); SELECT count(*) AS n FROM tumble(s, t, INTERVAL 1 DAY)";
+    let records = [sent("s", "", "{}"), sent("s", "", r#"{"t": 1}"#)];
+    assert_has(&answer(&format!("{windows} GROUP BY window_end"), &records), "`t` is null");
+    assert_eq!(answer(&format!("{windows} WHERE t IS NOT NULL GROUP BY window_end"), &records), r#"{"n":1}"#);
+}
+
+#[test]
+fn one_record_cannot_fill_the_memory() {
+    let record = format!(r#"{{"x": "{}"}}"#, "a,".repeat(10_000));
+    let run = |query: &str| answer(&format!("CREATE TABLE s (x TEXT); {query}"), &[sent("s", "", &record)]);
+    assert_has(&run("SELECT replace(x, 'a', x) FROM s"), "more than 16 MiB");
+    assert_has(&run("SELECT x FROM s, unnest(string_split(x, ',')) AS z(y)"), "more than 64 MiB");
+    let sorted = "SELECT y, substring(x, 1, 200) AS x FROM s, unnest(string_split(x, ',')) AS z(y) ORDER BY y";
+    assert_has(&run(sorted), "`ORDER BY` needs more than 1 MiB");
+    assert_has(&run(&format!("{sorted} LIMIT 1")), r#"{"y":"","x":"a,"#);
+}
