@@ -1,34 +1,44 @@
-//! From PostgreSQL to topics.
+//! From PostgreSQL to topics: a copy of the tables, and then each change exactly once, in Debezium's envelope.
+//!
+//! The records and the position in the WAL are committed in one transaction, and only then is the slot told. A
+//! transaction of the database is committed whole. Where PostgreSQL would leave a gap, the pipe copies again or stops.
+//!
+//! ```text
+//! feed ──frames──▶ stream ─┐
+//!                          ├─ envelope ──chunks──▶ outbox ──▶ the tables' topics, and NAME.pipe
+//! COPY ───rows───▶ snapshot┘
+//! ```
+//!
+//! docs/internals/capturing.md has the reasons.
 
-use flowstone_postgres::Target;
-use flowstone_tool_file::Table;
+mod catalog;
+mod check;
+mod chunk;
+mod drift;
+mod envelope;
+mod feed;
+pub mod fuzz_targets;
+mod layout;
+mod outbox;
+mod pgoutput;
+mod publication;
+mod reset;
+mod rules;
+mod run;
+mod schemas;
+mod settings;
+mod slot;
+mod snapshot;
+mod state;
+mod stream;
+mod table;
+mod times;
+mod topics;
+mod tuple;
+mod types;
+mod values;
 
-use crate::database;
-use crate::error::{Error, Result};
-use crate::finding::Finding;
-use crate::pipe::{Pipe, Reset};
-
-const MISSING: &str = "this program cannot read from PostgreSQL";
-
-#[derive(Clone, Debug)]
-pub(crate) struct Settings {
-    pub(crate) target: Target,
-}
-
-impl Settings {
-    pub(crate) fn read(from: &Table<'_>, _outer: &[&str]) -> Option<Self> {
-        Some(Self { target: database::target(from)? })
-    }
-}
-
-pub(crate) async fn check(_: &Pipe, _: &Settings) -> Result<Vec<Finding>> {
-    Ok(vec![Finding::refused(MISSING)])
-}
-
-pub(crate) async fn run(_: &Pipe, _: &Settings) -> Result<()> {
-    Err(Error::stop(MISSING))
-}
-
-pub(crate) async fn reset(_: &Pipe, _: &Settings, _: &Reset) -> Result<Vec<String>> {
-    Err(Error::stop(MISSING))
-}
+pub(crate) use check::check;
+pub(crate) use reset::reset;
+pub(crate) use run::run;
+pub(crate) use settings::Settings;

@@ -23,6 +23,8 @@ mod sink;
 mod status;
 mod webhook;
 
+#[doc(hidden)]
+pub use capture::fuzz_targets;
 pub use error::Error;
 pub use file::PipeFile;
 pub use finding::{Finding, Level};

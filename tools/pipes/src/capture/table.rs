@@ -1,0 +1,172 @@
+//! One table of a running pipe: what is stored about it, and how its next change is written.
+
+use flowstone_postgres::{Connection, Lsn, TableName};
+
+use super::catalog::{self, Catalog, Facts};
+use super::chunk::Chunk;
+use super::drift::Verdict;
+use super::envelope::Unwritable;
+use super::layout::{Draft, Layout};
+use super::pgoutput::{Attribute, Relation};
+use super::rules::reset_advice;
+use super::settings::{Settings, Types};
+use super::state::Known;
+use super::topics::Topic;
+use crate::error::{Error, Result};
+use crate::pipe::Pipe;
+
+/// The most that a batch and a record add to a key and a value, with the header of a schema.
+const RECORD_OVERHEAD: usize = 160;
+
+pub(super) struct Table {
+    pub(super) name: TableName,
+    pub(super) known: Known,
+    pub(super) topic: Topic,
+    /// The columns of its next change.
+    relation: Option<Relation>,
+    /// `None` until a change needs it.
+    pub(super) decoding: Option<Decoding>,
+}
+
+pub(super) enum Decoding {
+    /// `generated` has the indexes of the cells that records leave out, the highest first.
+    As { layout: Box<Layout>, generated: Vec<usize> },
+    /// The changes have no key that the catalog still knows. A copy takes their place.
+    Dropped,
+}
+
+impl Table {
+    pub(super) fn new(name: TableName, known: Known, topic: Topic) -> Self {
+        Self { name, known, topic, relation: None, decoding: None }
+    }
+
+    /// Takes the columns of the next changes. PostgreSQL also sends them again unchanged.
+    pub(super) fn announce(&mut self, relation: Relation) {
+        if self.relation.as_ref() != Some(&relation) {
+            (self.relation, self.decoding) = (Some(relation), None);
+        }
+    }
+
+    /// Sets `decoding` for the announced columns. It may ask for a copy.
+    pub(super) async fn prepare(
+        &mut self,
+        pipe: &Pipe,
+        settings: &Settings,
+        connection: &mut Connection,
+    ) -> Result<()> {
+        let unannounced = || Error::stop(format!("PostgreSQL has sent a change of {} without its columns", self.name));
+        let relation = self.relation.clone().ok_or_else(unannounced)?;
+        let catalog =
+            Catalog::now(connection, &settings.publication(&pipe.name), std::slice::from_ref(&self.name)).await?;
+        // The catalog may be far ahead of the stream. So only names are taken from it, and only if the change has them.
+        let facts = catalog.tables.get(&self.name).filter(|facts| facts.root.oid == relation.oid);
+        let present = |name: &str| facts?.columns.iter().find(|it| !it.is_dropped && it.attribute.name == name);
+        let is_generated = |column: &Attribute| present(&column.name).is_some_and(|it| it.generated.is_some());
+        let columns = Vec::from_iter(relation.columns.iter().filter(|column| !is_generated(column)).cloned());
+        let generated = (0..relation.columns.len()).rev().filter(|at| is_generated(&relation.columns[*at])).collect();
+
+        let present_key = facts.map(|facts| Vec::from_iter(facts.key_columns().map(|it| it.attribute.name.clone())));
+        let fits = |key: &Vec<String>| match relation.identity.len() {
+            0 => key.iter().all(|name| columns.iter().any(|column| column.name == *name)),
+            count => key.len() == count && key.iter().all(|name| relation.identity.contains(name)),
+        };
+        let announced_key = Some(relation.identity.clone()).filter(|key| !key.is_empty());
+        let key = [Some(self.known.shape.key.clone()), present_key, announced_key].into_iter().flatten().find(fits);
+        if key.as_ref() != Some(&self.known.shape.key) {
+            self.copy_again(pipe, "its key has changed", true);
+        }
+        let Some(key) = key else {
+            pipe.warn(&format!(
+                "the key of some changes of {} is no longer known; the copy takes their place",
+                self.name
+            ));
+            self.decoding = Some(Decoding::Dropped);
+            return Ok(());
+        };
+        let mut draft = Draft::new(pipe, settings, connection, &self.name, &columns, &key).await?;
+        for field in &mut draft.fields {
+            field.has_zero = settings.types == Types::Debezium && present(&field.name).is_some_and(|it| it.is_required);
+        }
+        self.decoding =
+            Some(Decoding::As { layout: Box::new(draft.register(&pipe.client, settings).await?), generated });
+        Ok(())
+    }
+
+    /// Compares the table with `facts`, which the stream has reached, and has it copied again if need be.
+    pub(super) async fn follow(
+        &mut self,
+        pipe: &Pipe,
+        connection: &mut Connection,
+        catalog: &Catalog,
+        facts: &Facts,
+    ) -> Result<()> {
+        let shape = &self.known.shape;
+        let mut verdict = shape.compare(facts, self.known.truncated_by.is_some());
+        if self.known.awaits_first_copy() {
+            if shape.loss(facts).is_some() {
+                return Err(Error::passing(format!("{} has changed before its copy", self.name)));
+            }
+            verdict = Verdict::Same;
+        } else if verdict == Verdict::Same {
+            for part in shape.new_parts(facts) {
+                if catalog::was_attached_with_rows(connection, facts, part).await? {
+                    verdict = Verdict::CopyAgain { why: "a partition with rows was attached", empties: false };
+                    break;
+                }
+            }
+        }
+        if let Verdict::Lost(why) = verdict {
+            return Err(Error::stop(format!("{} {why}; {}", self.name, reset_advice(&self.name))));
+        }
+        let next = shape.followed_by(facts);
+        if next.key != shape.key {
+            self.decoding = None;
+        }
+        self.known.shape = next;
+        self.known.truncated_by.take_if(|xid| catalog.shows(*xid));
+        if let Verdict::CopyAgain { why, empties } = verdict {
+            self.copy_again(pipe, why, empties);
+        }
+        Ok(())
+    }
+
+    /// Fails if one of the chunk's records from `first` on is too large for the topic.
+    pub(super) fn check_sizes(&self, chunk: &Chunk, first: usize) -> Result<(), Unwritable> {
+        for entry in &chunk.entries[first..] {
+            let parts = [entry.key.as_ref(), entry.value.as_ref(), entry.header.as_ref().map(|(_, value)| value)];
+            let bytes = RECORD_OVERHEAD + parts.into_iter().flatten().map(ExactSizeIterator::len).sum::<usize>();
+            if bytes > self.topic.record_bytes_max {
+                return Err(Unwritable::Other(format!(
+                    "its record has {bytes} bytes, and the topic {} takes {}; raise its `max.message.bytes`",
+                    entry.route.topic, self.topic.record_bytes_max
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the error for a change at `lsn` that has no record.
+    pub(super) fn unwritable(&self, lsn: Lsn, cause: Unwritable) -> Error {
+        let (table, reset) = (&self.name, reset_advice(&self.name));
+        Error::stop(match cause {
+            Unwritable::Unchanged(column) => format!(
+                "the update of {table} at {lsn} lacks the large value of {column:?}; either set `unchanged = \
+                 \"placeholder\"`, or run `alter table {} replica identity full`, after which {reset}",
+                table.quoted()
+            ),
+            Unwritable::Other(cause) => {
+                format!(
+                    "the row of {table} at {lsn} cannot be written: {cause}. If you change the row instead, {reset}"
+                )
+            }
+        })
+    }
+
+    fn copy_again(&mut self, pipe: &Pipe, why: &str, empties: bool) {
+        let before = self.known.copy.clone();
+        self.known.copy_again(empties);
+        if self.known.copy != before {
+            pipe.note(&format!("{} is copied again, because {why}", self.name));
+        }
+    }
+}

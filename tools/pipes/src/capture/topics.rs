@@ -1,0 +1,63 @@
+//! The topics of the tables.
+
+use flowstone_client::{Client, NewTopic, StopAt, TopicDescription};
+
+use crate::error::Result;
+
+/// A row is often larger than a topic takes by default. This is close to the most that brokers allow by default.
+const RECORD_BYTES_MAX: usize = 15 << 20;
+
+/// What the pipe must know about a topic.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Topic {
+    pub(super) partitions: i32,
+    pub(super) is_compacted: bool,
+    /// Whether it takes no records.
+    pub(super) is_frozen: bool,
+    pub(super) record_bytes_max: usize,
+}
+
+impl Topic {
+    pub(super) async fn find(client: &Client, name: &str) -> Result<Option<Self>> {
+        match client.admin().describe_topic(name).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            found => Ok(Some(Self::of(&found?))),
+        }
+    }
+
+    pub(super) async fn create(client: &Client, name: &str) -> Result<Self> {
+        let admin = client.admin();
+        let roomy = definition(name).config("max.message.bytes", RECORD_BYTES_MAX.to_string());
+        Ok(Self::of(&match admin.create_topic_if_missing(roomy).await {
+            // The cluster or the space allows no such records.
+            Err(error) if !error.is_retriable() => admin.create_topic_if_missing(definition(name)).await?,
+            created => created?,
+        }))
+    }
+
+    fn of(topic: &TopicDescription) -> Self {
+        let setting = |key| topic.configs.iter().find(|config| config.key == key).map(|config| config.value.as_str());
+        Self {
+            partitions: topic.partitions.len() as i32,
+            is_compacted: setting("cleanup.policy").is_some_and(|policy| policy.contains("compact")),
+            is_frozen: topic.frozen,
+            record_bytes_max: setting("max.message.bytes").and_then(|bytes| bytes.parse().ok()).unwrap_or(usize::MAX),
+        }
+    }
+}
+
+/// One partition keeps all changes of a table in order, also those of a changed key and a truncation.
+pub(super) fn definition(name: &str) -> NewTopic {
+    NewTopic::new(name).partitions(1)
+}
+
+/// Returns whether a reader of the topic would get a record.
+pub(super) async fn has_records(client: &Client, name: &str) -> Result<bool> {
+    let mut consumer = client.consumer().topic(name).stop_at(StopAt::End).prefetch_bytes(64 << 10).build().await?;
+    while let Some(batch) = consumer.next_batch().await {
+        if batch?.iter().next().is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
