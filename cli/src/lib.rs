@@ -34,7 +34,7 @@ use commands::debug::DebugCommand;
 use commands::{
     acl, apply, archive, autopilot, bench, broker, broker_admin, cert, client, cluster, completion, config, consume,
     debug, dev, docs, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema,
-    space, table, topic, txn, user, verify, whoami,
+    space, pipe, table, topic, txn, user, verify, whoami,
 };
 use failure::{Exit, Failure, Outcome};
 use output::{status, stdio};
@@ -106,6 +106,7 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
         Command::Backup(command) => ask(archive::backup::run(command, common)),
         Command::Mirror(command) => ask(mirror::run(command, common)),
         Command::Table(command) => ask(table::run(command, common)),
+        Command::Pipe(command) => ask(pipe::run(command, common)),
         Command::Group(command) => ask(group::run(command, common)),
         Command::Queue(command) => ask(queue::run(command, common)),
         Command::Txn(command) => ask(txn::run(command, common)),

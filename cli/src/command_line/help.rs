@@ -17,6 +17,7 @@ const HEADINGS: &[(&str, &[(&str, &str)])] = &[
             ("key", "event-sourcing"),
             ("schema", "schemas"),
             ("table", "tables"),
+            ("pipe", "pipes"),
             ("txn", "guarantees"),
         ],
     ),

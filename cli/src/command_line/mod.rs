@@ -13,7 +13,7 @@ use crate::command_line::args::{Common, Given, VERSION};
 use crate::commands::{
     acl, apply, archive, autopilot, bench, broker, broker_admin, cert, client, cluster, completion, config, consume,
     debug, dev, docs, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema,
-    space, table, topic, txn, user, verify, whoami,
+    space, pipe, table, topic, txn, user, verify, whoami,
 };
 use crate::failure::{Failure, Outcome};
 use clap::error::ErrorKind;
@@ -95,6 +95,7 @@ commands! {
     "group" | "groups" | "consumer-group" | "consumer-groups" => Group(group group::GroupCommand),
     "queue" | "queues" | "share-group" | "share-groups" => Queue(group queue::QueueCommand),
     "table" | "tables" | "iceberg" => Table(group table::TableCommand),
+    "pipe" | "pipes" => Pipe(group pipe::PipeCommand),
     "txn" | "transaction" | "transactions" | "txns" => Txn(group txn::TxnCommand),
     "bench" => Bench(group bench::BenchCommand),
     "verify" => Verify(single verify::VerifyArgs),

@@ -144,6 +144,16 @@ const TIPS: &[Tip] = &[
         &["search", "find", "grep"],
         "`flowstone consume TOPIC --filter EXPRESSION` searches records, `flowstone docs --search WORDS` the manual",
     ),
+    Tip(
+        "",
+        &["connect", "connector", "connectors", "debezium", "cdc", "postgres", "sink", "webhook", "pipeline"],
+        "`flowstone pipe run FILE` copies from and to PostgreSQL, and `flowstone docs pipes` has the steps",
+    ),
+    Tip("pipe", &["create", "add", "start", "resume"], "`flowstone pipe run FILE` creates the pipe, or goes on with it"),
+    Tip("pipe", &["stop", "pause"], "end `flowstone pipe run FILE` with Ctrl-C or SIGTERM"),
+    Tip("pipe", &["status", "describe", "show", "lag"], "`flowstone pipe list -o wide`"),
+    Tip("pipe", &["delete", "rm", "remove", "drop"], "`flowstone pipe reset FILE --remove`"),
+    Tip("pipe", &["validate", "test", "--dry-run"], "`flowstone pipe check FILE` tries a pipe, and changes nothing"),
     Tip("", &["tutorial", "guide", "quickstart", "init"], "`flowstone docs quickstart` shows the first steps"),
     Tip(
         "broker",

@@ -22,6 +22,7 @@ pub(crate) mod group;
 pub(crate) mod key;
 pub(crate) mod mirror;
 pub(crate) mod partition;
+pub(crate) mod pipe;
 pub(crate) mod produce;
 pub(crate) mod profile;
 pub(crate) mod queue;
