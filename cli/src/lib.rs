@@ -33,8 +33,8 @@ use command_line::{Cli, Command, deleted_names, similar_names};
 use commands::debug::DebugCommand;
 use commands::{
     acl, apply, archive, autopilot, bench, broker, broker_admin, cert, client, cluster, completion, config, consume,
-    debug, dev, docs, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema,
-    space, pipe, table, topic, txn, user, verify, whoami,
+    debug, dev, docs, doctor, export, group, key, mirror, partition, pipe, produce, profile, queue, quota, role,
+    schema, space, streams, table, topic, txn, user, verify, whoami,
 };
 use failure::{Exit, Failure, Outcome};
 use output::{status, stdio};
@@ -107,6 +107,7 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
         Command::Mirror(command) => ask(mirror::run(command, common)),
         Command::Table(command) => ask(table::run(command, common)),
         Command::Pipe(command) => ask(pipe::run(command, common)),
+        Command::Streams(command) => ask(streams::run(command, common)),
         Command::Group(command) => ask(group::run(command, common)),
         Command::Queue(command) => ask(queue::run(command, common)),
         Command::Txn(command) => ask(txn::run(command, common)),

@@ -18,6 +18,7 @@ const HEADINGS: &[(&str, &[(&str, &str)])] = &[
             ("schema", "schemas"),
             ("table", "tables"),
             ("pipe", "pipes"),
+            ("streams", "streams"),
             ("txn", "guarantees"),
         ],
     ),

@@ -12,8 +12,8 @@ pub(crate) mod tips;
 use crate::command_line::args::{Common, Given, VERSION};
 use crate::commands::{
     acl, apply, archive, autopilot, bench, broker, broker_admin, cert, client, cluster, completion, config, consume,
-    debug, dev, docs, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema,
-    space, pipe, table, topic, txn, user, verify, whoami,
+    debug, dev, docs, doctor, export, group, key, mirror, partition, pipe, produce, profile, queue, quota, role,
+    schema, space, streams, table, topic, txn, user, verify, whoami,
 };
 use crate::failure::{Failure, Outcome};
 use clap::error::ErrorKind;
@@ -96,6 +96,7 @@ commands! {
     "queue" | "queues" | "share-group" | "share-groups" => Queue(group queue::QueueCommand),
     "table" | "tables" | "iceberg" => Table(group table::TableCommand),
     "pipe" | "pipes" => Pipe(group pipe::PipeCommand),
+    "streams" | "stream" => Streams(group streams::StreamsCommand),
     "txn" | "transaction" | "transactions" | "txns" => Txn(group txn::TxnCommand),
     "bench" => Bench(group bench::BenchCommand),
     "verify" => Verify(single verify::VerifyArgs),

@@ -149,7 +149,11 @@ const TIPS: &[Tip] = &[
         &["connect", "connector", "connectors", "debezium", "cdc", "postgres", "sink", "webhook", "pipeline"],
         "`flowstone pipe run FILE` copies from and to PostgreSQL, and `flowstone docs pipes` has the steps",
     ),
-    Tip("pipe", &["create", "add", "start", "resume"], "`flowstone pipe run FILE` creates the pipe, or goes on with it"),
+    Tip(
+        "pipe",
+        &["create", "add", "start", "resume"],
+        "`flowstone pipe run FILE` creates the pipe, or goes on with it",
+    ),
     Tip("pipe", &["stop", "pause"], "end `flowstone pipe run FILE` with Ctrl-C or SIGTERM"),
     Tip("pipe", &["status", "describe", "show", "lag"], "`flowstone pipe list -o wide`"),
     Tip("pipe", &["delete", "rm", "remove", "drop"], "`flowstone pipe reset FILE --remove`"),

@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn sql_has_lines_of_its_own_and_names_cannot_steer_the_terminal() {
-        let finding = |level, text: &str, sql: Option<&str>| Finding { level, text: text.into(), sql: sql.map(Into::into) };
+        let finding =
+            |level, text: &str, sql: Option<&str>| Finding { level, text: text.into(), sql: sql.map(Into::into) };
         let findings = Findings(vec![
             finding(Level::Ok, "the login works", None),
             finding(Level::Refused, "a\u{1b}[2J has no key\nsecond", Some("ALTER TABLE a;\nSELECT 1;")),
