@@ -6,7 +6,7 @@
 //! Running, kept and spare entries count toward the limit, and only spare ones are evicted. If a load could evict a
 //! block before its reader has come back, many readers would evict each other's blocks for ever.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -296,8 +296,8 @@ impl Table {
 
     /// Stores a block that has come with its index. It is kept only briefly, since a lookup may need only the index.
     fn keep_unasked(&mut self, load: &Load, block: Bytes, now: Duration) {
-        if !self.entries.contains_key(&load.key()) {
-            self.entries.insert(load.key(), Entry::wanted(load, now));
+        if let btree_map::Entry::Vacant(vacant) = self.entries.entry(load.key()) {
+            vacant.insert(Entry::wanted(load, now));
             self.keep(load.key(), Ok(Content::Block(block)), now);
             self.release(load.key(), REST_KEPT, now);
         }
