@@ -321,11 +321,12 @@ impl Feed {
     fn overlook(&mut self, error: Error) -> Result<(), Error> {
         let Some(partition) = error.partition() else { return Err(error) };
         let lane = self.lane(partition);
-        if lane.wanted.contains(&lane.fetching.start) {
+        let is_needed = lane.wanted.contains(&lane.fetching.start);
+        self.end_fetch(partition);
+        if is_needed {
             return Err(error);
         }
         self.fetches_ahead = false;
-        self.end_fetch(partition);
         self.due.push_back(partition);
         Ok(())
     }
