@@ -15,9 +15,3 @@ pub(crate) async fn return_unused() {
         mimalloc::collect(true);
     }
 }
-
-/// Returns freed pages to the system without a delay, at the cost of more page faults. It is for a command whose large
-/// buffers have many sizes, so that the allocator can seldom reuse one.
-pub(crate) fn return_at_once() {
-    mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
-}

@@ -23,6 +23,7 @@ use flowstone_client::Client;
 use flowstone_registry::Registry;
 use flowstone_table_columns::Columns;
 use flowstone_tables::{Progress, Result, Table, Version};
+use futures::future::LocalBoxFuture;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -64,7 +65,19 @@ pub struct Source {
 ///
 /// # Errors
 /// What no waiting can mend. With [`Settings::patience`], also an outage that lasts longer.
-pub async fn run(
+// Boxed, so that the path of a record is compiled here. The crate of the commands is optimized for size.
+#[inline(never)]
+pub fn run<'a>(
+    source: Source,
+    lake: &'a Lake,
+    settings: &'a Settings,
+    monitor: &'a Monitor,
+    stop: watch::Receiver<bool>,
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(write(source, lake, settings, monitor, stop))
+}
+
+async fn write(
     source: Source,
     lake: &Lake,
     settings: &Settings,

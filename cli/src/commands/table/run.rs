@@ -230,7 +230,6 @@ pub(super) async fn run(args: &RunArgs, common: &Common) -> Outcome {
     // With a pattern, the members of all groups would announce the same waits.
     let connections = Connections::new(if selection.is_some() { builder.on_wait(|_| {}) } else { builder });
     let source = Source { registry: common.registry(&args.registry, &client)?, connections, client };
-    memory::return_at_once();
     tokio::spawn(memory::return_unused());
 
     let Some(selection) = selection else { return run_one(source, &lake, &settings, args.metrics, common).await };

@@ -141,7 +141,7 @@ async fn write(
     stop: watch::Receiver<bool>,
 ) -> (String, State) {
     monitor.update(|status| status.has_uncommitted_file = false);
-    let state = match Box::pin(run(source.clone(), lake, &settings, &monitor, stop)).await {
+    let state = match run(source.clone(), lake, &settings, &monitor, stop).await {
         Ok(()) => State::Done,
         Err(error) => State::Stopped(Instant::now() + give_up(&settings, &monitor, error)),
     };
