@@ -1,5 +1,6 @@
 //! Pipes with a real PostgreSQL, a broker in the test's process, and an HTTP server on loopback.
 
+mod capture;
 mod file;
 mod receiver;
 mod runners;

@@ -1,0 +1,153 @@
+//! Restarts, takeovers and failovers: the pipe goes on without a gap or a repetition, or it stops.
+
+use flowstone_client::{AlterTopic, NewTopic};
+use flowstone_pipes::State;
+use flowstone_postgres::{Connection, Target};
+use flowstone_test_support::postgres::Postgres;
+use flowstone_test_support::until;
+
+use super::shop::{Shop, changes, operations};
+use crate::support::{Running, World};
+
+const TABLE: &str = "create table t (id int primary key); insert into t values (1)";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_goes_on_after_its_last_committed_key() {
+    // The pipe commits after about 6 MiB. Row 18 is too large for the topic, which ends the first run.
+    let sql = r#"create table t (name text collate "C", id int, body text, primary key (name, id));
+        alter table t replica identity full;
+        insert into t select 'it''s \', g, repeat('x', case g when 18 then 1100000 when 14 then 1 else 500000 end)
+        from generate_series(1, 19) g"#;
+    let Some(shop) = Shop::new(sql, "tables = ['t']").await else { return };
+    shop.world.client.admin().create_topic(NewTopic::new(shop.topic("t")).partitions(1)).await.unwrap();
+    let error = shop.start().ended().await.to_string();
+    assert!(error.contains("raise its `max.message.bytes`"), "{error}");
+    assert_eq!(operations(&shop.changes("t", 13).await), "r".repeat(13));
+
+    shop.sql("update t set id = 0 where id = 14; insert into t values ('z', 1, '')");
+    shop.world
+        .client
+        .admin()
+        .alter_topic(AlterTopic::new(shop.topic("t")).set("max.message.bytes", "2000000"))
+        .await
+        .unwrap();
+    let _running = shop.run().await;
+    let changes = shop.changes("t", 23).await;
+    assert_eq!(operations(&changes[13..]), "d-ccrrrrrr");
+    assert_eq!(Vec::from_iter(changes[17..].iter().map(|it| it.key["id"].as_i64().unwrap())), [15, 16, 17, 18, 19, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_beyond_the_buffers_appears_whole_or_not_at_all() {
+    let sql = "create table t (id int primary key, body text); alter table t replica identity full";
+    let Some(shop) = Shop::new(sql, "tables = ['t']").await else { return };
+    shop.world.client.admin().create_topic(NewTopic::new(shop.topic("t")).partitions(1)).await.unwrap();
+    let running = shop.run().await;
+    shop.sql("insert into t select g, repeat('x', case g when 19 then 1100000 else 500000 end) from generate_series(1, 19) g");
+    running.ended().await;
+    let stored = shop.world.client.admin().describe_topic(&shop.topic("t")).await.unwrap().partitions[0].high_watermark;
+    assert!(stored > 16, "the first records have left the pipe's memory");
+    assert_eq!(operations(&shop.changes("t", 0).await), "");
+
+    shop.world
+        .client
+        .admin()
+        .alter_topic(AlterTopic::new(shop.topic("t")).set("max.message.bytes", "2000000"))
+        .await
+        .unwrap();
+    let _running = shop.run().await;
+    assert_eq!(operations(&shop.changes("t", 1).await), "c".repeat(19));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn runners_that_take_over_pass_each_change_once() {
+    let Some(shop) = Shop::new(TABLE, "tables = ['t']").await else { return };
+    let mut running = shop.run().await;
+    for turn in 1..=3 {
+        let standby = shop.start();
+        standby.until("a runner that stands by", |status| status.state == State::Standby).await;
+        shop.sql(&String::from_iter((0..40).map(|row| format!("insert into t values ({});", turn * 100 + row))));
+        running = standby;
+        running.until("the takeover", |status| status.state == State::Running).await;
+    }
+    assert_eq!(operations(&shop.until_equal("t").await), format!("r{}", "c".repeat(120)));
+    running.until("no lag", |status| status.lag_bytes == Some(0) && status.held_bytes.is_some()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_goes_on_while_a_copy_waits_for_an_open_transaction() {
+    // A server of its own, since the transaction would hold up the copies of other tests.
+    let Some(server) = Postgres::start() else { return };
+    server.sql("postgres", &format!("{TABLE}; create table added (id int primary key); insert into added values (1)"));
+    let world = World::new().await;
+    let text = |tables| format!("name = 'a'\n[from]\npostgres = '{}'\ntables = [{tables}]", server.url("postgres"));
+    let running = Running::start(&world.client, &text("'t'"));
+    running.until("the end of the copy", |status| status.state == State::Running).await;
+    running.stop().await;
+
+    let mut session = Connection::open(&Target::parse(&server.url("postgres")).unwrap()).await.unwrap();
+    session.execute("begin; insert into added values (2)").await.unwrap();
+    let running = Running::start(&world.client, &text("'t', 'added'"));
+    running.until("the copy", |status| status.state == State::Snapshot).await;
+    server.sql("postgres", "insert into t values (2)");
+    assert_eq!(operations(&changes(&world, "a.public.t", 2).await), "rc");
+    assert_eq!(running.status().state, State::Snapshot);
+    session.execute("commit").await.unwrap();
+    assert_eq!(operations(&changes(&world, "a.public.added", 2).await), "rr");
+
+    // WAL without changes of the tables is given up too.
+    server.sql("postgres", "create table idle (); select pg_switch_wal(); drop table idle; select pg_switch_wal()");
+    let end = server.sql("postgres", "select pg_current_wal_lsn()");
+    let is_confirmed = format!("select confirmed_flush_lsn >= '{end}' from pg_replication_slots where not temporary");
+    until("a slot at the end of the WAL", async || server.sql("postgres", &is_confirmed) == "t").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slot_that_is_lost_or_made_anew_stops_the_pipe_until_a_reset() {
+    let Some(shop) = Shop::new(TABLE, "tables = ['t']").await else { return };
+    shop.run().await.stop().await;
+    let slot = shop.slot();
+    until("a free slot", async || shop.database.try_sql(&format!("select pg_drop_replication_slot('{slot}')"))).await;
+    assert!(shop.start().ended().await.to_string().contains("is gone"));
+    shop.sql(&format!("update t set id = 2; select pg_create_logical_replication_slot('{slot}', 'pgoutput')"));
+    assert!(shop.start().ended().await.to_string().contains("is ahead of the pipe's position"));
+
+    shop.reset(None).await;
+    let _running = shop.run().await;
+    assert_eq!(operations(&shop.until_equal("t").await), "rtr");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pipe_outlives_a_crash_and_a_promotion_but_not_an_invalidated_slot() {
+    let Some(mut server) = Postgres::start() else { return };
+    server.sql("postgres", TABLE);
+    let (world, text) =
+        (World::new().await, format!("name = 'a'\n[from]\npostgres = '{}'\ntables = ['t']", server.url("postgres")));
+    let running = Running::start(&world.client, &text);
+    running.until("the end of the copy", |status| status.state == State::Running).await;
+    server.sql("postgres", "insert into t values (2)");
+    changes(&world, "a.public.t", 2).await;
+
+    // The slot goes back to where the last checkpoint has saved it.
+    server.kill();
+    server.restart();
+    server.sql("postgres", "insert into t values (3)");
+    assert_eq!(operations(&changes(&world, "a.public.t", 3).await), "rcc");
+    running.stop().await;
+
+    server.write_file("standby.signal", "");
+    server.restart();
+    assert!(Running::start(&world.client, &text).ended().await.to_string().contains("is a standby"));
+    server.sql("postgres", "select pg_promote(); insert into t values (4)");
+    let running = Running::start(&world.client, &text);
+    assert_eq!(operations(&changes(&world, "a.public.t", 4).await), "rccc");
+    running.stop().await;
+
+    server.sql("postgres", "alter system set max_slot_wal_keep_size = 0");
+    server.restart();
+    server.sql(
+        "postgres",
+        "insert into t values (5); select pg_switch_wal(); delete from t; select pg_switch_wal(); checkpoint",
+    );
+    assert!(Running::start(&world.client, &text).ended().await.to_string().contains("has invalidated the slot"));
+}
