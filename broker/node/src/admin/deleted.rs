@@ -43,28 +43,29 @@ pub fn list<'a>(
 ) -> BoxFuture<'a, Result<pb::ListDeletedTopicsResponse, Error>> {
     Box::pin(async move {
         node.control.caught_up_soon().await;
-        let table = node.table.with(MetadataTable::clone);
-        let is_wanted = |deleted: &&Arc<DeletedTopic>| {
-            let name = &deleted.topic.name;
-            (request.name.is_empty() || request.name == *name)
-                && caller.may(Operation::Describe, Resource::Topic(name))
-                && may_reach(&table, caller, name, &deleted.deletion)
-        };
-        let mut wanted: Vec<_> = table.deleted_topics().all().filter(is_wanted).cloned().collect();
+        // Commands ask about each of many names, so this copies no table.
+        let mut wanted: Vec<_> = node.table.with(|table| {
+            let is_wanted = |deleted: &&Arc<DeletedTopic>| {
+                let name = &deleted.topic.name;
+                (request.name.is_empty() || request.name == *name)
+                    && caller.may(Operation::Describe, Resource::Topic(name))
+                    && may_reach(table, caller, name, &deleted.deletion)
+            };
+            table.deleted_topics().all().filter(is_wanted).cloned().collect()
+        });
         wanted
             .sort_by(|one, other| one.topic.name.cmp(&other.topic.name).then(other.deletion.at.cmp(&one.deletion.at)));
         let survey = Survey::of(node, wanted.iter().map(|deleted| &*deleted.topic).collect()).await;
-        let has_no_window = table.default_undelete_window().is_none() && table.config().undelete_window().is_none();
         let refusal = match caller.may(Operation::Describe, Resource::Topic(&request.name)) {
             true => check_undoable(node, &request.name).await.err(),
             false => None,
         };
-        Ok(pb::ListDeletedTopicsResponse {
+        Ok(node.table.with(|table| pb::ListDeletedTopicsResponse {
             why_final: refusal.map(|refusal| refusal.message).unwrap_or_default(),
-            topics: wanted.iter().map(|deleted| survey.describe(&table, deleted)).collect(),
+            topics: wanted.iter().map(|deleted| survey.describe(table, deleted)).collect(),
             window_ms: table.undelete_window().as_millis() as i64,
-            is_window_from_upgrade: has_no_window,
-        })
+            is_window_from_upgrade: table.default_undelete_window().is_none() && table.config().undelete_window().is_none(),
+        }))
     })
 }
 
@@ -119,11 +120,12 @@ pub fn may_reach(table: &MetadataTable, caller: &Caller, name: &str, deletion: &
 /// unless that is empty. The result is never empty.
 pub(super) fn find(node: &Node, caller: &Caller, name: &str, id: &[u8]) -> Result<Vec<Arc<DeletedTopic>>, Error> {
     let id = if id.is_empty() { None } else { Some(sent_id(id)?) };
-    let table = node.table.with(MetadataTable::clone);
-    let is_meant = |deleted: &&Arc<DeletedTopic>| {
-        id.is_none_or(|id| id == deleted.topic.id) && may_reach(&table, caller, name, &deleted.deletion)
-    };
-    let found: Vec<_> = table.deleted_topics().named(name).filter(is_meant).cloned().collect();
+    let found: Vec<_> = node.table.with(|table| {
+        let is_meant = |deleted: &&Arc<DeletedTopic>| {
+            id.is_none_or(|id| id == deleted.topic.id) && may_reach(table, caller, name, &deleted.deletion)
+        };
+        table.deleted_topics().named(name).filter(is_meant).cloned().collect()
+    });
     if !found.is_empty() {
         return Ok(found);
     }

@@ -65,12 +65,14 @@ pub(crate) fn of_this_broker<'a>(
                 let named = wanted.into_iter().map(|topic| TopicPartition { topic, partition });
                 named.filter_map(|tp| Some((tp, node.replicas.get(tp)?))).collect()
             }
-            None => node
-                .replicas
-                .all()
-                .into_iter()
-                .filter(|(tp, _)| wanted.is_empty() || wanted.contains(&tp.topic))
-                .collect(),
+            None if wanted.is_empty() => node.replicas.all(),
+            // A description of one topic must not visit the replicas of all others.
+            None => {
+                let topics: Vec<_> =
+                    node.table.with(|table| wanted.iter().filter_map(|id| table.topic_or_deleted(*id).cloned()).collect());
+                let partitions = topics.iter().flat_map(|topic| topic.entries());
+                partitions.filter_map(|(tp, _)| Some((tp, node.replicas.get(tp)?))).collect()
+            }
         };
         let mut replicas: Vec<ReplicaReport> = stream::iter(slots)
             .map(|(tp, slot)| async move {

@@ -1,5 +1,6 @@
 //! Finds running replicas whose folders are gone. Their shards need up to a few seconds to notice it.
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +24,10 @@ pub(super) async fn mark_gone(node: &Node, rows: &mut [ReplicaReport]) {
         return;
     }
     tokio::time::sleep(PAUSE).await;
-    let gone = without_folder(node, suspects).await;
+    let gone: HashMap<_, _> = without_folder(node, suspects).await.into_iter().map(|it| (it.tp, it)).collect();
     for row in rows.iter_mut().filter(|row| row.error.is_none()) {
         let tp = TopicPartition::from_fields(&row.topic_id, row.partition);
-        let Some(partition) = gone.iter().find(|it| Some(it.tp) == tp) else { continue };
+        let Some(partition) = tp.and_then(|tp| gone.get(&tp)) else { continue };
         let text = format!(
             "the replica's folder {} is gone: do not kill this broker, which saves its open files within seconds",
             folder(&node.config.node.data_dir, partition.tp).display()
