@@ -5,7 +5,7 @@ use super::queues;
 use super::read::File;
 use super::rehearsal::{Objections, rehearse};
 use super::state::{Described, State, Topic};
-use super::topics::{create_all, new_topic, refused};
+use super::topics::{change_all, create_all, new_topic, refused};
 use crate::command_line::args::Common;
 use crate::commands::space::view;
 use crate::commands::topic::change::{self, Checked};
@@ -59,10 +59,20 @@ impl Plan {
         }
         let moves_replicas = diff.altered.iter().any(|change| change.replicas.is_some());
         let mut hosts = if moves_replicas { change::hosts(&admin).await? } else { Default::default() };
-        let mut altered = Vec::new();
+        let (mut names, mut checks) = (Vec::new(), Vec::new());
         for change in std::mem::take(&mut diff.altered) {
             let Some((name, before)) = described.remove_entry(&change.name) else { continue };
-            match change.check(&admin, before, &mut hosts).await {
+            names.push(name);
+            checks.push(change.check_without_moves(&admin, before).boxed());
+        }
+        let (mut checks, mut altered) = (in_rounds(checks, 1), Vec::new());
+        for name in names {
+            // Each plan of moves builds on the earlier ones.
+            let checked = match checks.next().await.expect("each change has its check") {
+                Ok(checked) => checked.with_moves(&admin, &mut hosts).await,
+                refusal => refusal,
+            };
+            match checked {
                 Ok(mut checked) => {
                     let (before, after) = (Topic::of(&checked.before).settings, Topic::of(&checked.after).settings);
                     checked.change.set = after.into_iter().filter(|(key, new)| before.get(key) != Some(new)).collect();
@@ -167,9 +177,7 @@ impl Plan {
             space.send(&spaces, false).await?;
         }
         create_all(&admin, &diff.created).await?;
-        for topic in &self.altered {
-            topic.begin(&admin).await?;
-        }
+        change_all(&admin, &self.altered).await?;
         for queue in &diff.queues {
             // The check could not warn of the topics that are new or changed.
             let warnings = queues::warnings_of(&queue.send(&admin, false).await?);

@@ -1,8 +1,9 @@
-//! The topics of `flowstone apply`: their creation, and the line to which a refusal belongs.
+//! The topics of `flowstone apply`: their creation and their changes, and the line to which a refusal belongs.
 
 use super::document::Mistake;
 use super::read::{File, Named};
 use super::state::Topic;
+use crate::commands::topic::change::Checked;
 use crate::failure::{Exit, Failure, Outcome};
 use flowstone_client::internal::in_rounds;
 use flowstone_client::{Admin, ErrorCode, NewTopic};
@@ -27,6 +28,20 @@ pub(super) async fn create_all(admin: &Admin, topics: &[(String, Topic)]) -> Out
             }
             created => created?,
         };
+    }
+    Ok(())
+}
+
+/// Changes topics, and begins their moves. Changes of settings alone share no limit, so they are made side by side.
+pub(super) async fn change_all(admin: &Admin, topics: &[Checked]) -> Outcome {
+    let only_settings = |topic: &Checked| topic.change.replicas.is_none() && topic.change.partitions.is_none();
+    let requests = topics.iter().filter(|topic| only_settings(topic)).filter_map(|topic| topic.requests().1);
+    let mut changes = in_rounds(requests.map(|request| admin.alter_topic(request).boxed()).collect(), 1);
+    while let Some(changed) = changes.next().await {
+        changed?;
+    }
+    for topic in topics.iter().filter(|topic| !only_settings(topic)) {
+        topic.begin(admin).await?;
     }
     Ok(())
 }

@@ -109,6 +109,11 @@ impl Change {
     /// Checks the change against the topic `before`, and plans its moves. Changes nothing in the cluster. `hosts` is
     /// only used if the number of replicas changes.
     pub(crate) async fn check(self, admin: &Admin, before: TopicDescription, hosts: &mut Hosts) -> Outcome<Checked> {
+        self.check_without_moves(admin, before).await?.with_moves(admin, hosts).await
+    }
+
+    /// The first part of [`Self::check`], which does not depend on the changes of other topics.
+    pub(crate) async fn check_without_moves(self, admin: &Admin, before: TopicDescription) -> Outcome<Checked> {
         // The broker would check a higher minimum against the present replicas, so it is checked below instead.
         let mut asked = self.clone();
         let is_minimum =
@@ -137,8 +142,7 @@ impl Change {
                 self.name
             )));
         }
-        let moves = plan_moves(admin, &before, count as usize, hosts).await?;
-        Ok(Checked { change: self, before, after, moves })
+        Ok(Checked { change: self, before, after, moves: Vec::new() })
     }
 }
 
@@ -168,6 +172,13 @@ async fn plan_moves(
 }
 
 impl Checked {
+    /// Plans the moves that a new number of replicas needs.
+    pub(crate) async fn with_moves(self, admin: &Admin, hosts: &mut Hosts) -> Outcome<Checked> {
+        let Some(count) = self.change.replicas else { return Ok(self) };
+        let moves = plan_moves(admin, &self.before, count as usize, hosts).await?;
+        Ok(Checked { moves, ..self })
+    }
+
     /// Prints how many records the topic would lose, if the change shortens its retention.
     pub(crate) async fn tell_loss(&self, admin: &Admin) {
         retention::tell(admin, &self.after).await;
