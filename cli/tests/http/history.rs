@@ -43,7 +43,7 @@ async fn commit(admin: &Admin, group: &str, topic: &str, offsets: [i64; 3]) {
 }
 
 /// Returns the sum of the series of all brokers whose line begins with `start`; `None` if there is none.
-async fn metric(cluster: &Cluster, start: &str) -> Option<f64> {
+pub(crate) async fn metric(cluster: &Cluster, start: &str) -> Option<f64> {
     let mut values = Vec::new();
     for broker in 1..=3 {
         let text = Api::at(cluster.broker(broker)["admin"].as_str().expect("an address")).get("/metrics").await.text();

@@ -16,6 +16,7 @@ mod routing;
 mod waiting;
 
 // Mostly against a real broker in the same process.
+mod bundles;
 mod counting;
 mod groups;
 mod leases;

@@ -1,5 +1,6 @@
 //! Tests of whole indexes, over a log in memory and the simulated disk. `tests/simulator` runs them with real replicas.
 
+mod caching;
 mod clock;
 mod copying;
 mod erasure;

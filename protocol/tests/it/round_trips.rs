@@ -8,7 +8,7 @@ use flowstone_protocol::compression::Compression;
 use flowstone_protocol::control::{
     ControlFormat, ControlRecord, decode_control, encode_control, log_start_of, log_start_payload,
 };
-use flowstone_protocol::record::{RecordBatchBuilder, records};
+use flowstone_protocol::record::{RecordBatchBuilder, records, records_through};
 use flowstone_protocol::rewrite::{with_compression, with_log_append_time};
 use flowstone_protocol::{
     ControlType, LeaderEpoch, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence, Term, Timestamp, fuzz_targets,
@@ -61,6 +61,25 @@ fn build(codec: Compression, rows: &[Row]) -> Bytes {
 
 fn limits() -> ValidationLimits {
     ValidationLimits::new(16 << 20, Timestamp::new(1_700_000_000_000))
+}
+
+#[test]
+fn first_records_of_a_compressed_batch_are_read_without_the_rest() {
+    // One record spans several steps.
+    let value = |number: usize| Some(vec![number as u8; if number == 200 { 180_000 } else { 500 }]);
+    let rows = Vec::from_iter((0..600).map(|it| Row { timestamp: 1, key: None, value: value(it), headers: vec![] }));
+    for codec in Compression::ALL {
+        let batch = build(codec, &rows);
+        let all: Vec<_> = records(batch.clone(), 1 << 20).unwrap().map(Result::unwrap).collect();
+        for last in [0, 150, 200, 599, 600] {
+            let first = records_through(batch.clone(), Offset::new(last), 1 << 20).unwrap();
+            let (count, bytes) = (first.header().next_offset().get(), first.record_bytes().len());
+            assert!(count > last.min(599), "{codec:?} has {count} records for offset {last}");
+            assert!(codec == Compression::None || last > 150 || bytes < 110_000, "{codec:?} has {bytes} bytes");
+            assert_eq!(first.map(Result::unwrap).collect::<Vec<_>>(), all[..count as usize], "{codec:?}");
+        }
+        assert_eq!(records_through(batch, Offset::new(599), 300_000).is_ok(), codec == Compression::None);
+    }
 }
 
 #[track_caller]

@@ -64,7 +64,8 @@ pub fn list<'a>(
             why_final: refusal.map(|refusal| refusal.message).unwrap_or_default(),
             topics: wanted.iter().map(|deleted| survey.describe(table, deleted)).collect(),
             window_ms: table.undelete_window().as_millis() as i64,
-            is_window_from_upgrade: table.default_undelete_window().is_none() && table.config().undelete_window().is_none(),
+            is_window_from_upgrade: table.default_undelete_window().is_none()
+                && table.config().undelete_window().is_none(),
         }))
     })
 }

@@ -68,8 +68,9 @@ pub(crate) fn of_this_broker<'a>(
             None if wanted.is_empty() => node.replicas.all(),
             // A description of one topic must not visit the replicas of all others.
             None => {
-                let topics: Vec<_> =
-                    node.table.with(|table| wanted.iter().filter_map(|id| table.topic_or_deleted(*id).cloned()).collect());
+                let topics: Vec<_> = node
+                    .table
+                    .with(|table| wanted.iter().filter_map(|id| table.topic_or_deleted(*id).cloned()).collect());
                 let partitions = topics.iter().flat_map(|topic| topic.entries());
                 partitions.filter_map(|(tp, _)| Some((tp, node.replicas.get(tp)?))).collect()
             }

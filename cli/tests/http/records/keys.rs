@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{cursor, name, numbers, read, take, topic, topic_with};
+use crate::history::metric;
 use crate::support::{Answer, Api, Cluster};
 
 /// The `Idempotency-Key`, the method, the body, and a header with a condition.
@@ -185,6 +186,31 @@ async fn repetition_is_found_behind_a_full_page_of_later_records() {
         api.send("PUT", &key, vec![0; 600_000]).await.ok();
     }
     assert_eq!(pay().await, first);
+}
+
+#[tokio::test]
+async fn idempotent_append_reads_no_long_history_and_is_recognized_among_the_newest_1000() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let topic = indexed(&api, 1).await;
+    let (hook, key) = (format!("{topic}/value?key=k"), format!("{topic}/keys/k"));
+    let pay = async |id: &str| api.header("idempotency-key", id).send("POST", &hook, "paid").await.ok();
+    let append = async |count: usize| api.post(&key, json!({"records": vec![json!({"value": "x"}); count]})).await.ok();
+    let series = format!("flowstone_topic_out_bytes_total{{topic=\"{}\"", name(&topic));
+
+    let first = pay("first").await;
+    append(990).await;
+    pay("second").await;
+    let before = metric(&cluster, &series).await.expect("the history was read");
+    for number in 0..8 {
+        pay(&number.to_string()).await;
+    }
+    // Each has read only the record before it, of 5 bytes.
+    assert_eq!(metric(&cluster, &series).await, Some(before + 40.0));
+
+    assert_eq!(pay("first").await, first);
+    append(1).await;
+    assert_eq!(pay("first").await["offset"], 1001);
 }
 
 #[tokio::test]

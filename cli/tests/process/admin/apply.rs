@@ -152,6 +152,33 @@ fn standby_is_told_of_missing_users_and_apply_leaves_its_copies_alone() {
 }
 
 #[test]
+fn many_topics_are_created_changed_exported_and_searched_each_with_its_own_result() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = Daemon::start(&folder.path().join("data"));
+    let file = |days: fn(usize) -> usize| {
+        String::from_iter((10..30).map(|n| format!("[topics.t{n}]\nconfig.retention.ms = '{}d'\n", days(n))))
+    };
+    apply(&broker, &file(|_| 1), &[]).ok();
+    apply(&broker, &file(|n| n), &[]).ok();
+    for topic in ["t12", "t27"] {
+        broker.feed(&["produce", topic, "-k", "|"], b"ada|1\n").ok();
+    }
+    let found = broker.run(&["key", "erase", "t.*", "ada", "--yes", "-o", "json"]).json();
+    let topics = found["topics"].as_array().expect("topics");
+    let with_records = topics.iter().filter(|topic| topic["found"] != json!([])).map(|topic| &topic["topic"]);
+    assert_eq!((topics.len(), Vec::from_iter(with_records)), (20, vec![&json!("t12"), &json!("t27")]));
+
+    let exported = broker.run(&["export"]);
+    assert!(exported.stderr.contains("in `t12`, `t27`"), "{}", exported.stderr);
+    let text = exported.text();
+    for n in 10..30 {
+        let topic =
+            format!("[topics.t{n}]\npartitions = 1\nreplicas = 1\nconfig.retention.ms = {}", n * 86_400_000_u64);
+        assert!(text.contains(&topic), "{topic} in {text}");
+    }
+}
+
+#[test]
 fn file_that_exceeds_a_limit_only_as_a_whole_changes_nothing() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let broker = Daemon::start(&folder.path().join("data"));
