@@ -74,7 +74,8 @@ impl<'a> Reporter<'a> {
 
 /// Returns the pipes whose own topics the user can see, sorted by name.
 pub async fn list(client: &Client) -> Result<Vec<Status>> {
-    let topics = client.admin().list_topics().await?.into_iter().filter(|topic| topic.partitions == 1);
+    // A mirror has the reports of a runner that works for another cluster.
+    let topics = client.admin().list_topics().await?.into_iter().filter(|it| it.partitions == 1 && it.mirror.is_none());
     let mut names = Vec::from_iter(topics.filter_map(|it| Some(it.name.strip_suffix(own_topic::SUFFIX)?.to_owned())));
     names.sort();
     let reads = Vec::from_iter(names.into_iter().map(|name| last_report(client, name)));

@@ -113,7 +113,7 @@ async fn pump(
         pipe.obstacle(&input.name, obstacle.as_deref());
     }
 
-    let (positions, progress) = (ledger::positions(connection, &pipe.name).await?, Progress::default());
+    let (positions, progress) = (ledger::begin(pipe, connection, &inputs).await?, Progress::default());
     positions.iter().for_each(|((topic, partition), it)| progress.set(topic, *partition, it.next.offset));
     let reading = Reading::open(pipe, settings, &routes, &positions).await?;
     let (sender, batches) = mpsc::channel(1);

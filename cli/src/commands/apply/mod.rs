@@ -118,7 +118,7 @@ pub(crate) async fn run(args: ApplyArgs, common: &Common) -> Outcome {
         ));
     }
     let mut diff = diff::diff(&file, &cluster, &args.prune);
-    needed::spare(&client.admin(), &scope, &mut diff).await?;
+    needed::spare(&client, &scope, &mut diff).await?;
     let mut plan = Plan::check(&client, (&file, &cluster), diff, described).await?;
     if !plan.diff.mistakes.is_empty() {
         return Err(refusal(&args.file, plan.diff.mistakes));

@@ -1,10 +1,11 @@
-//! Keeps `--prune topics` from deleting the topics that a queue, a stream app or a connected client needs.
+//! Keeps `--prune topics` from deleting the topics that a queue, a pipe, a stream app or a connected client needs.
 
 use super::diff::Diff;
 use super::scope::Scope;
 use crate::commands::queue::settings::DEAD_LETTERS;
-use crate::failure::Outcome;
-use flowstone_client::Admin;
+use crate::failure::{Failure, Outcome};
+use flowstone_client::{Admin, Client};
+use flowstone_pipes::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -28,12 +29,14 @@ const LINGERING_MS: i64 = 1000;
 type Reasons = BTreeMap<String, String>;
 
 /// Takes the topics that are needed out of the deletions of `diff`, each with a warning.
-pub(super) async fn spare(admin: &Admin, scope: &Scope, diff: &mut Diff) -> Outcome {
+pub(super) async fn spare(client: &Client, scope: &Scope, diff: &mut Diff) -> Outcome {
     if diff.deleted.is_empty() {
         return Ok(());
     }
+    let admin = &client.admin();
     let mut reasons = of_queues(admin, diff).await?;
     reasons.append(&mut of_groups(admin, scope, &diff.deleted).await?);
+    reasons.append(&mut of_pipes(client, &diff.deleted).await?);
     let others = diff.deleted.iter().filter(|name| !reasons.contains_key(*name)).cloned().collect();
     reasons.append(&mut of_clients(admin, others).await?);
     for name in diff.deleted.extract_if(.., |name| reasons.contains_key(name)) {
@@ -79,6 +82,22 @@ async fn of_groups(admin: &Admin, scope: &Scope, unnamed: &[String]) -> Outcome<
         } else if !apps.is_empty() && !scope.shows_all_groups() {
             reasons.insert(topic.clone(), "a stream app that is hidden from you may keep its state there".to_owned());
         }
+    }
+    Ok(reasons)
+}
+
+/// Returns the topics that pipes write, also those that are stopped.
+async fn of_pipes(client: &Client, unnamed: &[String]) -> Outcome<Reasons> {
+    let mut reasons = Reasons::new();
+    for pipe in flowstone_pipes::list(client).await.map_err(|error| Failure::failed(error.to_string()))? {
+        let prefix = format!("{}.", pipe.name);
+        if pipe.state == State::Unknown {
+            let own = unnamed.iter().filter(|topic| topic.starts_with(&prefix));
+            reasons.extend(own.map(|topic| (topic.clone(), format!("a pipe {} may write it", pipe.name))));
+            continue;
+        }
+        let own = pipe.topics.into_iter().chain([format!("{prefix}pipe")]);
+        reasons.extend(own.map(|topic| (topic, format!("pipe {} writes it", pipe.name))));
     }
     Ok(reasons)
 }

@@ -215,6 +215,13 @@ fn topics_that_queues_apps_and_clients_need_are_not_pruned() {
             b"[queues.mail]\ntopics = 'jobs'\nconfig.errors.deadletterqueue.topic.name = 'dead'",
         )
         .ok();
+    // A pipe that is stopped, and has no receiver.
+    let pipe = folder.path().join("hook.toml");
+    let text = "name = 'hook'\nbad_records = 'keep'\nfrom.topics = 'none'\nto.webhook = 'http://{}'";
+    std::fs::write(&pipe, text.replace("{}", &flowstone_test_support::free_address().to_string())).expect("written");
+    let runner = Running::start(&["pipe", "run", pipe.to_str().expect("text"), "--server", &broker.server]);
+    until("the pipe", || run("pipe list -o json").text().contains("hook.rejected"));
+    drop(runner);
     broker.feed(&["produce", "idle"], b"a\n").ok();
     run("consume idle -g app -n 1 --from start").ok();
     let _reader = Running::start(&["consume", "watched", "--server", &broker.server]);
@@ -226,6 +233,8 @@ fn topics_that_queues_apps_and_clients_need_are_not_pruned() {
         &["queue mail reads it", "dead letters of queue mail", "queue more", "stream app app", "uses it now"],
     );
     let left = run("topic list -o name").text();
-    let left = Vec::from_iter(left.lines().filter(|name| !name.starts_with("more")));
+    let (of_pipe, left): (Vec<_>, Vec<_>) =
+        left.lines().filter(|name| !name.starts_with("more")).partition(|name| name.starts_with("hook."));
+    assert_eq!(of_pipe, ["hook.pipe", "hook.rejected"]);
     assert_eq!(left, ["app-seen-changelog", "app.seen.changelog", "dead", "jobs", "new-jobs", "watched"]);
 }

@@ -8,6 +8,8 @@ use flowstone_postgres::{Connection, quote_text};
 use crate::bad_records::OnBad;
 use crate::error::{Error, Result};
 use crate::finding::Finding;
+use crate::inputs::{self, Input};
+use crate::pipe::Pipe;
 
 pub(super) const POSITIONS: &str = "flowstone_positions";
 pub(super) const REJECTED: &str = "flowstone_rejected";
@@ -30,7 +32,7 @@ pub(super) struct Position {
     pub(super) topic_id: String,
     pub(super) next: Cursor,
     /// Compaction had removed the tombstones below this offset before the pipe read anything. The table misses nothing by
-    /// that, since their keys' records were gone too.
+    /// that, since their keys' records were gone too. It is the highest number until the first fetch.
     pub(super) swept_to: i64,
     pub(super) habits: Habits,
 }
@@ -119,18 +121,42 @@ pub(super) async fn positions(connection: &mut Connection, pipe: &str) -> Result
     Ok(positions)
 }
 
-/// Returns a statement that changes one row if the stored offset is `expected`, and otherwise none.
-pub(super) fn moving(pipe: &str, (topic, partition): &(String, i32), expected: Option<i64>, to: &Position) -> String {
-    let Position { topic_id, next: Cursor { offset, leader_epoch }, swept_to, habits } = to;
-    let (id, Habits { has_envelopes, has_other_keys }) = (quote_text(topic_id), habits);
-    let values = format!("{id}, {offset}, {leader_epoch}, {swept_to}, {has_envelopes}, {has_other_keys}");
-    let place = format!("{}, {}, {partition}", quote_text(pipe), quote_text(topic));
-    match expected {
-        None => format!(
-            "INSERT INTO {POSITIONS} (pipe, topic, partition, {STORED}) VALUES ({place}, {values}) ON CONFLICT DO NOTHING"
-        ),
-        Some(expected) => format!(
-            "UPDATE {POSITIONS} SET ({STORED}) = ({values}) WHERE (pipe, topic, partition, next_offset) = ({place}, {expected})"
-        ),
+/// Gives the partitions that have no position one at their oldest record. So a later loss of records is noticed, even if
+/// the pipe has not read any of them.
+pub(super) async fn begin(pipe: &Pipe, connection: &mut Connection, inputs: &[Input]) -> Result<Positions> {
+    let known = positions(connection, &pipe.name).await?;
+    let is_new = |input: &&Input| (0..input.partitions).any(|at| !known.contains_key(&(input.name.clone(), at)));
+    let new = Vec::from_iter(inputs.iter().filter(is_new).cloned());
+    if new.is_empty() {
+        return Ok(known);
     }
+    let mut rows = Vec::new();
+    for bounds in inputs::bounds(pipe, &new).await? {
+        let input = new.iter().find(|input| input.name == bounds.topic).expect("the bounds are those of the inputs");
+        let next = Cursor { offset: bounds.log_start, leader_epoch: -1 };
+        let start = Position { topic_id: input.id.clone(), next, swept_to: i64::MAX, habits: Habits::default() };
+        rows.push(format!("({}, {})", place(&pipe.name, &input.name, bounds.partition), stored(&start)));
+    }
+    let (columns, rows) = (format!("pipe, topic, partition, {STORED}"), rows.join(", "));
+    connection.execute(&format!("INSERT INTO {POSITIONS} ({columns}) VALUES {rows} ON CONFLICT DO NOTHING")).await?;
+    positions(connection, &pipe.name).await
+}
+
+/// Returns a statement that changes one row if the stored offset is `expected`, and otherwise none.
+pub(super) fn moving(pipe: &str, (topic, partition): &(String, i32), expected: i64, to: &Position) -> String {
+    let (place, values) = (place(pipe, topic, *partition), stored(to));
+    format!(
+        "UPDATE {POSITIONS} SET ({STORED}) = ({values}) \
+         WHERE (pipe, topic, partition, next_offset) = ({place}, {expected})"
+    )
+}
+
+fn place(pipe: &str, topic: &str, partition: i32) -> String {
+    format!("{}, {}, {partition}", quote_text(pipe), quote_text(topic))
+}
+
+/// Returns the values for [`STORED`].
+fn stored(Position { topic_id, next, swept_to, habits }: &Position) -> String {
+    let (Cursor { offset, leader_epoch }, Habits { has_envelopes, has_other_keys }) = (next, habits);
+    format!("{}, {offset}, {leader_epoch}, {swept_to}, {has_envelopes}, {has_other_keys}", quote_text(topic_id))
 }

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_client::{Cursor, Fetched, Reader, RecordRef};
+use flowstone_client::{Fetched, Reader, RecordRef};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -45,12 +45,12 @@ pub(super) struct Reading {
 struct Topic {
     id: String,
     translator: Translator,
-    /// For each partition: the next offset, and [`Position::swept_to`] once it is known.
-    partitions: Vec<(i64, Option<i64>)>,
+    /// For each partition: the next offset, and [`Position::swept_to`].
+    partitions: Vec<(i64, i64)>,
 }
 
 impl Reading {
-    /// Begins to read the topics that have a table, each partition at its position or else at its oldest record.
+    /// Begins to read the topics that have a table. `positions` has each of their partitions.
     pub(super) async fn open(
         pipe: &Pipe,
         settings: &Settings,
@@ -59,32 +59,21 @@ impl Reading {
     ) -> Result<Self> {
         let mut reader = pipe.client.consumer().reader()?;
         let mut topics = HashMap::new();
-        let ready = Vec::from_iter(routes.iter().filter(|route| route.table.is_ok()).map(|route| route.input.clone()));
-        let has_position =
-            |input: &Input| (0..input.partitions).all(|at| positions.contains_key(&(input.name.clone(), at)));
-        let new = Vec::from_iter(ready.iter().filter(|input| !has_position(input)).cloned());
-        let starts = inputs::bounds(pipe, &new).await?.into_iter().map(|it| ((it.topic, it.partition), it.log_start));
-        let starts: HashMap<_, _> = starts.collect();
-
         for Route { input, table, is_alone } in routes {
             let Ok(table) = table else { continue };
             let (mut partitions, mut habits) = (Vec::new(), Habits::default());
             for partition in 0..input.partitions {
-                let place = (input.name.clone(), partition);
-                let stored = positions.get(&place);
-                if let Some(stored) = stored {
-                    check_id(input, stored)?;
-                    habits.has_envelopes |= stored.habits.has_envelopes;
-                    habits.has_other_keys |= stored.habits.has_other_keys;
-                }
-                let next = stored.map_or_else(|| Cursor { offset: starts[&place], leader_epoch: -1 }, |it| it.next);
-                reader.add(&input.name, partition, next).await.map_err(inputs::explain)?;
-                partitions.push((next.offset, stored.map(|stored| stored.swept_to)));
+                let stored = &positions[&(input.name.clone(), partition)];
+                check_id(input, stored)?;
+                habits.has_envelopes |= stored.habits.has_envelopes;
+                habits.has_other_keys |= stored.habits.has_other_keys;
+                reader.add(&input.name, partition, stored.next).await.map_err(inputs::explain)?;
+                partitions.push((stored.next.offset, stored.swept_to));
             }
             let translator = Translator::new(Arc::clone(table), settings.key.as_deref(), *is_alone, habits);
             topics.insert(input.name.clone(), Topic { id: input.id.clone(), translator, partitions });
         }
-        let (schemas, is_one_waiting) = (Schemas::new(&pipe.client), ready.len() < routes.len());
+        let (schemas, is_one_waiting) = (Schemas::new(&pipe.client), topics.len() < routes.len());
         let (pipe, on_bad) = (pipe.clone(), settings.on_bad);
         Ok(Self { pipe, on_bad, reader, schemas, topics, is_one_waiting, batch: Batch::default() })
     }
@@ -132,7 +121,8 @@ impl Reading {
         let Fetched { batch: records, next, tombstones_removed_to, .. } = fetched.map_err(inputs::explain)?;
         let topic = self.topics.get_mut(records.topic()).expect("only these topics are read");
         let (offset, swept_to) = &mut topic.partitions[records.partition() as usize];
-        let swept_to = *swept_to.insert(swept_to.map_or(tombstones_removed_to, |it| it.min(tombstones_removed_to)));
+        *swept_to = tombstones_removed_to.min(*swept_to);
+        let swept_to = *swept_to;
         if tombstones_removed_to > swept_to.max(*offset) {
             let (name, partition, table) = (records.topic(), records.partition(), &topic.translator.table.name);
             return Err(inputs::lost(&format!(

@@ -132,7 +132,7 @@ impl Writer<'_> {
         self.transactions += 1;
         let mut script = Script::new(self.transactions.is_multiple_of(TIDY_EVERY));
         for (place, position) in moved {
-            let expected = self.positions.get(place).map(|position| position.next.offset);
+            let expected = self.positions[place].next.offset;
             script.expect(&ledger::moving(&self.pipe.name, place, expected, position), 1, Miss::Position);
         }
 

@@ -109,7 +109,10 @@ impl Lanes<'_> {
             Some(cursor) => cursor,
             None => {
                 let found = self.pipe.client.admin().list_offsets(&[(&topic, partition, OffsetSpec::Start)]).await;
-                Cursor { offset: found.map_err(inputs::explain)?[0].offset, leader_epoch: -1 }
+                let start = Cursor { offset: found.map_err(inputs::explain)?[0].offset, leader_epoch: -1 };
+                // With a position, a later loss of records is noticed even if none was ever sent.
+                lease.commit(start).await?;
+                start
             }
         };
         self.reader.add(&topic, partition, start).await.map_err(inputs::explain)?;
