@@ -1,7 +1,7 @@
 //! What a pipe does with a record that its destination cannot take.
 
 use flowstone_basics::text::printable;
-use flowstone_client::RecordRef;
+use flowstone_client::{NewTopic, RecordRef};
 
 use crate::error::Error;
 use crate::pipe::Pipe;
@@ -19,6 +19,11 @@ pub(crate) enum OnBad {
 /// Returns the topic for the dead letters of the pipe `name`.
 pub(crate) fn topic(name: &str) -> String {
     format!("{name}.rejected")
+}
+
+/// Returns that topic as it is created.
+pub(crate) fn definition(name: &str) -> NewTopic {
+    NewTopic::new(topic(name)).partitions(1).config("cleanup.policy", "delete")
 }
 
 /// Returns the reason in a form that any terminal, header and column takes.

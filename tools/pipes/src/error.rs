@@ -54,6 +54,18 @@ impl From<flowstone_postgres::Error> for Error {
     }
 }
 
+impl From<flowstone_sql::Error> for Error {
+    fn from(error: flowstone_sql::Error) -> Self {
+        match error.kind() {
+            flowstone_sql::ErrorKind::Denied => Self::Denied(error.to_string()),
+            flowstone_sql::ErrorKind::Cluster if error.client_error().is_none_or(|it| it.is_retriable()) => {
+                Self::Passing(error.to_string())
+            }
+            _ => Self::Stop(error.to_string()),
+        }
+    }
+}
+
 impl From<flowstone_registry::Error> for Error {
     fn from(error: flowstone_registry::Error) -> Self {
         match error.kind() {

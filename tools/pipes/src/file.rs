@@ -7,10 +7,10 @@ use flowstone_tool_file::{FileError, Table};
 
 use crate::bad_records::{self, OnBad};
 use crate::status::Status;
-use crate::{capture, inputs, sink, webhook};
+use crate::{capture, inputs, query, sink, webhook};
 
 /// The keys of the top level.
-const KEYS: &[&str] = &["name", "bad_records", "from", "to"];
+const KEYS: &[&str] = &["name", "sql", "grace", "state_dir", "bad_records", "from", "to"];
 
 /// The checked content of a pipe's file.
 #[derive(Clone, Debug)]
@@ -25,6 +25,7 @@ pub(crate) enum Kind {
     Capture(Box<capture::Settings>),
     Sink(Box<sink::Settings>),
     Webhook(Box<webhook::Settings>),
+    Query(Box<query::Settings>),
 }
 
 impl PipeFile {
@@ -44,6 +45,7 @@ impl PipeFile {
             Kind::Capture(settings) => settings.target.to_string(),
             Kind::Sink(settings) => format!("topics {}", settings.topics),
             Kind::Webhook(settings) => format!("topics {}", settings.topics),
+            Kind::Query(_) => "a query".to_owned(),
         }
     }
 
@@ -53,13 +55,18 @@ impl PipeFile {
             Kind::Capture(_) => format!("topics {}.*", self.name),
             Kind::Sink(settings) => settings.target.to_string(),
             Kind::Webhook(settings) => settings.endpoint.to_string(),
+            Kind::Query(settings) => match &settings.sink {
+                Some(sink) => sink.target.to_string(),
+                None => format!("topic {}", settings.topic),
+            },
         }
     }
 
     fn from_table(top: &Table<'_>) -> Option<Self> {
         top.allow(KEYS, &[]);
         top.require("name", "name = \"shop\"");
-        let (name, kind) = (top.text("name", name), kind(top));
+        let name = top.text("name", name);
+        let kind = kind(top, name.as_deref());
         Some(Self { name: name?, kind: kind? })
     }
 }
@@ -70,8 +77,15 @@ impl From<&PipeFile> for Status {
     }
 }
 
-fn kind(top: &Table<'_>) -> Option<Kind> {
+/// `name` is `None` after a mistake.
+fn kind(top: &Table<'_>, name: Option<&str>) -> Option<Kind> {
     let on_bad = top.choice("bad_records", &[("stop", OnBad::Stop), ("keep", OnBad::Keep)]).unwrap_or(OnBad::Stop);
+    if top.has("sql") {
+        return query::Settings::read(top, name, on_bad, KEYS).map(Box::new).map(Kind::Query);
+    }
+    for key in ["grace", "state_dir"].into_iter().filter(|key| top.has(key)) {
+        top.note(key, format!("only a pipe with `sql` has `{key}`; remove it"));
+    }
     top.require("from", "from = { topics = [\"orders\"] }");
     let from = top.table("from")?;
     if from.has("postgres") {

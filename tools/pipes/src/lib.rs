@@ -1,4 +1,5 @@
-//! Pipes between Flowstone and other systems: from PostgreSQL to topics, and from topics to PostgreSQL or a webhook.
+//! Pipes between Flowstone and other systems: from PostgreSQL to topics, from topics to PostgreSQL or a webhook, and
+//! continuous queries.
 //!
 //! A pipe is a client of the cluster. [`PipeFile`] describes it, and [`run`] runs it. Each kind has one module, which
 //! checks, makes one attempt to run, and resets. The runner repeats the attempts, and reports the status.
@@ -17,6 +18,7 @@ mod metrics;
 mod monitor;
 mod own_topic;
 mod pipe;
+mod query;
 mod reports;
 mod runner;
 mod sink;

@@ -29,6 +29,8 @@ pub(crate) struct Shared {
     pub(crate) status: Status,
     /// What holds up a part of a running pipe, by the name of that part.
     pub(crate) obstacles: BTreeMap<String, String>,
+    /// The offsets that a query has yet to read, if that is known. They add to the lag of what follows the query.
+    pub(crate) query_lag: Option<u64>,
     /// Whether this runner was the last to have the pipe, as far as it knows. Only then does it report.
     pub(crate) is_in_charge: bool,
 }
@@ -36,7 +38,8 @@ pub(crate) struct Shared {
 impl Monitor {
     /// Creates the monitor for a runner of `pipe`, which is usually a pipe's file.
     pub fn new(pipe: impl Into<Status>, tell: impl Fn(Event<'_>) + Send + Sync + 'static) -> Self {
-        let shared = Shared { status: pipe.into(), obstacles: BTreeMap::new(), is_in_charge: false };
+        let shared =
+            Shared { status: pipe.into(), obstacles: BTreeMap::new(), query_lag: Some(0), is_in_charge: false };
         Self { shared: Arc::new(Mutex::new(shared)), tell: Arc::new(tell) }
     }
 
@@ -44,6 +47,7 @@ impl Monitor {
     pub fn status(&self) -> Status {
         let shared = self.shared.lock();
         let mut status = shared.status.clone();
+        status.lag_offsets = status.lag_offsets.zip(shared.query_lag).map(|(own, of_query)| own + of_query);
         if let Some(obstacle) = shared.obstacles.values().next().filter(|_| status.state == State::Running) {
             (status.state, status.problem) = (State::Retrying, Some(obstacle.clone()));
         }

@@ -80,6 +80,10 @@ impl Pipe {
         });
     }
 
+    pub(crate) fn set_query_lag(&self, offsets: Option<u64>) {
+        self.monitor.with(|shared| shared.query_lag = offsets);
+    }
+
     /// Sets or clears what holds up `part`, while the rest of the pipe goes on.
     pub(crate) fn obstacle(&self, part: &str, obstacle: Option<&str>) {
         let before = self.monitor.with(|shared| match obstacle {

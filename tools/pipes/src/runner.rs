@@ -16,7 +16,7 @@ use crate::monitor::Monitor;
 use crate::pipe::{Pipe, Reset};
 use crate::reports::{self, Reporter};
 use crate::status::State;
-use crate::{capture, own_topic, sink, webhook};
+use crate::{capture, own_topic, query, sink, webhook};
 
 const DELAYS: RangeInclusive<Duration> = Duration::from_millis(200)..=Duration::from_secs(10);
 /// The failure of an attempt that has lasted this long is a new matter.
@@ -77,6 +77,7 @@ pub fn reset<'a>(client: &'a Client, file: &'a PipeFile, what: &'a Reset) -> Box
             Kind::Sink(settings) => sink::reset(&pipe, settings, what).await?,
             _ if what.table.is_some() => return Err(Error::stop("this pipe starts over only as a whole")),
             Kind::Webhook(_) => webhook::reset(&pipe).await?,
+            Kind::Query(settings) => query::reset(&pipe, settings, what).await?,
         };
         if what.remove {
             done.extend(pipe.delete_topic(&pipe.topic()).await?);
@@ -90,6 +91,7 @@ pub fn describe_reset(file: &PipeFile, what: &Reset) -> String {
     let tables = what.table.as_ref().map_or("every table".to_owned(), |table| format!("the table {table}"));
     match (&file.kind, what.remove) {
         (Kind::Capture(_), true) => "The slot and the publication are dropped. The tables' topics stay.".to_owned(),
+        (Kind::Query(_), _) => "The query's state and positions are deleted. What it has written stays.".to_owned(),
         (_, true) => "The pipe forgets its position. What it has written stays.".to_owned(),
         (Kind::Capture(_), false) => format!("The next run copies {tables} again, after a TRUNCATE event."),
         (Kind::Sink(_), false) => format!("The next run writes {tables} again, from the oldest records."),
@@ -108,6 +110,7 @@ async fn findings(pipe: &Pipe, file: &PipeFile) -> Result<Vec<Finding>> {
         Kind::Capture(settings) => capture::check(pipe, settings).await?,
         Kind::Sink(settings) => sink::check(pipe, settings).await?,
         Kind::Webhook(settings) => webhook::check(pipe, settings).await?,
+        Kind::Query(settings) => query::check(pipe, settings).await?,
     });
     Ok(findings)
 }
@@ -151,6 +154,7 @@ async fn attempt(pipe: &Pipe, file: &PipeFile, has_begun: &mut bool) -> Result<(
         Kind::Capture(settings) => capture::run(pipe, settings).await,
         Kind::Sink(settings) => sink::run(pipe, settings).await,
         Kind::Webhook(settings) => webhook::run(pipe, settings).await,
+        Kind::Query(settings) => query::run(pipe, settings).await,
     }
 }
 

@@ -18,7 +18,7 @@ mod units;
 mod values;
 mod writing;
 
-use flowstone_postgres::{Connection, TableName, quote_text};
+use flowstone_postgres::{Connection, TableName, quote_name, quote_text};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -34,6 +34,14 @@ use crate::finding::Finding;
 use crate::inputs::{self, Progress};
 use crate::pipe::{Pipe, Reset};
 use crate::status::State;
+
+/// The columns of rows that are yet to be written.
+pub(crate) struct Layout {
+    /// Each is a name, and the column's declaration in SQL.
+    pub(crate) columns: Vec<(String, String)>,
+    /// Empty if rows are only appended.
+    pub(crate) key: Vec<String>,
+}
 
 pub(crate) async fn check(pipe: &Pipe, settings: &Settings) -> Result<Vec<Finding>> {
     let mut connection = Connection::open(&settings.target).await?;
@@ -70,6 +78,36 @@ pub(crate) async fn check(pipe: &Pipe, settings: &Settings) -> Result<Vec<Findin
     }
     findings.dedup();
     connection.close().await;
+    Ok(findings)
+}
+
+/// Checks the database for `topic`, which need not exist yet.
+pub(crate) async fn check_layout(settings: &Settings, topic: &str, layout: &Layout) -> Result<Vec<Finding>> {
+    let connection = &mut Connection::open(&settings.target).await?;
+    let mut findings = ledger::check(connection, settings.on_bad).await?;
+    let (name, key) = (settings.table_of(topic), Vec::from_iter(layout.key.iter().map(|it| quote_name(it))).join(", "));
+    let table = match Table::load(connection, &name).await? {
+        Ok(table) => table,
+        Err(refusal) if refusal.sql.is_some() || ledger::exists(connection, &name).await? => {
+            findings.push(refusal);
+            return Ok(findings);
+        }
+        Err(_) => {
+            let mut parts = Vec::from_iter(layout.columns.iter().map(|(_, declaration)| declaration.clone()));
+            parts.extend((!key.is_empty()).then(|| format!("PRIMARY KEY ({key})")));
+            let refusal = Finding::refused(format!("there is no table {name}"));
+            findings.push(refusal.mended_by(format!("CREATE TABLE {name} ({});", parts.join(", "))));
+            return Ok(findings);
+        }
+    };
+    for (column, declaration) in layout.columns.iter().filter(|(column, _)| table.place(column, 0).is_none()) {
+        let refusal = Finding::refused(format!("{} lacks the column `{column}`", table.name));
+        findings.push(refusal.mended_by(format!("ALTER TABLE {} ADD {declaration};", table.name)));
+    }
+    let is_of_key = |column: &String| table.place(column, 0).is_some_and(|at| table.key.contains(&at));
+    if !key.is_empty() && (table.key.len() != layout.key.len() || !layout.key.iter().all(is_of_key)) {
+        findings.push(table.needs_key(&key));
+    }
     Ok(findings)
 }
 

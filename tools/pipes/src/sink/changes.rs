@@ -200,12 +200,7 @@ impl Translator {
             return Ok(true);
         }
         let names = Vec::from_iter(fields.iter().map(|(name, _)| flowstone_postgres::quote_name(name))).join(", ");
-        let misfit =
-            Finding::refused(format!("the records have the key ({names}), so {} needs that primary key", table.name));
-        Err(Fault::Misfit(match table.key.is_empty() {
-            true => misfit.mended_by(format!("ALTER TABLE {} ADD PRIMARY KEY ({names});", table.name)),
-            false => misfit,
-        }))
+        Err(Fault::Misfit(table.needs_key(&names)))
     }
 
     /// Returns the column that a plain key stands for.

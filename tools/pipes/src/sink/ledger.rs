@@ -55,7 +55,7 @@ fn needed(on_bad: OnBad) -> &'static [(&'static str, &'static str)] {
 }
 
 pub(super) async fn exists(connection: &mut Connection, table: &str) -> Result<bool> {
-    Ok(!connection.query(&format!("SELECT WHERE to_regclass('{table}') IS NOT NULL")).await?.is_empty())
+    Ok(!connection.query(&format!("SELECT WHERE to_regclass({}) IS NOT NULL", quote_text(table))).await?.is_empty())
 }
 
 pub(super) async fn check(connection: &mut Connection, on_bad: OnBad) -> Result<Vec<Finding>> {

@@ -89,6 +89,17 @@ impl Table {
         }
     }
 
+    /// Returns the refusal for records whose key has these quoted `columns`, which are not the primary key.
+    pub(super) fn needs_key(&self, columns: &str) -> Finding {
+        let name = &self.name;
+        let refusal =
+            Finding::refused(format!("the records have the key ({columns}), so {name} needs that primary key"));
+        match self.key.is_empty() {
+            true => refusal.mended_by(format!("ALTER TABLE {name} ADD PRIMARY KEY ({columns});")),
+            false => refusal,
+        }
+    }
+
     /// Joins what `form` makes of each quoted name of these columns.
     pub(super) fn list(&self, places: &[usize], form: impl Fn(&str) -> String, separator: &str) -> String {
         Vec::from_iter(places.iter().map(|at| form(&self.columns[*at].quoted))).join(separator)

@@ -1,6 +1,6 @@
 //! The dead letters of a webhook, in the topic `NAME.rejected`.
 
-use flowstone_client::{NewTopic, Producer, Record, RecordRef};
+use flowstone_client::{Producer, Record, RecordRef};
 use flowstone_erasure::{Eraser, Key, Request};
 
 use crate::error::{Error, Result};
@@ -14,18 +14,14 @@ pub(super) struct Letters {
     producer: Producer,
 }
 
-fn definition(pipe: &Pipe) -> NewTopic {
-    NewTopic::new(bad_records::topic(&pipe.name)).partitions(1).config("cleanup.policy", "delete")
-}
-
 pub(super) async fn check(pipe: &Pipe) -> Result<Option<Finding>> {
-    own_topic::check_creation(&pipe.client, definition(pipe)).await
+    own_topic::check_creation(&pipe.client, bad_records::definition(&pipe.name)).await
 }
 
 impl Letters {
     /// Creates the topic if it is missing.
     pub(super) async fn open(pipe: &Pipe) -> Result<Self> {
-        pipe.create_topic(definition(pipe)).await?;
+        pipe.create_topic(bad_records::definition(&pipe.name)).await?;
         let topic = bad_records::topic(&pipe.name);
         pipe.update(|status| status.topics = vec![topic.clone()]);
         Ok(Self { pipe: pipe.clone(), topic, producer: pipe.client.producer().build().await? })

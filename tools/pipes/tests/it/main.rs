@@ -2,6 +2,7 @@
 
 mod capture;
 mod file;
+mod query;
 mod receiver;
 mod runners;
 mod sink;
