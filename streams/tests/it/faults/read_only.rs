@@ -104,6 +104,7 @@ async fn records_have_the_schemas_that_they_name_and_bad_ones_stop_or_are_counte
     let id = client.schemas().register(request).await.unwrap().version.id;
     let framed = |id: i32| [&[0][..], &id.to_be_bytes(), &[84]].concat();
     scene.brokers.send([framed(id), framed(999), b"plain".to_vec()].map(|it| Record::to("words").value(it))).await;
+    let offsets: Vec<_> = scene.brokers.records("words").await.iter().map(|record| record.offset).collect();
     let start = async |app: App| {
         app.call_steps("`FROM words`");
         let values = app.records(Topic::raw("words").with_value_schemas(), |record| {
@@ -113,11 +114,11 @@ async fn records_have_the_schemas_that_they_name_and_bad_ones_stop_or_are_counte
         app.read_once(client, values.results()).await.unwrap()
     };
     let error = start(App::new("query")).await.next().await.unwrap_err();
-    let place = "`FROM words` cannot take the record at offset 1 of partition 0 of topic `words`";
+    let place = format!("`FROM words` cannot take the record at offset {} of partition 0 of topic `words`", offsets[1]);
     assert_eq!(error.to_string(), format!("{place}: its value names schema 999, which the registry does not have"));
 
     let mut reading = start(App::new("query").dead_letters("none")).await;
-    assert_eq!(all(&mut reading).await, [((), (0, true, Some("42".to_owned()))), ((), (2, true, None))]);
+    assert_eq!(all(&mut reading).await, [((), (offsets[0], true, Some("42".to_owned()))), ((), (offsets[2], true, None))]);
     assert_eq!(reading.counts().bad, 1);
 }
 
