@@ -9,7 +9,7 @@
 //! Kill it with `kill -9` while it works, start it again, and count: `flowstone consume invoices -e | wc -l`.
 //!
 //! What the step cannot take yet waits in `sales`, and what the sink cannot take yet waits in `invoices`. Neither waits in
-//! memory. `flowstone-streams lag billing` shows how much that is.
+//! memory. `flowstone streams lag billing` shows how much that is.
 //!
 //! `FLOWSTONE_SERVER` names the brokers. Ctrl-C stops the program.
 

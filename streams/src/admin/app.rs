@@ -22,7 +22,7 @@ pub(super) struct StoredApp<'a> {
 
 impl<'a> StoredApp<'a> {
     pub(super) async fn open(access: &'a Access, name: &'a str) -> Outcome<Self> {
-        let remedy = "`flowstone-streams list` shows the apps";
+        let remedy = "`flowstone streams list` shows the apps";
         if !is_app_name(name) {
             let message = format!("`{name}` is no name of an app, which has only letters, digits, `-`, `_` and dots");
             return Err(Failure::new(Exit::Usage, message).advising(remedy));
@@ -50,7 +50,7 @@ impl<'a> StoredApp<'a> {
 
     async fn ledger(&self, topic: &str, number: i32, from: i64, to: i64) -> Outcome<Ledger> {
         let records = self.access.newest(topic, number, from..to).await?;
-        let remedy = format!("start over with `flowstone-streams reset {}`", self.name);
+        let remedy = format!("start over with `flowstone streams reset {}`", self.name);
         Ledger::of(records.iter().map(OwnedRecord::raw)).map_err(|error| Failure::from(error).advising(&remedy))
     }
 

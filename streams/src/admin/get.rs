@@ -18,7 +18,7 @@ const KINDS: [&str; 9] = ["table", "count", "sum", "minimum", "maximum", "reduct
 
 pub async fn get(access: &Access, name: &str, store_name: &str, key: &str) -> Outcome<Value> {
     let app = StoredApp::open(access, name).await?;
-    let remedy = format!("`flowstone-streams describe {name}` shows the stores");
+    let remedy = format!("`flowstone streams describe {name}` shows the stores");
     let Some(store) = app.manifest.stores.get(store_name) else {
         return Err(Failure::new(Exit::NotFound, format!("app `{name}` has no store `{store_name}`; {remedy}")));
     };

@@ -185,7 +185,7 @@ impl Facts<'_> {
         };
         let message = format!(
             "app `{app}` cannot go on where its state is in partition {} of `{}`: {what}; go on with what is there: \
-             `flowstone-streams resume {app} --at group`; or start over: `flowstone-streams reset {app}`",
+             `flowstone streams resume {app} --at group`; or start over: `flowstone streams reset {app}`",
             self.partition,
             self.topic,
             app = app.name

@@ -220,8 +220,8 @@ impl Changelog {
         let app = self.topic.split('.').next().unwrap_or_default();
         let message = format!(
             "partition {} of `{}` has lost committed records, as after a recovery with loss: state and positions no \
-             longer fit. Stop the app. Then go on with the state that is left: `flowstone-streams resume {app} --at \
-             group`; or start over: `flowstone-streams reset {app}`. If that topic was deleted by mistake, delete the one \
+             longer fit. Stop the app. Then go on with the state that is left: `flowstone streams resume {app} --at \
+             group`; or start over: `flowstone streams reset {app}`. If that topic was deleted by mistake, delete the one \
              that the app has made, and bring the old one back with `topic undelete --id`",
             self.partition, self.topic
         );

@@ -54,11 +54,11 @@ pub(super) fn position(
     let stop = |what: String, way: &str| {
         let message = format!(
             "app `{app}` cannot go on in partition {number} of `{topic}`: {what}. Stop the app. Then {way}; or start \
-             over: `flowstone-streams reset {app}`"
+             over: `flowstone streams reset {app}`"
         );
         Err(Error::new(ErrorKind::Positions, message))
     };
-    let accept = format!("`flowstone-streams resume {app} --at group`");
+    let accept = format!("`flowstone streams resume {app} --at group`");
     // A restored topic has a new id, and the records of the earlier one up to this offset.
     let restored_end = record.and_then(|record| layout.origins.get(topic)?.end(&record.topic_id, number));
     let cursor = match record.filter(|_| layout.plan.settings.delivery == Delivery::ExactlyOnce) {
@@ -83,7 +83,7 @@ pub(super) fn position(
                 None => "its group has no position, because that has expired or was deleted".to_owned(),
             };
             let way = format!(
-                "go on where the state is: `flowstone-streams resume {app} --at state`; or where the group is, which may \
+                "go on where the state is: `flowstone streams resume {app} --at state`; or where the group is, which may \
                  count records twice or skip them: {accept}"
             );
             return stop(format!("its state is at offset {}, but {theirs}", record.offset), &way);
@@ -107,8 +107,8 @@ pub(crate) fn out_of_range(plan: &Plan, (topic, partition): (&str, i32), offset:
     };
     let message = format!(
         "app `{app}` cannot go on in partition {partition} of `{topic}`: {what}. Stop the app. Then go on without them: \
-         `flowstone group seek {app} --topic {topic} -p {partition} --to {to}` and `flowstone-streams resume {app} --at \
-         group`; or start over: `flowstone-streams reset {app}`"
+         `flowstone group seek {app} --topic {topic} -p {partition} --to {to}` and `flowstone streams resume {app} --at \
+         group`; or start over: `flowstone streams reset {app}`"
     );
     Error::new(ErrorKind::Positions, message)
 }

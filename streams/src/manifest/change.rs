@@ -42,7 +42,7 @@ pub(crate) fn check(stored: &Manifest, layout: &Layout) -> Result<()> {
     if stored.has_other_fingerprint(plan) {
         let message = format!(
             "app `{app}` has changed, so its stored state would give wrong results. Undo the change, or start over with \
-             `flowstone-streams reset {app}`"
+             `flowstone streams reset {app}`"
         );
         return Err(Error::new(ErrorKind::Changed, message));
     }
@@ -60,7 +60,7 @@ pub(crate) fn check(stored: &Manifest, layout: &Layout) -> Result<()> {
             format!(
                 "app `{app}` has taken the time of `{}` from {}, but this program takes it from {}. Its windows and timers \
                  are at the earlier time, so records would be late or wait for ever. Undo that change, or start over with \
-                 `flowstone-streams reset {app}`",
+                 `flowstone streams reset {app}`",
                 input.topic, old.time, new.time
             )
         })
@@ -76,7 +76,7 @@ fn store_refusal(
     (old, new): (&StoreEntry, &StoreEntry),
 ) -> Option<String> {
     let app = &layout.plan.name;
-    let reset = format!("start over with `flowstone-streams reset {app}`");
+    let reset = format!("start over with `flowstone streams reset {app}`");
     let is_same_key = old.exact_key() == new.exact_key() || old.key_type.is_none() && old.key == new.key;
     // A lookup's store has no name of its own to change, and keeps nothing for long. `leftovers` looks at its types.
     if old.kind != new.kind || !is_same_key && new.kind != LOOKUP {
@@ -104,7 +104,7 @@ fn store_refusal(
     if old.has_gap {
         return Some(format!(
             "lacks the records that a version without it has read. Go on without them: stop the app, and run \
-             `flowstone-streams resume {app} --at group`. Or give the step a new name, so that it starts empty, or {reset}"
+             `flowstone streams resume {app} --at group`. Or give the step a new name, so that it starts empty, or {reset}"
         ));
     }
     let is_moved =
@@ -200,7 +200,7 @@ impl Leftover {
             Holder::Shuffle(_) => (
                 format!("{records} record(s) in that shuffle are not processed yet"),
                 format!(
-                    "`flowstone group seek {app} --topic {topic} --to end` and `flowstone-streams resume {app} --at group`"
+                    "`flowstone group seek {app} --topic {topic} --to end` and `flowstone streams resume {app} --at group`"
                 ),
             ),
             Holder::Lookup if self.is_gone => {
@@ -208,7 +208,7 @@ impl Leftover {
             }
             Holder::Lookup => (
                 "records still wait there for their table".to_owned(),
-                format!("`flowstone topic delete {topic}` and `flowstone-streams resume {app} --at group`"),
+                format!("`flowstone topic delete {topic}` and `flowstone streams resume {app} --at group`"),
             ),
         };
         let keep = self.earlier_name(layout).map(|name| {
@@ -216,7 +216,7 @@ impl Leftover {
         });
         let message = format!(
             "app `{app}` would lose records: {}, but {left}. {} run the earlier version with no new input, until \
-             `flowstone-streams lag {app}` has shown no lag for some seconds, and stop it. Or give the records up: {give_up}",
+             `flowstone streams lag {app}` has shown no lag for some seconds, and stop it. Or give the records up: {give_up}",
             self.change,
             keep.as_deref().unwrap_or("First")
         );

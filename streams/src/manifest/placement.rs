@@ -95,7 +95,7 @@ fn choose(stored: &Manifest, layout: &Layout, stage: &Stage, fitting: &Fitting) 
             };
             return Err(format!(
                 "the keys of store `{name}` lie {lie}: they would not find their state. {way}. Or give the step a new name, \
-                 so that it starts empty, or start over with `flowstone-streams reset {}`",
+                 so that it starts empty, or start over with `flowstone streams reset {}`",
                 layout.plan.name
             ));
         }

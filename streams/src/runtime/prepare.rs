@@ -142,7 +142,7 @@ async fn origins(client: &Client, layout: &Layout) -> Result<BTreeMap<String, Or
     let Some(emptied) = changelogs.iter().find(|topic| origins[*topic].was_emptied()) else { return Ok(origins) };
     let message = format!(
         "app `{app}` has lost its state: `{emptied}` was not archived, so the restore from a backup has left it empty. \
-         Start over: `flowstone-streams reset {app}`",
+         Start over: `flowstone streams reset {app}`",
         app = plan.name
     );
     Err(Error::new(ErrorKind::Positions, message))

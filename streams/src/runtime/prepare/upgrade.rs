@@ -123,7 +123,7 @@ async fn warn_of_missing_records(client: &Client, stored: &Manifest, layout: &La
     for table in change::late_tables(stored, layout) {
         tracing::warn!(
             "the new table `{table}` begins at the position of app `{app}` in that topic, and lacks the keys before it; \
-             `flowstone-streams reset {app}` makes the app read all again"
+             `flowstone streams reset {app}` makes the app read all again"
         );
     }
     // STORED(0.2.0): Its apps have left shuffles without a look at them.

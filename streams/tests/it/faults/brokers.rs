@@ -99,7 +99,7 @@ async fn lose_commit_and_resume(elections_after_recovery: usize) {
     // The next commit has more records than were lost.
     scene.send(numbered_words(40)).await;
     let place = format!("partition 0 of `{CHANGELOG}`");
-    let words = [place.as_str(), "no longer fit", "`flowstone-streams reset app`"];
+    let words = [place.as_str(), "no longer fit", "`flowstone streams reset app`"];
     // A commit that the outage has interrupted may wait for a whole session first.
     let commit = until_within(HANG * 2, "the app's failure", async || scene.counts().await.len() > before_loss.len());
     let error = tokio::select! {
@@ -113,7 +113,7 @@ async fn lose_commit_and_resume(elections_after_recovery: usize) {
     }
     assert_eq!(scene.counts().await, before_loss);
 
-    scene.follow(&error, "flowstone-streams resume app --at group");
+    scene.follow(&error, "flowstone streams resume app --at group");
     scene.send(["a"]).await;
     let left = numbered_words(40).map(|word| (word, 1)).chain([("a".to_owned(), 2)]);
     scene.run_to(counting(scene.app("state")), &left.collect()).await;

@@ -7,9 +7,9 @@ use flowstone_test_support::{soon, until};
 
 use super::scene::{Scene, assert_says, counting, counts};
 
-const AT_STATE: &str = "flowstone-streams resume app --at state";
-const AT_GROUP: &str = "flowstone-streams resume app --at group";
-const RESET: &str = "flowstone-streams reset app";
+const AT_STATE: &str = "flowstone streams resume app --at state";
+const AT_GROUP: &str = "flowstone streams resume app --at group";
+const RESET: &str = "flowstone streams reset app";
 
 /// Returns a scene whose app has counted three records, and has stopped before a fourth.
 async fn three_of_four() -> Scene {

@@ -118,7 +118,10 @@ async fn records_have_the_schemas_that_they_name_and_bad_ones_stop_or_are_counte
     assert_eq!(error.to_string(), format!("{place}: its value names schema 999, which the registry does not have"));
 
     let mut reading = start(App::new("query").dead_letters("none")).await;
-    assert_eq!(all(&mut reading).await, [((), (offsets[0], true, Some("42".to_owned()))), ((), (offsets[2], true, None))]);
+    assert_eq!(
+        all(&mut reading).await,
+        [((), (offsets[0], true, Some("42".to_owned()))), ((), (offsets[2], true, None))]
+    );
     assert_eq!(reading.counts().bad, 1);
 }
 

@@ -34,7 +34,7 @@ async fn app_continues_after_a_restore_unless_its_changelog_was_not_archived() {
     scene.send(["a"]).await;
     scene.run_to(app(&scene), &counts(&[("a", 3), ("b", 2)])).await;
 
-    scene.command("flowstone-streams reset app");
+    scene.command("flowstone streams reset app");
     scene.command("flowstone topic alter words -c remote.storage.enable=true");
     scene.command("flowstone topic alter counts -c remote.storage.enable=true");
     scene.command("flowstone cluster config set topic.remote.storage.enable=false");
@@ -42,7 +42,7 @@ async fn app_continues_after_a_restore_unless_its_changelog_was_not_archived() {
     scene.command("flowstone backup create");
     let scene = restored(scene).await;
     let error = scene.failure(app(&scene)).await;
-    assert_says(&error, ErrorKind::Positions, &[CHANGELOG, "was not archived", "flowstone-streams reset app"]);
-    scene.command("flowstone-streams reset app");
+    assert_says(&error, ErrorKind::Positions, &[CHANGELOG, "was not archived", "flowstone streams reset app"]);
+    scene.command("flowstone streams reset app");
     scene.run(app(&scene)).await;
 }

@@ -107,19 +107,11 @@ impl Scene {
         self.brokers.send(words.into_iter().map(|word| Record::to("words").key(word.into()).value(""))).await;
     }
 
-    /// Runs a command of `flowstone` or `flowstone-streams`, whose arguments have no spaces.
+    /// Runs a command of `flowstone`, whose arguments have no spaces.
     pub(super) fn try_command(&self, line: &str) -> Result<(), String> {
         let words: Vec<_> = line.split_whitespace().map(|word| word.trim_matches('\'')).collect();
-        let mut command = match words[0] {
-            "flowstone" => self.brokers.cluster.command(&words[1..]),
-            "flowstone-streams" => {
-                let mut command = Command::new(env!("CARGO_BIN_EXE_flowstone-streams"));
-                command.args(&words[1..]).env("FLOWSTONE_SERVER", self.brokers.cluster.servers());
-                command
-            }
-            _ => panic!("`{line}` is no command"),
-        };
-        let output = command.output().unwrap();
+        assert_eq!(words[0], "flowstone", "`{line}` is no command");
+        let output = self.brokers.cluster.command(&words[1..]).output().unwrap();
         output.status.success().then_some(()).ok_or(format!("{line}: {}", String::from_utf8_lossy(&output.stderr)))
     }
 

@@ -119,13 +119,13 @@ async fn changed_window_or_key_type_is_refused_and_new_name_is_accepted() {
         app
     };
     scene.start(windows("first", SECOND)).await.stop().await.unwrap();
-    let ways = ["the store `first`", "a new name", "`flowstone-streams reset app`"];
+    let ways = ["the store `first`", "a new name", "`flowstone streams reset app`"];
     let error = scene.failure(windows("first", 2 * SECOND)).await;
     assert_says(&error, ErrorKind::Setup, &[&ways[..], &["windows of 1000 ms", "windows of 2000 ms"]].concat());
     let error = scene.failure(by_length("first")).await;
     assert_says(&error, ErrorKind::Setup, &[&ways[..], &["by `String`", "by `u64`"]].concat());
     scene.start(by_length("second")).await.stop().await.unwrap();
-    scene.follow(&error, "flowstone-streams reset app");
+    scene.follow(&error, "flowstone streams reset app");
     scene.send(["a"]).await;
     scene.run(counting(windows("first", 2 * SECOND))).await;
 }

@@ -23,7 +23,7 @@ async fn shuffle_keeps_state_and_records_when_it_is_added_and_renamed() {
     let send = async || scene.brokers.send(numbered_words(20).map(|word| place(word).value(""))).await;
     send().await;
     scene.run(counting(scene.app("state"))).await;
-    numbered_words(4).for_each(|word| scene.command(&format!("flowstone-streams get app seen {word}")));
+    numbered_words(4).for_each(|word| scene.command(&format!("flowstone streams get app seen {word}")));
     send().await;
     let running = scene.start(shuffling(scene.app("state"), "first")).await;
     scene.expect_of(&running, &scene.recount().await).await;
@@ -45,7 +45,7 @@ async fn shuffle_keeps_state_and_records_when_it_is_added_and_renamed() {
     scene.brokers.send([unread()]).await;
     let error = scene.failure(shuffling(scene.app("state"), "second")).await;
     scene.follow(&error, "flowstone group seek app --topic app.first.shuffle --to end");
-    scene.follow(&error, "flowstone-streams resume app --at group");
+    scene.follow(&error, "flowstone streams resume app --at group");
     // A version without the store runs in between.
     let bare = scene.app("state");
     let _ = bare.stream(WORDS);
@@ -58,7 +58,7 @@ async fn shuffle_keeps_state_and_records_when_it_is_added_and_renamed() {
         .env("FLOWSTONE_SERVER", scene.brokers.cluster.servers());
     let said = String::from_utf8(dry_run.output().unwrap().stdout).unwrap();
     assert!(said.contains("Store `seen` may go on without the records"), "{said}");
-    scene.follow(&error, "flowstone-streams resume app --at group");
+    scene.follow(&error, "flowstone streams resume app --at group");
     send().await;
     wanted.extend(scene.recount().await);
     scene.run_to(shuffling(scene.app("state"), "first"), &wanted).await;
@@ -126,7 +126,7 @@ async fn other_fingerprint_is_refused_until_a_reset() {
     scene.send(["a"]).await;
     scene.run(version("first")).await;
     let error = scene.failure(version("second")).await;
-    scene.follow(&error, "flowstone-streams reset app");
+    scene.follow(&error, "flowstone streams reset app");
     let running = scene.start(version("second")).await;
     until("the count of both records", async || running.counts().written == 1).await;
     running.stop().await.unwrap();
