@@ -63,7 +63,7 @@ class Query:
                     "y.t - INTERVAL '6 seconds' <compare> x.t AND x.t BETWEEN y.t - INTERVAL '6 seconds' AND y.t",
                 ])  # fmt: skip
                 on = f"{key} AND {self.fill(bounds)}{self.maybe(0.3, ' AND <bool>', both)}"
-                return f"a x {join} {self.fill('<b|b|a>')} y ON {on}", both, False
+                return f"{self.fill('<a|a|b>')} x {join} {self.fill('<b|b|a>')} y ON {on}", both, False
             case 7 | 8:
                 both = columns_of("a", "c")
                 on = self.fill("<a.k|a.i|a.d|a.r.x|length(a.s)> = c.k") + self.maybe(0.3, " AND <bool>", both)
@@ -122,7 +122,7 @@ class Query:
         rows, start = (
             ("a", "")
             if self.rng.random() < 0.7
-            else ("v", "WITH v AS (SELECT * FROM a<| UNION ALL SELECT * FROM b> WHERE k IS NOT NULL) ")
+            else ("v", "WITH v AS (SELECT * FROM a<| UNION ALL SELECT * FROM b> WHERE t IS NOT NULL) ")
         )
         columns = columns_of("x")
         bounds = self.rng.sample([("window_start", "time"), ("window_end", "time")], self.rng.randint(1, 2))
@@ -147,12 +147,10 @@ class Query:
 
     def chained(self) -> tuple[str, Columns]:
         self.has_changes = True
-        counts = (
-            "SELECT k, window_start AS since, window_end AS until, count(*) AS m, max(n) AS top FROM {} GROUP BY ALL"
-        )
+        counts = "SELECT k, window_start AS since, window_end AS until, count(*) AS m, max(n) AS top FROM {} WHERE t IS NOT NULL GROUP BY ALL"
         tumbled = counts.format("tumble({}, t, INTERVAL '5 seconds')")
         of_counts = [("k", "int"), ("m", "int"), ("top", "int"), ("since", "time")]
-        match self.rng.randrange(9):
+        match self.rng.randrange(11):
             case 0 | 1:
                 # Groups, or the results of windows, are grouped again.
                 inner = self.rng.choice([
@@ -191,6 +189,20 @@ class Query:
                 self.is_once_only = True
                 source = f"a {self.fill('<JOIN|LEFT JOIN>')} (SELECT k, max(n) AS top FROM {self.fill('<a|b>')} GROUP BY k) g ON g.k = a.k"
                 return self.select([("top", "int"), *self.items(columns_of("a"), 2, 1)], source)
+            case 7:
+                # Windows that no group takes, by a time that may be null or before 1970.
+                source = self.fill("<tumble(a, u, |hop(a, u, INTERVAL '7 hours', >INTERVAL '21 hours') a")
+                bounds = [("window_start", "time"), ("window_end", "time")]
+                return self.select(bounds + self.items(columns_of("a") + bounds, 1, 1), source)
+            case 8:
+                # Names that are both a column and a result, and a table that is used as a stream.
+                self.is_once_only = self.is_ordered = True
+                forms = [
+                    "SELECT -k AS k, i AS n FROM c ORDER BY <k|k + 0|(k)|c.k|1|n, k|n + 0, k|-i, 1>",
+                    "SELECT k % 2 AS <k|j>, sum(i) AS i FROM c GROUP BY <k|1|k % 2> HAVING i IS NOT NULL ORDER BY 1, max(k)",
+                    "SELECT k, item FROM c, unnest(l) z(item) UNION ALL SELECT i, k FROM e ORDER BY k, 2 DESC",
+                ]
+                return self.fill(self.rng.choice(forms)), [("k", "ordered")]
             case _:
                 inner, columns = self.rows()
                 source = self.rng.choice(["q", f"({inner}) q"])

@@ -14,7 +14,7 @@ STREAMS, TABLES = ("a", "b"), ("c", "e")
 DECLARATIONS = "".join(f"CREATE TABLE {name} ({COLUMNS});" for name in STREAMS) + "".join(
     f"CREATE TABLE {name} ({COLUMNS}, PRIMARY KEY (k));" for name in TABLES
 )
-# The column `t` lies within half a minute after this.
+# The column `t` lies within half a minute after this. Some records of `b` lack it.
 START = datetime(2024, 2, 29, 23, 59, 45)
 
 TEXTS = [
@@ -64,6 +64,9 @@ def topics(rng: random.Random) -> dict[str, list[tuple[int | None, Row | None]]]
     for name in STREAMS:
         count = rng.choice([0, 1, *[rng.randrange(8, 20)] * 40])
         result[name] = [(None, row(rng, rng.choice([None, 0, 1, 1, 2, 2, 3]), has_extremes)) for _ in range(count)]
+    for _, untimed in result["b"][::5]:
+        assert untimed
+        del untimed["t"]
     for name in TABLES:
         keys = [rng.randrange(6) for _ in range(rng.randrange(4, 12))]
         result[name] = [(key, row(rng, key, has_extremes) if rng.random() < 0.85 else None) for key in keys]

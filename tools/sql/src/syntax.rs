@@ -102,7 +102,18 @@ pub(crate) fn parse_stored(text: &str) -> Result<Vec<Declaration>, Refusal> {
 
 fn tokens(text: &str) -> Result<Vec<TokenWithSpan>, Refusal> {
     match Tokenizer::new(&DuckDbDialect {}, text).tokenize_with_location() {
-        Ok(tokens) => Ok(tokens.into_iter().filter(|it| !matches!(it.token, Token::Whitespace(_))).collect()),
+        Ok(mut tokens) => {
+            tokens.retain_mut(|it| {
+                // The parser takes this for a keyword of other databases. In DuckDB it is a name.
+                if let Token::Word(word) = &mut it.token
+                    && word.keyword == Keyword::TOP
+                {
+                    word.keyword = Keyword::NoKeyword;
+                }
+                !matches!(it.token, Token::Whitespace(_))
+            });
+            Ok(tokens)
+        }
         Err(error) => refuse(Span::new(error.location, error.location), format!("syntax error: {}", error.message)),
     }
 }

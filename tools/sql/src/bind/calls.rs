@@ -122,6 +122,10 @@ impl Binder<'_> {
             }
             "now" if args.is_empty() => Ok(Expr::literal(Datum::Int(self.now), Type::Timestamp)),
             "unnest" => refuse(span, "`unnest` belongs in `FROM`, as in `FROM posts, unnest(tags) AS t(tag)`"),
+            _ if name.starts_with("regexp_") => {
+                self.count_pattern()?;
+                function(&name, self.exprs(args, scope)?)
+            }
             _ => function(&name, self.exprs(args, scope)?),
         }
     }

@@ -94,6 +94,7 @@ impl Binder<'_> {
             }
             Sql::Like { negated, any: false, expr, pattern, escape_char }
             | Sql::ILike { negated, any: false, expr, pattern, escape_char } => {
+                self.count_pattern()?;
                 let all = self.operands([&**expr, &**pattern].into_iter().chain(escape_char.as_deref()), scope)?;
                 negated_if(*negated, like(&all, matches!(sql, Sql::ILike { .. }))?)
             }
@@ -302,10 +303,8 @@ fn explicit_cast(expr: Expr, kind: Type, is_try: bool) -> Result<Expr, Refusal> 
 
 /// `all` has the text, the pattern, and perhaps the escape.
 fn like(all: &[Expr], ignores_case: bool) -> Result<Expr, Refusal> {
-    let escape = match all.get(2).map(constant_text).transpose()? {
-        Some(text) => Some(text.parse::<char>().ok().filter(|it| it.is_ascii_punctuation())),
-        None => None,
-    };
+    let escape = all.get(2).map(constant_text).transpose()?;
+    let escape = escape.map(|text| text.parse::<char>().ok().filter(char::is_ascii_punctuation));
     if escape == Some(None) {
         return wrong("the escape of `LIKE` is one sign, such as `ESCAPE '!'`");
     }

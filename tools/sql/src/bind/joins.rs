@@ -11,7 +11,6 @@ use crate::expr::function::Function;
 use crate::expr::tree::{Comparison, Expr, Op};
 use crate::plan::{Join, JoinKind, Node, Origin};
 use crate::value::time::MILLISECOND;
-use crate::value::types::Type;
 
 /// One of the conditions that `ON` joins with `AND`, which compares an expression of each side.
 struct Across<'a> {
@@ -105,7 +104,8 @@ impl Binder<'_> {
             return refuse(span, "a join needs an equality of both sides, such as `a.id = b.id`");
         }
         let pairs = left.clocks.iter().flat_map(|left| right.clocks.iter().map(move |right| (left, right)));
-        let mut bounded = pairs.filter_map(|(left, right)| Some((left, right, distance(left, right, &compared)?)));
+        let mut bounded =
+            pairs.filter_map(|(a, b)| Some((a, b, distance(&alike(left, a), &alike(right, b), &compared)?)));
         let Some((left, right, (from, to))) = bounded.next() else {
             return refuse(
                 span,
@@ -166,11 +166,11 @@ fn by_key(rows: &Relation, table: &Relation, conditions: &[Expr]) -> Option<Pair
 }
 
 /// Returns the least and the most microseconds by which the engine's time of the right row can follow the left one's.
-fn distance(left: &Clock, right: &Clock, compared: &[Across<'_>]) -> Option<(i64, i64)> {
+fn distance(left: &[&Clock], right: &[&Clock], compared: &[Across<'_>]) -> Option<(i64, i64)> {
     let (mut from, mut to) = (None, None);
     for it in compared {
         let (Some(a), Some(b)) = (shift(it.left, left), shift(it.right, right)) else { continue };
-        let apart = a - b - left.offset + right.offset;
+        let apart = a - b;
         if matches!(it.comparison, Comparison::Equal | Comparison::Less | Comparison::AtMost) {
             from = from.max(Some(apart));
         }
@@ -181,13 +181,18 @@ fn distance(left: &Clock, right: &Clock, compared: &[Across<'_>]) -> Option<(i64
     from.zip(to)
 }
 
-/// Returns by how many microseconds an expression is after a clock's column, if that is all that it computes.
-fn shift(expr: &Expr, clock: &Clock) -> Option<i64> {
+/// Returns by how many microseconds an expression is after the engine's time, if it only adds to one of these clocks.
+fn shift(expr: &Expr, clocks: &[&Clock]) -> Option<i64> {
     match expr.op {
-        Op::Column(id) if id == clock.column && expr.kind == Type::Timestamp => Some(0),
+        Op::Column(id) => clocks.iter().find(|clock| clock.column == id).map(|clock| -clock.offset),
         Op::Call(Function::Shift(by)) => {
-            Some(shift(&expr.args[0], clock)? + by).filter(|sum| sum.abs() < i64::MAX / 16)
+            Some(shift(&expr.args[0], clocks)? + by).filter(|sum| sum.abs() < i64::MAX / 8)
         }
         _ => None,
     }
+}
+
+/// Returns the clocks that tell the same time as this one, as both bounds of a window do.
+fn alike<'a>(rows: &'a Relation, clock: &Clock) -> Vec<&'a Clock> {
+    rows.clocks.iter().filter(|other| other.sources == clock.sources).collect()
 }

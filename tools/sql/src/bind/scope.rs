@@ -17,6 +17,8 @@ use crate::value::types::Type;
 const RELATIONS_MAX: usize = 64;
 /// Most columns and nodes of expressions in a plan.
 const SIZE_MAX: usize = 200_000;
+/// Most patterns of `LIKE` and regular expressions. A short one can take a megabyte once it is compiled.
+const PATTERNS_MAX: usize = 100;
 
 pub(crate) struct Binder<'a> {
     pub(super) mode: Mode,
@@ -32,6 +34,7 @@ pub(crate) struct Binder<'a> {
     pub(super) depth: usize,
     next_id: ColumnId,
     relations: usize,
+    patterns: usize,
     size: usize,
 }
 
@@ -112,8 +115,8 @@ pub(super) struct Aggregates {
 
 impl<'a> Binder<'a> {
     pub(crate) fn new(mode: Mode, declarations: &'a [Declaration], sources: Vec<Source>, now: i64) -> Self {
-        let (wanted, with, depth, next_id, relations, size) = Default::default();
-        Self { mode, declarations, sources, wanted, with, now, depth, next_id, relations, size }
+        let (wanted, with, depth, next_id, relations, patterns, size) = Default::default();
+        Self { mode, declarations, sources, wanted, with, now, depth, next_id, relations, patterns, size }
     }
 
     /// Returns the first of `count` new ids.
@@ -126,6 +129,17 @@ impl<'a> Binder<'a> {
         self.relations += 1;
         if self.relations > RELATIONS_MAX {
             return refuse(span, format!("the query has more than {RELATIONS_MAX} tables and subqueries; split it"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn count_pattern(&mut self) -> Result<(), Refusal> {
+        self.patterns += 1;
+        if self.patterns > PATTERNS_MAX {
+            return refuse(
+                Span::empty(),
+                format!("the query has more than {PATTERNS_MAX} patterns; use `contains` or `starts_with`"),
+            );
         }
         Ok(())
     }

@@ -42,7 +42,7 @@ impl Binder<'_> {
         let span = select_token.0.span;
         let is_foreign =
             (select_modifiers.is_some() || exclude.is_some() || prewhere.is_some() || value_table_mode.is_some())
-                || !(optimizer_hints.is_empty() && lateral_views.is_empty() && connect_by.is_empty())
+                || !(top.is_none() && optimizer_hints.is_empty() && lateral_views.is_empty() && connect_by.is_empty())
                 || !(cluster_by.is_empty() && distribute_by.is_empty() && sort_by.is_empty());
         refuse_clauses(
             span,
@@ -52,7 +52,6 @@ impl Binder<'_> {
                     "`DISTINCT ON`",
                     "a `PRIMARY KEY` keeps the last row of each key",
                 ),
-                (top.is_some(), "`TOP`", "write `LIMIT`"),
                 (into.is_some(), "`INTO`", "to write results to a topic, put the query in a pipe"),
                 (qualify.is_some() || !named_window.is_empty(), "`QUALIFY` or `WINDOW`", USE_DUCKDB),
                 (*flavor == ast::SelectFlavor::FromFirstNoSelect, "a query without `SELECT`", "begin with `SELECT *`"),

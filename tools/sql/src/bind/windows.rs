@@ -12,6 +12,7 @@ use crate::error::{Refusal, refuse};
 use crate::expr::function::Function;
 use crate::expr::tree::{Expr, Op};
 use crate::plan::{Shape, Step, Window};
+use crate::value::datum::Datum;
 use crate::value::time::MILLISECOND;
 use crate::value::types::Type;
 
@@ -83,10 +84,14 @@ impl Binder<'_> {
             }
             Shape::Sliding { step, size } => {
                 let end = Expr::call(Function::Shift(size), vec![bounds[0].expr()], Type::Timestamp);
-                let starts = Type::List(Box::new(Type::Timestamp));
+                let list = Type::List(Box::new(Type::Timestamp));
+                // A row without a time is repeated like any other, with null as its bounds.
+                let nulls = Expr::literal(Datum::List(vec![Datum::Null; (size / step) as usize]), list.clone());
+                let starts = vec![of_time(Function::WindowStarts { step, size }, list.clone()), nulls];
+                let starts = Expr { text: Some(function_text(&time)), ..Expr::new(Op::Coalesce, starts, list) };
                 rows.node.steps.push(match step == size {
                     true => Step::Compute(start, of_time(Function::WindowStart(size), Type::Timestamp)),
-                    false => Step::Unnest(start, of_time(Function::WindowStarts { step, size }, starts)),
+                    false => Step::Unnest(start, starts),
                 });
                 rows.node.steps.push(Step::Compute(window.end, Expr { text: Some(BOUNDS[1].into()), ..end }));
                 rows.key.iter_mut().filter(|_| step != size).for_each(|key| key.push(bounds[0].clone()));

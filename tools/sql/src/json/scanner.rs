@@ -182,7 +182,7 @@ impl<'a> Scanner<'a> {
 fn quote_or_backslash(bytes: &[u8], mut at: usize) -> Option<usize> {
     const ONES: u64 = u64::MAX / 255;
     while let Some(chunk) = bytes.get(at..)?.first_chunk() {
-        let [quotes, backslashes] = [b'"', b'\\'].map(|byte| u64::from_le_bytes(*chunk) ^ (ONES * u64::from(byte)));
+        let [quotes, backslashes] = br#""\"#.map(|byte| u64::from_le_bytes(*chunk) ^ (ONES * u64::from(byte)));
         let zeros = (quotes.wrapping_sub(ONES) & !quotes | backslashes.wrapping_sub(ONES) & !backslashes) & (ONES << 7);
         if zeros != 0 {
             return Some(at + zeros.trailing_zeros() as usize / 8);

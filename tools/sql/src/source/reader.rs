@@ -60,19 +60,21 @@ impl Reader {
             let named = named.map_err(|fault| format!("it deletes a row, and {fault}"))?;
             return Ok(Some((key_of(&named), None)));
         };
+        // A value may leave out what its record's key has.
+        for (at, value) in self.key.iter().zip(named.iter().flatten()) {
+            if row[*at].is_null() {
+                row[*at] = value.clone();
+            }
+        }
         let own: Vec<Datum> = self.key.iter().map(|at| row[*at].clone()).collect();
-        let key = match named {
-            Ok(named) if own.iter().all(Datum::is_null) => {
-                self.key.iter().zip(&named).for_each(|(at, value)| row[*at] = value.clone());
-                key_of(&named)
-            }
-            // A tombstone has only the record's key, and would delete another row.
-            Ok(named) if key_of(&named) != key_of(&own) => {
-                return Err("its key differs from the primary key in its value; declare `PRIMARY KEY (_key)`".into());
-            }
-            _ if own.iter().any(Datum::is_null) => return Err("a column of its primary key is null".into()),
-            _ => key_of(&own),
-        };
+        if own.iter().any(Datum::is_null) {
+            return Err("a column of its primary key is null".into());
+        }
+        // A tombstone has only the record's key, and would delete another row.
+        let key = key_of(&own);
+        if named.is_ok_and(|named| key_of(&named) != key) {
+            return Err("its key differs from the primary key in its value; declare `PRIMARY KEY (_key)`".into());
+        }
         Ok(Some((key, Some(Tuple(row)))))
     }
 

@@ -106,7 +106,7 @@ fn fingerprint_changes_with_the_query_but_not_with_its_layout() {
 fn stored_forms_stay() {
     let text = format!("{TABLES} SELECT k, avg(f), min(n), sum(n::HUGEINT) FROM s JOIN c ON id = length(k) GROUP BY k");
     let query = declared(&text, Mode::Pipe).expect("a query");
-    assert_eq!(output::fingerprint(&query.plan, "out"), "sql-1-PIN");
+    assert_eq!(output::fingerprint(&query.plan, "out"), "sql-1-80f7763b63d6d74b3f964fb563dc9754");
     let crate::plan::Origin::Group(group) = &query.plan.root.origin else { panic!("a group") };
     let kinds: Vec<_> = group.inputs().map(|Expr { kind, .. }| kind.to_string()).collect();
     assert_eq!(kinds.join(" "), "TEXT BIGINT HUGEINT[] INTEGER BIGINT HUGEINT HUGEINT");

@@ -83,6 +83,9 @@ fn tombstone_deletes_the_row_that_its_key_names_or_is_a_bad_record() {
     assert_has(&answer(text, &[sent("c", "", "{}")]), "primary key is null");
     assert_has(&answer(text, &[sent("c", r#"{"other": 1}"#, "")]), "does not name the primary key");
 
+    let pair = "CREATE TABLE c (a INT, b INT, PRIMARY KEY (a, b)); SELECT * FROM c";
+    assert_eq!(answer(pair, &[sent("c", r#"{"a": 1, "b": 2}"#, r#"{"b": 2}"#)]), r#"{"a":1,"b":2}"#);
+
     let by_key = "CREATE TABLE c (id TEXT, PRIMARY KEY (_key)); SELECT * FROM c";
     let rows = [sent("c", "x", "{}"), sent("c", "user-1", r#"{"id": "1"}"#), sent("c", "x", "")];
     assert_eq!(answer(by_key, &rows), r#"{"id":"1","_key":"user-1"}"#);
