@@ -11,7 +11,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use flowstone_api::ErrorStatus;
-use flowstone_api::unary::{self, BUNDLE_CALLS_MAX, BUNDLED_PATHS, Unary};
+use flowstone_api::unary::{self, BUNDLED_PATHS, Unary};
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::bundled_result::Result as Outcome;
 use futures::StreamExt;
@@ -24,6 +24,8 @@ use super::channel::BrokerChannel;
 use crate::address::ServerAddress;
 use crate::locked;
 
+/// Maximum number of calls in a bundle. A broker begins that many at once, so none times out behind slow ones.
+const CALLS_MAX: usize = 64;
 /// Maximum size of the requests in a bundle. A larger request gains nothing by one.
 const REQUESTS_BYTES_MAX: usize = 64 << 10;
 /// Number of calls that are sent at once to a broker that takes no bundles.
@@ -81,7 +83,7 @@ pub(super) fn join(
     let takes_it = |bundle: &Bundle| {
         (bundle.path, &bundle.channel.address) == (call.path, &channel.address)
             && Arc::ptr_eq(&bundle.refusals, refusals)
-            && bundle.calls.len() < BUNDLE_CALLS_MAX
+            && bundle.calls.len() < CALLS_MAX
             && bundle.bytes + call.message.len() <= REQUESTS_BYTES_MAX
     };
     let at = unsent.iter().rposition(takes_it).unwrap_or_else(|| {

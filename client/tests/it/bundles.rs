@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use flowstone_client::internal::in_rounds;
 use flowstone_client::{Client, ErrorCode, NewTopic, Result, TopicDescription};
+use flowstone_protocol::pb;
 use flowstone_test_support::{LIGHT_SETTINGS, soon};
 use futures::{FutureExt, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -61,22 +62,30 @@ async fn calls_of_a_round_share_few_requests_and_keep_their_own_results() {
         TestBroker::with_config(&[&LIGHT_SETTINGS[..], &[("advertise.client", &*proxy)]].concat()).await.unwrap();
     let requests = count_requests(listener, broker.address().parse().unwrap());
     let client = Client::connect(&proxy).await.unwrap();
-    for (name, partitions) in [("a", 1), ("b", 2)] {
+    for (name, partitions) in [("a", 1), ("b", 8)] {
         client.admin().create_topic(NewTopic::new(name).partitions(partitions)).await.unwrap();
     }
 
-    // The descriptions exceed one response.
     let (names, before) = (["a", "missing", "b"].repeat(200), requests.load(Relaxed));
     let results = describe(&client, &names).await;
     let sent = requests.load(Relaxed) - before;
-    assert!((2..30).contains(&sent), "{sent} requests");
+    assert!((10..30).contains(&sent), "{sent} requests");
     let alone = client.admin().describe_topic("missing").await.unwrap_err();
     assert_eq!(results.len(), 600);
     for results in results.chunks(3) {
         let [Ok(a), Err(missing), Ok(b)] = results else { panic!("{results:?}") };
-        assert_eq!((a.partitions.len(), b.partitions.len()), (1, 2));
+        assert_eq!((a.partitions.len(), b.partitions.len()), (1, 8));
         assert_eq!((missing.code(), missing.to_string()), (ErrorCode::UnknownTopic, alone.to_string()));
     }
+
+    // These results exceed one response, so the broker leaves some calls for later.
+    let (admin, before) = (client.admin(), requests.load(Relaxed));
+    let request = pb::MetadataRequest { topics: vec!["b".to_owned(); 500], include_internal: false };
+    let jobs = Vec::from_iter((0..40).map(|_| admin.call_controller(&request).boxed()));
+    let results: Vec<_> = soon("the metadata", in_rounds(jobs, 40).collect()).await;
+    assert!(results.into_iter().all(|result| result.unwrap().topics.len() == 500));
+    let sent = requests.load(Relaxed) - before;
+    assert!((2..10).contains(&sent), "{sent} requests");
 }
 
 #[tokio::test]
