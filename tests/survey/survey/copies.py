@@ -1,7 +1,6 @@
 """Copies of records: archives, mirrors, tables and parcels."""
 
 import functools
-import json
 import os
 import re
 import shutil
@@ -216,7 +215,7 @@ def many_topics(count: int) -> None:
 @row(100_000)
 def parcels(count: int) -> None:
     (SITE.folder / "parcels").mkdir()
-    seeds = json.dumps([f"127.0.0.1:{PORT + 10 * it + 1}" for it in range(3)])
+    seeds = ",".join(f"127.0.0.1:{PORT + 10 * it + 1}" for it in range(3))
     shared = [f"cluster.seeds={seeds}", f"parcels.url={SITE.folder / 'parcels'}"]
     brokers = [Broker(f"node.id={it + 1}", f"node.rack=zone-{it}", *shared, number=it, waits=False) for it in range(3)]
     for broker in brokers:
