@@ -142,7 +142,7 @@ pub(super) async fn foreign_keys(connection: &mut Connection, tables: &[u32]) ->
     let rows = connection
         .query(&format!(
             "SELECT conrelid, conrelid::regclass, confrelid::regclass, quote_ident(conname) FROM pg_constraint \
-             WHERE contype = 'f' AND ARRAY[conrelid, confrelid] <@ '{{{oids}}}'::oid[] ORDER BY conrelid, conname"
+             WHERE contype = 'f' AND ARRAY[conrelid, confrelid] <@ '{{{oids}}}'::oid[] ORDER BY 1, conname"
         ))
         .await?;
     let refusal = |row: &Row| {
