@@ -34,7 +34,7 @@ use commands::debug::DebugCommand;
 use commands::{
     acl, apply, archive, autopilot, bench, broker, broker_admin, cert, client, cluster, completion, config, consume,
     debug, dev, docs, doctor, export, group, key, mirror, partition, pipe, produce, profile, queue, quota, role,
-    schema, space, streams, table, topic, txn, user, verify, whoami,
+    schema, space, sql, streams, table, topic, txn, user, verify, whoami,
 };
 use failure::{Exit, Failure, Outcome};
 use output::{status, stdio};
@@ -108,6 +108,7 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
         Command::Table(command) => ask(table::run(command, common)),
         Command::Pipe(command) => ask(pipe::run(command, common)),
         Command::Streams(command) => ask(streams::run(command, common)),
+        Command::Sql(args) => ask(sql::run(args, common)),
         Command::Group(command) => ask(group::run(command, common)),
         Command::Queue(command) => ask(queue::run(command, common)),
         Command::Txn(command) => ask(txn::run(command, common)),

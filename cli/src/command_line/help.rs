@@ -19,6 +19,7 @@ const HEADINGS: &[(&str, &[(&str, &str)])] = &[
             ("table", "tables"),
             ("pipe", "pipes"),
             ("streams", "streams"),
+            ("sql", "sql"),
             ("txn", "guarantees"),
         ],
     ),

@@ -13,7 +13,7 @@ use crate::command_line::args::{Common, Given, VERSION};
 use crate::commands::{
     acl, apply, archive, autopilot, bench, broker, broker_admin, cert, client, cluster, completion, config, consume,
     debug, dev, docs, doctor, export, group, key, mirror, partition, pipe, produce, profile, queue, quota, role,
-    schema, space, streams, table, topic, txn, user, verify, whoami,
+    schema, space, sql, streams, table, topic, txn, user, verify, whoami,
 };
 use crate::failure::{Failure, Outcome};
 use clap::error::ErrorKind;
@@ -97,6 +97,7 @@ commands! {
     "table" | "tables" | "iceberg" => Table(group table::TableCommand),
     "pipe" | "pipes" => Pipe(group pipe::PipeCommand),
     "streams" | "stream" => Streams(group streams::StreamsCommand),
+    "sql" => Sql(single sql::SqlArgs),
     "txn" | "transaction" | "transactions" | "txns" => Txn(group txn::TxnCommand),
     "bench" => Bench(group bench::BenchCommand),
     "verify" => Verify(single verify::VerifyArgs),

@@ -158,6 +158,12 @@ const TIPS: &[Tip] = &[
     Tip("pipe", &["status", "describe", "show", "lag"], "`flowstone pipe list -o wide`"),
     Tip("pipe", &["delete", "rm", "remove", "drop"], "`flowstone pipe reset FILE --remove`"),
     Tip("pipe", &["validate", "test", "--dry-run"], "`flowstone pipe check FILE` tries a pipe, and changes nothing"),
+    Tip(
+        "",
+        &["query", "select", "SELECT", "count", "ksql", "ksqldb", "flink"],
+        "`flowstone sql TEXT` answers a query over topics; put the whole text in quotes",
+    ),
+    Tip("sql", &["-c", "-e", "--query", "--execute"], "write the query in quotes, without a flag"),
     Tip("", &["tutorial", "guide", "quickstart", "init"], "`flowstone docs quickstart` shows the first steps"),
     Tip(
         "broker",

@@ -30,6 +30,7 @@ pub(crate) mod quota;
 pub(crate) mod role;
 pub(crate) mod schema;
 pub(crate) mod space;
+pub(crate) mod sql;
 pub(crate) mod streams;
 pub(crate) mod table;
 pub(crate) mod topic;

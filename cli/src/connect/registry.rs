@@ -87,11 +87,16 @@ impl OtherRegistry {
 
     /// Returns the registry for a command with these flags. `weaker` comes from its environment and its profile.
     pub(crate) fn open(&self, weaker: &Self, timeout: Duration, client: &Client) -> Outcome<Registry> {
+        Ok(self.chosen(weaker, timeout)?.map_or_else(|| Registry::of(client), Registry::remote))
+    }
+
+    /// Like [`Self::open`]. Returns `None` for the cluster's own registry.
+    pub(crate) fn chosen(&self, weaker: &Self, timeout: Duration) -> Outcome<Option<Remote>> {
         let remote = self.clone().or(weaker.clone()).remote()?;
         if remote.is_none() && self.has_login() {
             return Err(Failure::usage("the login of another registry needs --registry URL"));
         }
-        Ok(remote.map_or_else(|| Registry::of(client), |remote| Registry::remote(remote.timeout(timeout))))
+        Ok(remote.map(|remote| remote.timeout(timeout)))
     }
 
     /// Returns `None` without a URL. An empty one chooses the cluster's registry, whatever a weaker source names.
