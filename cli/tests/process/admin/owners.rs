@@ -110,6 +110,9 @@ fn every_command_works_for_an_owner_or_is_plainly_for_administrators() {
     teams.write("records", "a:1\nb:2\nc:3\nd:4\ne:5\n");
     teams.write("schemas/ads.typed-value.avsc", r#"{"type":"string"}"#);
     teams.write("ads.toml", "[topics.\"ads.filed\"]\npartitions = 1\n");
+    let query = "CREATE TABLE \"ads.filed\" (id BIGINT); SELECT id FROM \"ads.filed\"";
+    teams.write("ads.sql", query);
+    teams.write("pipe.toml", &format!("name = 'ads.ids'\nsql = '{query}'\n[to]\ntopic = 'ads.found'\n"));
     for (kind, line) in steps {
         let ended = match kind {
             "local" | "elsewhere" => continue,

@@ -9,4 +9,5 @@ mod input;
 mod keys;
 mod round_trip;
 mod schemas;
+mod sql;
 mod verify;
