@@ -88,6 +88,13 @@ def records() -> None:
     assert call("readRecords", "orders", order="newest", limit=1, cut=100)["records"][0]["value_decoded"]["text"] == "7"
 
 
+def sql() -> None:
+    call("createTopic", status=201, body={"name": "notes", "partitions": 1})
+    call("produceValue", "notes", body=b'{"id":1}')
+    assert call("runQuery", body={"sql": "SELECT id FROM notes", "limit": 5, "as_text": False})["rows"] == [[1]]
+    assert call("runQuery", body={"sql": "SELECT nope FROM notes", "limit": 5, "as_text": True}, status=400)["error"]["place"]
+
+
 def keys() -> None:
     call("createTopic", status=201, body={"name": "accounts", "configs": {"flowstone.key.index": "true", "retention.ms": "-1"}})
     key = ("accounts", "a/b ü")
@@ -153,6 +160,7 @@ def topics_and_groups() -> None:
     call("listTransactions")
     call("describeTransaction", "payments")
     call("abortTransaction", "payments", status=409)
+    call("listPipes")
     call("listMirrors")
     call("describeMirror", "nothing", status=404)
 
@@ -244,7 +252,7 @@ def access() -> None:
     call("logOut", status=204)
 
 
-for part in records, keys, queues, topics_and_groups, deleted, cluster, archive, spaces, access:
+for part in records, sql, keys, queues, topics_and_groups, deleted, cluster, archive, spaces, access:
     part()
 assert called == set(OPERATIONS), f"add calls of these operations: {sorted(set(OPERATIONS) - called)}"
 print(f"the generated client has called all {len(called)} operations")

@@ -86,7 +86,7 @@ impl Web {
 
     /// Makes the routes of records take schemas from another registry instead of the cluster's. Only the first call counts.
     pub fn use_registry(&self, remote: flowstone_registry::Remote) {
-        let _ = self.shared.records.other_registry.set(flowstone_registry::Registry::remote(remote));
+        let _ = self.shared.records.other_registry.set((remote.clone(), flowstone_registry::Registry::remote(remote)));
     }
 
     /// Returns the routes below `/api/v1/` that act as a visitor. The broker's listener serves `session` itself.

@@ -16,7 +16,7 @@ const NAME: &str = "guarded";
 
 /// Method, path, body, the permissions needed, and the status with them. No request changes what a later one finds.
 /// `&` joins permissions. A `*` marks a list that leaves out what a user may not see, instead of refusing.
-/// `indexed`, `copy` and `dead` are further topics, and `queue` is a queue.
+/// `indexed`, `copy`, `dead` and `piped.pipe` are further topics, and `queue` is a queue.
 /// A deleted topic and a deleted queue have the names of the living `guarded` and `queue`.
 /// A status after `/` is that of a refusal, if it is not 403.
 /// `role admin` is what no ACL gives. The cluster has no archive, so most of its routes end with 400.
@@ -37,6 +37,7 @@ PUT    topics/indexed/keys/k            | v | indexed write & indexed read | 200
 DELETE topics/indexed/keys/k?dry_run=true | | indexed write & indexed read | 200
 POST   topics/indexed/keys/k/erase?dry_run=true | | indexed delete | 200
 GET    topics/indexed/keys/k/erasure    | | indexed delete | 404
+POST   sql                              | {"sql":"CREATE TABLE dead (a TEXT); SELECT a FROM dead"} | dead read | 200
 GET    erasures                         | | indexed read | *
 POST   erasures?dry_run=true            | {"topics":["indexed"],"keys":["k"]} | indexed delete & indexed read | 200
 POST   erasures/status                  | {"topics":["indexed"],"keys":["k"]} | indexed delete | 404
@@ -60,6 +61,7 @@ GET    subjects?match=guarded           | | topic describe | *
 GET    subjects?subject=guarded-key&subject=guarded | | topic describe | *
 GET    mirrors?match=guarded            | | copy describe | *
 GET    mirrors/guarded                  | | copy describe | 200/404
+GET    pipes?match=piped                | | piped.pipe describe | *
 GET    groups?match=guarded             | | group describe | *
 GET    groups/guarded                   | | group describe | 200
 DELETE groups/guarded?dry_run=true      | | group delete | 200
@@ -216,7 +218,7 @@ impl Users {
                 let (resource, operation) = text.split_once(' ').expect("a resource and an operation");
                 let (resource, name) = match resource {
                     "cluster" => (resource, ""),
-                    "indexed" | "copy" | "dead" => ("topic", resource),
+                    "indexed" | "copy" | "dead" | "piped.pipe" => ("topic", resource),
                     "queue" => ("group", resource),
                     _ => (resource, NAME),
                 };
@@ -249,6 +251,7 @@ async fn every_route_needs_exactly_its_permissions() {
         "indexed all",
         "copy all",
         "dead all",
+        "piped.pipe all",
         "group all",
         "queue all",
         "transactional-id all",
@@ -279,6 +282,8 @@ async fn every_route_needs_exactly_its_permissions() {
     let page = admin.get("topics/guarded/records").await.ok();
     let plan = admin.post("topics/guarded/resend/preview", json!({"to": "indexed"})).await.ok();
     admin.post("topics", json!({"name": "dead", "partitions": 1})).await.ok();
+    let compacted = json!({"cleanup.policy": "compact"});
+    admin.post("topics", json!({"name": "piped.pipe", "partitions": 1, "configs": compacted})).await.ok();
     admin.post("queues", json!({"name": "queue", "topics": [NAME]})).await.ok();
     admin.delete("queues/queue").await.ok();
     admin.post("queues", json!({"name": "queue", "topics": [NAME]})).await.ok();

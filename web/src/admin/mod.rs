@@ -18,6 +18,7 @@ mod list;
 mod losses;
 mod mirrors;
 mod moves;
+mod pipes;
 mod queues;
 mod quotas;
 mod replicas;
@@ -66,6 +67,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::GET, "subjects", list!["subject", "deleted"], subjects::list),
         Route::new(Method::GET, "mirrors", list![], mirrors::list),
         Route::new(Method::GET, "mirrors/{mirror}", NONE, mirrors::describe),
+        Route::new(Method::GET, "pipes", list![], pipes::list),
         Route::new(Method::GET, "groups", list!["topic", "members"], groups::list),
         Route::new(Method::GET, "groups/{group}", NONE, groups::describe),
         Route::new(Method::DELETE, "groups/{group}", DRY_RUN, groups::delete),

@@ -45,6 +45,7 @@ mod scan;
 mod schemas;
 mod shelf;
 pub(crate) mod slots;
+mod sql;
 pub(crate) mod state;
 mod tasks;
 mod topic;
@@ -67,6 +68,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::POST, "topics/{topic}/resend/preview", &[], resend::preview),
         Route::new(Method::POST, "topics/{topic}/resend", &[], resend::send),
         Route::new(Method::POST, "queues/{queue}/retry", &["dry_run"], resend::retry),
+        Route::new(Method::POST, "sql", &[], sql::query),
         Route::new(Method::GET, "erasures", &[], erasures::under_way),
         Route::new(Method::POST, "erasures", &["dry_run"], erasures::erase),
         Route::new(Method::POST, "erasures/status", &["omit_keys", "search"], erasures::status),

@@ -28,7 +28,7 @@ const GROWTH_BYTES_MAX: usize = 64 << 20;
 pub(super) fn registry(call: &Call) -> Result<Registry, Failure> {
     let state = &call.shared.records;
     let registry = match state.other_registry.get() {
-        Some(other) => other.clone(),
+        Some((_, other)) => other.clone(),
         None => {
             let connected = call.connected(Sharing::User)?;
             connected.registry.get_or_init(|| Registry::of(&connected.client).sharing(&state.schemas)).clone()

@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use flowstone_registry::{Registry, SchemaCache};
+use flowstone_registry::{Registry, Remote, SchemaCache};
 
 use super::memory;
 use super::once::Remembered;
@@ -21,8 +21,8 @@ pub(crate) struct State {
     pub(super) remembered: Remembered,
     /// The parsed schemas of the cluster's registry.
     pub(super) schemas: SchemaCache,
-    /// The registry that is used instead of the cluster's.
-    pub(crate) other_registry: OnceLock<Registry>,
+    /// The registry that is used instead of the cluster's, and the schemas that were loaded from it.
+    pub(crate) other_registry: OnceLock<(Remote, Registry)>,
 }
 
 impl State {

@@ -11,6 +11,7 @@ mod placement;
 mod produce;
 mod read;
 mod schemas;
+mod sql;
 mod streams;
 mod webhooks;
 
