@@ -30,6 +30,13 @@ export const PAGES = [
     load: (path) => (path.length === 1 ? import('./pages/records/index.js') : import('./pages/topics/index.js')),
   },
   {
+    name: 'sql',
+    title: 'SQL',
+    section: 'Data',
+    help: () => manualHref('build/sql'),
+    load: () => import('./pages/sql/index.js'),
+  },
+  {
     name: 'schemas',
     title: 'Schemas',
     section: 'Data',
@@ -49,6 +56,13 @@ export const PAGES = [
     section: 'Data',
     help: () => manualHref('build/queues'),
     load: () => import('./pages/queues/index.js'),
+  },
+  {
+    name: 'pipes',
+    title: 'Pipes',
+    section: 'Data',
+    help: () => manualHref('build/pipes'),
+    load: () => import('./pages/pipes/index.js'),
   },
   {
     name: 'transactions',
