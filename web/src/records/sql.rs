@@ -87,8 +87,12 @@ async fn answer(visitor: &dyn Visitor, registry: Option<Remote>, request: &Reque
         visitor.check(Operation::Read, &topic)?;
         revocations.push(visitor.revoked(Operation::Read, topic));
     }
-    let limits =
-        Limits { memory_bytes: STATE_BYTES_MAX, disk_bytes: Some(DISK_BYTES_MAX), threads: Some(1), ..Limits::default() };
+    let limits = Limits {
+        memory_bytes: STATE_BYTES_MAX,
+        disk_bytes: Some(DISK_BYTES_MAX),
+        threads: Some(1),
+        ..Limits::default()
+    };
     let mut rows = query.rows(&client, limits).await?;
     let answer = tokio::select! {
         biased;
@@ -102,7 +106,8 @@ async fn answer(visitor: &dyn Visitor, registry: Option<Remote>, request: &Reque
 
 /// Returns the body of the answer.
 async fn gather(query: &Query, rows: &mut Rows, request: &Request) -> Result<Vec<u8>, Failure> {
-    let columns = Value::from_iter(query.columns().iter().map(|it| json!({"name": it.name, "type": it.kind.to_string()})));
+    let columns =
+        Value::from_iter(query.columns().iter().map(|it| json!({"name": it.name, "type": it.kind.to_string()})));
     let mut body = format!("{{\"columns\":{columns},\"rows\":[").into_bytes();
     let mut count = 0;
     let is_cut = 'rows: loop {
@@ -132,7 +137,8 @@ fn write_texts(row: &Row, columns: usize, body: &mut Vec<u8>) {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let message = error.message();
-        let unanswerable = |code, message: &str| Failure::new(code, message).with_status(StatusCode::UNPROCESSABLE_ENTITY);
+        let unanswerable =
+            |code, message: &str| Failure::new(code, message).with_status(StatusCode::UNPROCESSABLE_ENTITY);
         let failure = match (error.kind(), error.client_error()) {
             (ErrorKind::Refused, _) => Failure::invalid(message),
             (ErrorKind::NotFound, _) => Failure::new(ErrorCode::UnknownTopic, message),
@@ -144,8 +150,10 @@ impl From<Error> for Failure {
             (ErrorKind::Failed, _) => Failure::new(ErrorCode::Internal, message),
         };
         match error.place() {
-            Some(it) => failure
-                .with("place", json!({"line": it.line, "column": it.column, "length": it.length, "excerpt": it.excerpt})),
+            Some(it) => failure.with(
+                "place",
+                json!({"line": it.line, "column": it.column, "length": it.length, "excerpt": it.excerpt}),
+            ),
             None => failure,
         }
     }

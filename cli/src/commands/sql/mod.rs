@@ -221,7 +221,8 @@ struct ExplainedColumn {
 
 impl Explained {
     fn of(query: &Query) -> Self {
-        let columns = query.columns().iter().map(|it| ExplainedColumn { name: it.name.clone(), r#type: it.kind.to_string() });
+        let columns =
+            query.columns().iter().map(|it| ExplainedColumn { name: it.name.clone(), r#type: it.kind.to_string() });
         Self {
             columns: columns.collect(),
             plan: query.plan(),

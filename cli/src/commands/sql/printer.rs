@@ -103,7 +103,9 @@ impl Printer {
             self.out.extend((column > 0).then_some(b','));
             match cell {
                 None => {}
-                Some(number) if self.has_rows && self.table.is_number[column] && number.parse().is_ok_and(f64::is_finite) => {
+                Some(number)
+                    if self.has_rows && self.table.is_number[column] && number.parse().is_ok_and(f64::is_finite) =>
+                {
                     self.out.extend_from_slice(number.as_bytes());
                 }
                 Some(text) if self.is_terminal => csv::cell(printable(&text).as_bytes(), &mut self.out),

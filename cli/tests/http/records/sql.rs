@@ -38,7 +38,9 @@ async fn mistakes_have_their_status_and_leave_the_broker_running() {
     let error = ask(format!("SELECT id,\n nope FROM \"{topic}\"")).await.fails(400, "nope");
     assert_eq!([&error["place"]["line"], &error["place"]["column"]], [2, 2]);
     ask(format!("SELECT 1{} FROM \"{topic}\"", "+1".repeat(30_000))).await.fails(400, "INVALID_REQUEST");
-    ask(format!("SELECT {}1{} FROM \"{topic}\"", "(".repeat(20_000), ")".repeat(20_000))).await.fails(400, "INVALID_REQUEST");
+    ask(format!("SELECT {}1{} FROM \"{topic}\"", "(".repeat(20_000), ")".repeat(20_000)))
+        .await
+        .fails(400, "INVALID_REQUEST");
     ask(format!("SELECT * FROM \"{}\"", unique("missing"))).await.fails(404, "missing");
     ask(format!("CREATE TABLE \"{topic}\" (id BIGINT); SELECT id FROM \"{topic}\"")).await.fails(422, "offset 0");
     api.post("sql", json!({"sql": "SELECT 1", "limit": 10_001})).await.fails(400, "from 1 to 10000");
