@@ -3,6 +3,7 @@
 import gzip
 import json
 import random
+import re
 import sys
 from pathlib import Path
 
@@ -61,10 +62,12 @@ def rounded(found: Answer) -> object:
     )
 
 
-def has_signed_nan(found: Answer) -> bool:
-    """The sign of a NaN depends on the processor, and DuckDB prints it."""
+def is_out_of_scope(found: Answer) -> bool:
+    """DuckDB prints the sign of a NaN, which depends on the processor. And it has times before the year 1."""
     return not isinstance(found, str) and any(
-        kind != "DOUBLE" and "-nan" in (cell or "").lower() for row in found[1] for cell, kind in zip(row, found[0])
+        kind != "DOUBLE" and re.search(r"(?i)-nan|\(BC\)", cell or "")
+        for row in found[1]
+        for cell, kind in zip(row, found[0])
     )
 
 
@@ -79,7 +82,7 @@ def main(count: int, seed: int, path: str) -> None:
             query = Query(rng)
             found = answer(optimized, query)
             # SQL leaves open in which order floats are added, and whether a value that no result needs is computed.
-            if rounded(found) != rounded(answer(plain, query)) or has_signed_nan(found):
+            if rounded(found) != rounded(answer(plain, query)) or is_out_of_scope(found):
                 open_count += 1
                 continue
             flags = {name: True for name in ("is_once_only", "is_ordered", "has_changes") if getattr(query, name)}

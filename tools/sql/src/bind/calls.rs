@@ -82,7 +82,7 @@ impl Binder<'_> {
             }
             Sql::Extract { field, syntax: _, expr } => {
                 let unit = unit(field.to_string().trim_matches('\''))?;
-                return typed(Function::Part(unit), vec![self.expr(expr, scope)?], &[Type::Timestamp], Type::BigInt);
+                return part(unit, self.expr(expr, scope)?);
             }
             _ => return wrong(format!("this kind of expression is not supported; {USE_DUCKDB}")),
         };
@@ -210,7 +210,7 @@ fn function(name: &str, mut args: Vec<Expr>) -> Result<Expr, Refusal> {
         }
         ("epoch_us", 1) => typed(Function::ToEpoch(1), args, &[Timestamp], BigInt),
         ("make_timestamp", 1) => typed(Function::FromEpoch(1), args, &[BigInt], Timestamp),
-        ("date_part", 2) => typed(Function::Part(unit(constant_text(&args.remove(0))?)?), args, &[Timestamp], BigInt),
+        ("date_part", 2) => part(unit(constant_text(&args[0])?)?, args.remove(1)),
         ("date_trunc", 2) => {
             typed(Function::Truncate(unit(constant_text(&args.remove(0))?)?), args, &[Timestamp], Timestamp)
         }
@@ -237,6 +237,14 @@ fn function(name: &str, mut args: Vec<Expr>) -> Result<Expr, Refusal> {
 fn typed(function: Function, args: Vec<Expr>, kinds: &[Type], result: Type) -> Result<Expr, Refusal> {
     let args = args.into_iter().zip(kinds).map(|(arg, kind)| coerced(arg, kind));
     Ok(Expr::call(function, args.collect::<Result<_, _>>()?, result))
+}
+
+fn part(unit: Unit, time: Expr) -> Result<Expr, Refusal> {
+    // DuckDB would give the result another type.
+    if time.constant() == Some(&Datum::Null) {
+        return wrong("this time is always null; write `CAST(NULL AS BIGINT)`");
+    }
+    typed(Function::Part(unit), vec![time], &[Type::Timestamp], Type::BigInt)
 }
 
 fn of_number(name: &str, mut args: Vec<Expr>) -> Result<Expr, Refusal> {

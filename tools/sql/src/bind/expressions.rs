@@ -237,7 +237,7 @@ fn path(names: &[Ident], scope: &Scope<'_>) -> Result<Expr, Refusal> {
     let qualified = names.get(1).map(|name| scope.column(Some(&names[0].value), name)).transpose()?.flatten();
     let (expr, fields) = if let Some(column) = qualified {
         (column.expr(), &names[2..])
-    } else if let Some(column) = scope.column(None, &names[0])? {
+    } else if let Some(column) = scope.column(None, &names[0])?.filter(|it| names.len() > 1 || !scope.yields(it)) {
         (column.expr(), &names[1..])
     } else if let Some(item) = scope.alias(&names[0])?.filter(|_| names.len() == 1) {
         (item.expr.clone(), &names[1..])

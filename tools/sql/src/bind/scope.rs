@@ -92,6 +92,8 @@ pub(super) struct Scope<'a> {
     pub(super) names: &'a [Named],
     /// The items of `SELECT`, for names that no column has.
     pub(super) aliases: &'a [Item],
+    /// In `HAVING`, the keys of the groups. There, an alias hides each column that they do not read.
+    pub(super) keys: Option<&'a [Item]>,
     /// `None` where no aggregate is allowed.
     pub(super) aggregates: Option<&'a mut Aggregates>,
 }
@@ -228,7 +230,7 @@ impl Named {
 
 impl<'a> Scope<'a> {
     pub(super) fn of(names: &'a [Named]) -> Self {
-        Self { names, aliases: &[], aggregates: None }
+        Self { names, aliases: &[], keys: None, aggregates: None }
     }
 
     pub(super) fn column(&self, table: Option<&str>, name: &Ident) -> Result<Option<&'a Named>, Refusal> {
@@ -250,6 +252,12 @@ impl<'a> Scope<'a> {
                 format!("several columns are called `{0}`; name its table, as in `a.{0}`", name.value),
             ),
         }
+    }
+
+    /// Returns whether an alias of a column's name means the item of `SELECT`.
+    pub(super) fn yields(&self, column: &Named) -> bool {
+        self.keys.is_some_and(|keys| keys.iter().all(|key| !key.expr.columns().contains(&column.id)))
+            && self.aliases.iter().any(|item| item.name.eq_ignore_ascii_case(&column.name))
     }
 
     pub(super) fn alias(&self, name: &Ident) -> Result<Option<&'a Item>, Refusal> {

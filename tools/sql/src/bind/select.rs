@@ -67,13 +67,13 @@ impl Binder<'_> {
         }
         let (names, mut aggregates) = (rows.names.clone(), Aggregates::default());
         let mut items =
-            self.items(projection, &mut Scope { names: &names, aliases: &[], aggregates: Some(&mut aggregates) })?;
-        let mut scope = Scope { names: &names, aliases: &items, aggregates: Some(&mut aggregates) };
+            self.items(projection, &mut Scope { aggregates: Some(&mut aggregates), ..Scope::of(&names) })?;
+        let keys = self.group_keys(group_by, &Scope { aliases: &items, ..Scope::of(&names) }, &aggregates)?;
+        let mut scope = Scope { names: &names, aliases: &items, keys: Some(&keys), aggregates: Some(&mut aggregates) };
         let having =
             having.as_ref().map(|sql| self.condition(sql, &mut scope).map(|it| (it, sql.span()))).transpose()?;
+        scope.keys = None;
         let mut order = order.iter().map(|sql| self.order_item(sql, &mut scope)).collect::<Result<Vec<_>, _>>()?;
-        let keys =
-            self.group_keys(group_by, &Scope { names: &names, aliases: &items, aggregates: None }, &aggregates)?;
 
         if !keys.is_empty() || !aggregates.parts.is_empty() || having.is_some() {
             let (groups, grouped) = self.group(rows, keys, aggregates, span)?;

@@ -147,7 +147,7 @@ fn judge(case: &Case, query: &Query, mode: Mode, found: Result<Vec<String>, (Err
             let (mut left, mut unexpected) = (expected.clone(), Vec::new());
             for row in rows.iter().map(|json| cells(query, json)) {
                 let mut candidates = left.iter().take(if case.is_ordered { 1 } else { usize::MAX });
-                match candidates.position(|it| are_equal(query, it, &row)) {
+                match candidates.position(|it| are_equal(case, query, it, &row)) {
                     Some(at) => drop(left.remove(at)),
                     None => unexpected.push(row),
                 }
@@ -170,11 +170,12 @@ fn cells(query: &Query, json: &str) -> Cells {
 }
 
 /// DuckDB rounds each step of a sum of floats, so their last digits may differ.
-fn are_equal(query: &Query, expected: &Cells, found: &Cells) -> bool {
+fn are_equal(case: &Case, query: &Query, expected: &Cells, found: &Cells) -> bool {
+    let tolerance = if case.text.contains("sum(") || case.text.contains("avg(") { 1e-11 } else { 0.0 };
     query.columns().iter().zip(expected.iter().zip(found)).all(|(column, cells)| match cells {
         (Some(a), Some(b)) if column.kind == Type::Double => {
             let [a, b] = [a, b].map(|text| text.parse::<f64>().expect("a float"));
-            a == b || (a.is_nan() && b.is_nan()) || (a - b).abs() < 1e-11 * a.abs().min(b.abs())
+            a == b || (a.is_nan() && b.is_nan()) || (a - b).abs() < tolerance * a.abs().min(b.abs()).max(1.0)
         }
         (a, b) => a == b,
     })
