@@ -18,7 +18,7 @@ pub(super) struct Shape {
     /// Checksum of the columns' [versions](Column::version).
     versions: u64,
     pub(super) key: Vec<String>,
-    key_versions: u64,
+    pub(super) key_versions: u64,
     /// Types and precisions of the key's times. Those can change a key's bytes without a rewrite.
     key_times: Vec<(u32, i32)>,
     /// The file of each part, by the part's id.

@@ -122,6 +122,11 @@ impl Table {
         if next.key != shape.key {
             self.decoding = None;
         }
+        // Another collation gives the key another order, in which the last copied key means nothing.
+        let is_under_way = self.known.copy.as_ref().is_some_and(|copy| !copy.after.is_empty());
+        if verdict == Verdict::Same && is_under_way && next.key_versions != shape.key_versions {
+            verdict = Verdict::CopyAgain { why: "a column of its key was altered during the copy", empties: false };
+        }
         self.known.shape = next;
         self.known.truncated_by.take_if(|xid| catalog.shows(*xid));
         if let Verdict::CopyAgain { why, empties } = verdict {
