@@ -47,26 +47,18 @@ pub fn capture(bytes: &[u8]) {
 mod tests {
     use flowstone_basics::random::Random;
 
-    const SEEDS: [&[u8]; 10] = [
-        b"U\0\0\0\x01O\0\x02t\0\0\0\x011nN\0\x02ut\0\0\0\x02ab",
-        b"R\0\0\0\x01public\0t\0d\0\x01\x01id\0\0\0\0\x17\xff\xff\xff\xff",
-        b"T\0\0\0\x01\0\0\0\0\x01",
-        b"a\\tb\t\\N\n",
-        b"0044-03-15 03:04:05.678+00 BC",
-        b"03:04:05.5-01:30",
-        b"P1Y-2M3DT4H5M-6.5S",
-        b"{{\"(1,2)\",NULL}}",
-        b"-1234.50",
-        b"\\x00ff",
-    ];
-
     #[test]
-    fn damaged_input_is_refused_without_a_panic() {
+    fn corpus_and_damaged_copies_of_it_cause_no_panic() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fuzz/corpus/capture");
+        let files = std::fs::read_dir(folder).unwrap();
+        let mut seeds = Vec::from_iter(files.map(|file| std::fs::read(file.unwrap().path()).unwrap()));
+        seeds.sort();
+        seeds.iter().for_each(|seed| super::capture(seed));
         let mut random = Random::from_seed(1);
         for _ in 0..5000 {
-            let mut bytes = random.one_of(&SEEDS).to_vec();
-            for _ in 0..random.below(4) {
-                let (at, other) = (random.index(bytes.len()), random.one_of(&SEEDS));
+            let mut bytes = random.pick(&seeds).unwrap().clone();
+            for _ in 0..=random.below(3) {
+                let (at, other) = (random.index(bytes.len()), random.pick(&seeds).unwrap());
                 match random.below(3) {
                     0 => bytes[at] = random.one_of(other),
                     1 => bytes.insert(at, random.bits() as u8),
