@@ -45,8 +45,9 @@ pub(crate) async fn log_in(target: &Target, host: &Host, is_replication: bool) -
         _ if target.channel_binding == Binding::Require => {
             return Err(Error::Refused(format!("`channel_binding=require` needs TLS and SCRAM, which {host} lacks")));
         }
-        Some(_) => (SCRAM_SHA_256, ChannelBinding::unsupported()),
-        None => (SCRAM_SHA_256, ChannelBinding::unrequested()),
+        // The server then refuses the login if it has offered the binding, and somebody has removed that offer.
+        Some(_) => (SCRAM_SHA_256, ChannelBinding::unrequested()),
+        None => (SCRAM_SHA_256, ChannelBinding::unsupported()),
     };
     match (request, <[u8; 4]>::try_from(&data[..])) {
         (OK, _) => return Ok(wire),
