@@ -85,7 +85,7 @@ const VALUES: [(&str, &str, &str, &str); 44] = [
     ("interval", "'1 day -1.5 s'", r#""P1DT-1.5S""#, "86398500000"),
     ("bit(1)", "b'1'", "true", ""),
     ("varbit", "b'100000011'", r#""100000011""#, r#""AwE=""#),
-    ("point", "'(1,0)'", r#""(1,0)""#, r#"{"x":1.0,"y":0.0,"wkb":"AQEAAAAAAAAAAPA/AAAAAAAAAAA=","srid":null}"#),
+    ("point", "'(1,0)'", r#""(1,0)""#, r#"{"x":1.0,"y":0.0,"wkb":"AQEAAAAAAAAAAADwPwAAAAAAAAAA","srid":null}"#),
     ("json", r#"'{"a" : 1}'"#, r#""{\"a\" : 1}""#, ""),
     ("inet", "'::1'", r#""::1""#, ""),
     ("tstzrange", "'[2026-01-01 01:00+01,)'", r#""[\"2026-01-01 00:00:00+00\",)""#, ""),
