@@ -110,8 +110,13 @@ impl Worker {
             for &input in &layout.stages[id.stage].inputs {
                 let mut extent = shared.extents[input].get(id.number as usize).copied().unwrap_or_default();
                 if self.is_once && extent.start < extent.stable_end {
-                    // Old records may have been deleted while the task has waited.
-                    let partition = [(layout.plan.inputs[input].topic.clone(), id.number)];
+                    // While the task has waited, old records may have been deleted, or the whole topic.
+                    let topic = &layout.plan.inputs[input].topic;
+                    if shared.client.topic_id(topic).await? != layout.topic_id(topic) {
+                        let message = format!("topic `{topic}` was deleted and created again while it was read");
+                        return Err(Error::new(ErrorKind::Positions, message));
+                    }
+                    let partition = [(topic.clone(), id.number)];
                     let start = extents(&shared.client, &partition, false).await?.first().map_or(0, |it| it.start);
                     extent.start = start.clamp(extent.start, extent.stable_end);
                 }
