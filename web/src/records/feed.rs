@@ -106,12 +106,14 @@ impl Feed {
     }
 
     /// Takes over what the page before this one has left, if that is still there.
-    pub(super) fn continue_from(&mut self, start: &PageStart) {
-        let Some(Leftover { kept, pasts }) = self.shelf.take(start) else { return };
+    pub(super) async fn continue_from(&mut self, start: &PageStart) -> Result<(), Failure> {
+        let Some(Leftover { kept, pasts }) = self.shelf.take(start) else { return Ok(()) };
         (self.kept, self.is_continued) = (kept, true);
         for ((partition, _), past) in start.positions.iter().zip(pasts) {
             self.lane(*partition).past = past;
         }
+        // The range was looked up by the topic's name, and this page may need no fetch that would notice a new topic.
+        self.topic.check_id(&self.topic.id).await
     }
 
     /// Leaves the batches that the `next` page needs on the shelf. No slice may be asked for afterwards.

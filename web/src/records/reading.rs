@@ -122,7 +122,7 @@ impl Reading {
         let mut reading =
             Self { source, feed, scanner, isolation, limit, follows, is_whole, erasures, progress, search, memory };
         if let Some(start) = reading.page_start() {
-            reading.feed.continue_from(&start);
+            reading.feed.continue_from(&start).await?;
         }
         reading.note_progress();
         Ok(reading)
