@@ -119,6 +119,8 @@ pub(super) async fn skip_ahead(
     for (&(partition, offset), log) in positions.iter().zip(logs) {
         let start = log.offset.min(readable_end(&log, isolation)).max(offset);
         skipped += start.abs_diff(offset);
+        // What the feed has kept would otherwise stay for as long as the stream does.
+        feed.stop(partition, start..start);
         spans.push(Span { partition, offsets: start..start });
     }
     Ok((spans, skipped))
