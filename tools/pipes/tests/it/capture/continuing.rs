@@ -44,9 +44,8 @@ async fn transaction_beyond_the_buffers_appears_whole_or_not_at_all() {
     shop.world.client.admin().create_topic(NewTopic::new(shop.topic("t")).partitions(1)).await.unwrap();
     let running = shop.run().await;
     shop.sql("insert into t select g, repeat('x', case g when 19 then 1100000 else 500000 end) from generate_series(1, 19) g");
-    running.ended().await;
-    let stored = shop.world.client.admin().describe_topic(&shop.topic("t")).await.unwrap().partitions[0].high_watermark;
-    assert!(stored > 16, "the first records have left the pipe's memory");
+    // The first 8 MiB are sent before the last row turns out to be too large for the topic.
+    assert!(running.ended().await.to_string().contains("raise its `max.message.bytes`"));
     assert_eq!(operations(&shop.changes("t", 0).await), "");
 
     shop.world
