@@ -96,6 +96,8 @@ fn write_large_batch(world: &World) {
         log.compression = Compression::Zstd;
         log.write(&Vec::from_iter(keys.iter().map(|key| (key.as_str(), true))), "", false);
     });
+    // A call that begins before the index is open adds nothing to the cache.
+    world.pass(100);
 }
 
 #[test]
