@@ -148,7 +148,12 @@ impl Translator {
                 let (has_before, has_after) = (matches!(operation, "\"u\"" | "\"d\""), operation != "\"d\"");
                 let after = if has_after { Some(part("after")?.ok_or("its envelope has no `after`")?) } else { None };
                 // With a key, the row before is not needed.
-                let is_keyed = self.check_key(&key)?;
+                let mut is_keyed = self.check_key(&key)?;
+                if !has_after && matches!(key, Key::Plain(_)) {
+                    // Unlike a tombstone, this deletes one row, and a plain key may be that of many rows, or of another.
+                    is_keyed &= fields.present("before").is_none()
+                        && self.key_column.is_none_or(|at| self.table.key == [at]);
+                }
                 let before = match has_before && !is_keyed {
                     true => Some(part("before")?.ok_or("it has neither a key nor `before`")?),
                     false => None,

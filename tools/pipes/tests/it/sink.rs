@@ -342,3 +342,12 @@ async fn gap_stops_the_pipe_until_a_reset_which_never_doubles_rows() {
     it.world.create("s.public.log", 1).await;
     assert!(it.start("", "").ended().await.to_string().contains("created anew"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn envelope_deletes_one_row_of_those_that_share_a_plain_key() {
+    let Some(it) = Setup::new("create table t (id int primary key, customer int)", &["t"]).await else { return };
+    let created = |id: i32| ("7", envelope("c", Value::Null, json!({"id": id, "customer": 7})));
+    it.send("t", &[created(1), created(2), ("7", envelope("d", json!({"id": 1}), Value::Null))]).await;
+    done(&it.start("", "key = 'customer'"), 3).await;
+    assert_eq!(it.rows("table t"), ["2|7"]);
+}
