@@ -163,7 +163,7 @@ fn describing(name: &str) -> String {
                 array_to_string((i.indkey::int2[])[0:i.indnkeyatts - 1], ' '), {}, \
                 c.relkind NOT IN ('r', 'p'), NOT i.indimmediate, row_security_active(c.oid), quote_ident(current_user), \
                 (SELECT string_agg(p, ', ') FROM unnest('{{SELECT,INSERT,UPDATE,DELETE}}'::text[]) p \
-                 WHERE NOT has_table_privilege(c.oid, p)) \
+                 WHERE NOT has_table_privilege(c.oid, p)), c.relpersistence = 'u' \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
          LEFT JOIN LATERAL (SELECT * FROM pg_index WHERE indrelid = c.oid AND (indisprimary OR indisreplident) \
                             ORDER BY indisprimary DESC LIMIT 1) i ON true \
@@ -185,6 +185,9 @@ fn refusal(head: &Row) -> Option<Finding> {
     } else if let Some(missing) = head.get(8) {
         let refusal = Finding::refused(format!("{user} may not write {name}"));
         Some(refusal.mended_by(format!("GRANT {missing} ON {name} TO {user};")))
+    } else if head.flag(9) {
+        let refusal = Finding::refused(format!("{name} is unlogged, so a crash would empty it while its position stays"));
+        Some(refusal.mended_by(format!("ALTER TABLE {name} SET LOGGED;")))
     } else if head.flag(6) {
         let refusal = Finding::refused(format!("row security would hide rows of {name} from the pipe's deletions"));
         Some(refusal.mended_by(format!("ALTER ROLE {user} BYPASSRLS;")))

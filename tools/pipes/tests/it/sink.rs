@@ -272,7 +272,7 @@ async fn topic_waits_for_its_table_and_columns_while_others_go_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sql_of_the_check_mends_each_refusal() {
     let tables = "create table a (id int primary key); create table b (id int primary key references a);
-                  create table c (id int primary key); alter table c enable row level security";
+                  create unlogged table c (id int primary key); alter table c enable row level security";
     let Some(it) = Setup::new(tables, &["a", "b", "c"]).await else { return };
     let user = format!("writer_{}", it.db.name());
     it.db.sql(&format!("create role {user} login; revoke temporary on database {} from public", it.db.name()));
@@ -282,7 +282,7 @@ async fn sql_of_the_check_mends_each_refusal() {
     assert!(it.world.client.admin().describe_topic("copy.pipe").await.is_err(), "a refused pipe leaves nothing");
 
     let mut mended = String::new();
-    for _ in 0..3 {
+    for _ in 0..4 {
         let findings = flowstone_pipes::check(&it.world.client, &file(&text)).await.unwrap();
         for refusal in findings.into_iter().filter(|finding| finding.level == Level::Refused) {
             it.db.sql(refusal.sql.as_ref().expect(&refusal.text));
@@ -290,6 +290,7 @@ async fn sql_of_the_check_mends_each_refusal() {
         }
     }
     assert!(mended.contains("DROP CONSTRAINT b_id_fkey") && mended.contains("BYPASSRLS"), "{mended}");
+    assert!(mended.contains("SET LOGGED"), "{mended}");
     it.send("b", &[("1", "{}"), ("2", "bad")]).await;
     done(&Running::start(&it.world.client, &text), 2).await;
     assert_eq!(it.rows("table b"), ["1"]);
