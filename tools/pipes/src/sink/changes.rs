@@ -95,6 +95,8 @@ pub(super) struct Translator {
     /// The column that the pipe's file names for plain keys.
     key_column: Option<usize>,
     is_alone: bool,
+    /// Whether the present record has no value.
+    is_tombstone: bool,
     /// The last shape, and the last schema that a value has carried. Most records repeat them.
     shape: Arc<[usize]>,
     carried: String,
@@ -109,6 +111,7 @@ impl Translator {
             units: Arc::default(),
             key_column,
             is_alone,
+            is_tombstone: false,
             shape: Arc::default(),
             carried: String::new(),
         }
@@ -122,6 +125,7 @@ impl Translator {
         out: &mut Vec<u8>,
     ) -> Result<Change, Fault> {
         let key = self.key(key);
+        self.is_tombstone = value.is_none();
         let Some(value) = value else { return self.delete(&key, out) };
         let value = std::str::from_utf8(flowstone_basics::text::without_mark(value)).map_err(|_| "it is not JSON")?;
         let mut fields = Fields::parse(value)?;
@@ -338,7 +342,8 @@ impl Translator {
     }
 
     fn write(&self, places: &[usize], cells: &Cells<'_>, out: &mut Vec<u8>) -> Result<Range<usize>, Fault> {
-        let (start, form) = (out.len(), Form { is_envelope: self.habits.has_envelopes, units: &self.units });
+        let form = Form { is_envelope: self.habits.has_envelopes, is_tombstone: self.is_tombstone, units: &self.units };
+        let start = out.len();
         for (count, at) in (1..).zip(places) {
             values::push(out, cells[*at].unwrap_or("null"), &self.table.columns[*at], form)?;
             out.push(if count == places.len() { b'\n' } else { b'\t' });

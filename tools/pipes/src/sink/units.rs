@@ -9,6 +9,8 @@ const NAMES: [&str; 3] = ["name", "title", "connect.name"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
+    Days,
+    Seconds,
     Millis,
     Micros,
     Nanos,
@@ -49,6 +51,7 @@ fn collect(schema: &Value, field: &str, units: &mut Units) {
 
 fn unit(name: &str, attributes: &Map<String, Value>) -> Option<Unit> {
     match name.strip_prefix("io.debezium.time.").or(name.strip_prefix("org.apache.kafka.connect.data."))? {
+        "Date" => Some(Unit::Days),
         "Time" | "Timestamp" => Some(Unit::Millis),
         "MicroTime" | "MicroTimestamp" | "MicroDuration" => Some(Unit::Micros),
         "NanoTime" | "NanoTimestamp" | "NanoDuration" => Some(Unit::Nanos),

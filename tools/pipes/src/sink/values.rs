@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
+use std::ops::Range;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -15,6 +16,8 @@ const DIMENSIONS_MAX: usize = 6;
 const DAY_MICROS: i128 = 86_400_000_000;
 /// The Julian day of 1970-01-01. PostgreSQL reads such days, so no calendar is needed here.
 const EPOCH_DAY: i128 = 2_440_588;
+/// The years 1990 to 2099. No number is in them with two different units.
+const RECENT_MICROS: Range<i128> = 631_152_000_000_000..4_102_444_800_000_000;
 /// Bounds the work on a number in base64, which is quadratic.
 const DECIMAL_BYTES_MAX: usize = 8192;
 
@@ -22,6 +25,7 @@ const DECIMAL_BYTES_MAX: usize = 8192;
 #[derive(Clone, Copy)]
 pub(super) struct Form<'a> {
     pub(super) is_envelope: bool,
+    pub(super) is_tombstone: bool,
     pub(super) units: &'a Units,
 }
 
@@ -64,7 +68,7 @@ fn scalar<'a>(json: &'a str, column: &Column, form: Form<'_>) -> Result<Cow<'a, 
         (Kind::Bytes, b'"') => hex(&base64(json)?),
         (Kind::Bits, b't' | b'f') => u8::from(json == "true").to_string(),
         (Kind::Bits, b'"') if form.is_envelope && !is_bit_string(json) => bits(&base64(json)?, column.modifier),
-        (Kind::Numeric, b'"') if let Some(Unit::Scaled(scale)) = unit() => decimal(&base64(json)?, scale)?,
+        (Kind::Numeric | Kind::Other, b'"') if let Some(Unit::Scaled(scale)) = unit() => decimal(&base64(json)?, scale)?,
         (Kind::Numeric, b'{') => {
             let [value, scale] = members(json, ["value", "scale"])?;
             decimal(&base64(value)?, scale.parse().map_err(|_| "the scale is no whole number")?)?
@@ -76,9 +80,9 @@ fn scalar<'a>(json: &'a str, column: &Column, form: Form<'_>) -> Result<Cow<'a, 
         (Kind::Hstore, b'{') => hstore(json)?,
         (Kind::Hstore, b'"') if json.starts_with("\"{") => hstore(&json::string(json)?)?,
         (Kind::Date | Kind::Interval | Kind::Time | Kind::Timestamp, b'-' | b'0'..=b'9') => {
-            // Debezium chooses the unit by the precision of the source's column, which a copy has too.
-            let is_fine = form.is_envelope && (column.kind == Kind::Interval || !(0..=3).contains(&column.modifier));
-            time(json, column.kind, unit().unwrap_or(if is_fine { Unit::Micros } else { Unit::Millis }))?
+            // The microseconds of PostgreSQL's last years do not fit into 64 bits.
+            let number: i128 = json.parse().map_err(|_| "a time is a text, or a whole number")?;
+            time(number, column.kind, unit().map_or_else(|| assumed_unit(number, column, form), Ok)?)?
         }
         (Kind::Date | Kind::Timestamp, b'"') => return json::string(json).map(with_era),
         (_, b'"') => return json::string(json),
@@ -123,27 +127,50 @@ fn members<'a>(json: &'a str, names: [&str; 2]) -> Result<[&'a str; 2], String> 
     Ok([first?, second?])
 }
 
-fn time(json: &str, kind: Kind, unit: Unit) -> Result<String, String> {
-    // The microseconds of PostgreSQL's last years do not fit into 64 bits.
-    let number: i128 = json.parse().map_err(|_| "a time is a text, or a whole number")?;
-    let micros = match unit {
+/// Returns the unit of a time that no schema describes. Fails if it looks like a timestamp in another unit.
+fn assumed_unit(number: i128, column: &Column, form: Form<'_>) -> Result<Unit, String> {
+    // Debezium chooses the unit by the precision of the source's column, which a copy has too.
+    let is_fine = form.is_envelope && (column.kind == Kind::Interval || !(0..=3).contains(&column.modifier));
+    let (assumed, name, others): (_, _, &[Unit]) = match column.kind {
+        Kind::Date => return Ok(Unit::Days),
+        _ if is_fine => (Unit::Micros, "microseconds", &[Unit::Millis, Unit::Nanos]),
+        _ => (Unit::Millis, "milliseconds", &[Unit::Seconds, Unit::Micros, Unit::Nanos]),
+    };
+    let likely = others.iter().find(|unit| RECENT_MICROS.contains(&in_micros(number, **unit)));
+    match likely.filter(|_| column.kind == Kind::Timestamp) {
+        None => Ok(assumed),
+        // The schema that told the unit of its row may be before the pipe's position.
+        Some(unit) if form.is_tombstone => Ok(*unit),
+        Some(_) => Err(format!("the time does not look like {name}, and no schema names its unit")),
+    }
+}
+
+fn in_micros(number: i128, unit: Unit) -> i128 {
+    match unit {
+        Unit::Days => number.saturating_mul(DAY_MICROS),
+        Unit::Seconds => number.saturating_mul(1_000_000),
         Unit::Millis => number.saturating_mul(1000),
         Unit::Nanos => number.div_euclid(1000),
         Unit::Micros | Unit::Scaled(_) => number,
-    };
+    }
+}
+
+fn time(number: i128, kind: Kind, unit: Unit) -> Result<String, String> {
+    let micros = in_micros(number, unit);
     let clock = |micros: i128| {
         let seconds = micros / 1_000_000;
         format!("{:02}:{:02}:{:02}.{:06}", seconds / 3600, seconds / 60 % 60, seconds % 60, micros % 1_000_000)
     };
     let (day, rest) = (micros.div_euclid(DAY_MICROS) + EPOCH_DAY, micros.rem_euclid(DAY_MICROS));
-    match (kind, number) {
-        // Debezium's numbers for these are the same in every unit.
-        (Kind::Date, 2_147_483_647) | (Kind::Timestamp, 9_223_372_036_825_200_000) => Ok("infinity".to_owned()),
-        (Kind::Date, -2_147_483_648) | (Kind::Timestamp, -9_223_372_036_832_400_000) => Ok("-infinity".to_owned()),
-        (Kind::Date, _) if number >= -EPOCH_DAY => Ok(format!("J{}", number.saturating_add(EPOCH_DAY))),
-        (Kind::Interval, _) => Ok(format!("{micros} microseconds")),
-        (Kind::Time, _) if (0..=DAY_MICROS).contains(&micros) => Ok(clock(micros)),
-        (Kind::Timestamp, _) if day >= 0 => Ok(format!("J{day} {}", clock(rest))),
+    match (kind, unit, number) {
+        // Debezium's timestamps for these are the same in every unit.
+        (_, Unit::Days, 2_147_483_647) | (_, _, 9_223_372_036_825_200_000) => Ok("infinity".to_owned()),
+        (_, Unit::Days, -2_147_483_648) | (_, _, -9_223_372_036_832_400_000) => Ok("-infinity".to_owned()),
+        (Kind::Date, ..) if rest != 0 => Err("a date has no time of day".to_owned()),
+        (Kind::Date, ..) if day >= 0 => Ok(format!("J{day}")),
+        (Kind::Interval, ..) => Ok(format!("{micros} microseconds")),
+        (Kind::Time, ..) if (0..=DAY_MICROS).contains(&micros) => Ok(clock(micros)),
+        (Kind::Timestamp, ..) if day >= 0 => Ok(format!("J{day} {}", clock(rest))),
         _ => Err("the time is out of range".to_owned()),
     }
 }

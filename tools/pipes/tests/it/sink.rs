@@ -352,3 +352,19 @@ async fn envelope_deletes_one_row_of_those_that_share_a_plain_key() {
     done(&it.start("", "key = 'customer'"), 3).await;
     assert_eq!(it.rows("table t"), ["2|7"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timestamp_has_the_unit_of_its_schema_and_is_bad_if_it_looks_like_another() {
+    let Some(it) = Setup::new("create table t (id int primary key, at timestamp)", &["t"]).await else { return };
+    let schema = json!({"fields": [{"field": "at", "name": "io.debezium.time.Date"}]});
+    let values = [
+        json!({"id": 1, "at": 1_767_323_045}).to_string(),
+        json!({"id": 2, "at": 1_767_323_045_000_000_i64}).to_string(),
+        envelope("c", Value::Null, json!({"id": 3, "at": 1_767_323_045_000_i64})),
+        json!({"id": 4, "at": 1_767_323_045_000_i64}).to_string(),
+        json!({"schema": schema, "payload": {"id": 5, "at": 2}}).to_string(),
+    ];
+    it.send("t", &values.map(|value| ("", value))).await;
+    done(&it.start(KEEP, ""), 5).await;
+    assert_eq!(it.rows("table t order by id"), ["4|2026-01-02 03:04:05", "5|1970-01-03 00:00:00"]);
+}
