@@ -145,7 +145,7 @@ impl Translator {
         self.habits.has_envelopes = operation.is_some();
         let part = |name| fields.present(name).map(Fields::parse).transpose().map_err(|why| format!("`{name}`: {why}"));
         match operation {
-            None => self.put(&key, None, &fields, out),
+            None => self.put(&key, None, &fields, false, out),
             Some("\"t\"") if self.is_alone => Ok(Change::Empty),
             Some("\"t\"") => Err(Fault::Unordered),
             Some(operation @ ("\"c\"" | "\"r\"" | "\"u\"" | "\"d\"")) => {
@@ -163,7 +163,7 @@ impl Translator {
                     false => None,
                 };
                 match (after, before) {
-                    (Some(after), before) => self.put(&key, before.as_ref(), &after, out),
+                    (Some(after), before) => self.put(&key, before.as_ref(), &after, operation == "\"r\"", out),
                     (None, Some(before)) => self.remove(&before, out),
                     (None, None) => self.delete(&key, out),
                 }
@@ -232,17 +232,19 @@ impl Translator {
         (cells, unknown)
     }
 
+    /// A row that `is_copied` from its table has all values, so what looks like a placeholder is one of them.
     fn put(
         &mut self,
         key: &Key<'_>,
         before: Option<&Fields<'_>>,
         row: &Fields<'_>,
+        is_copied: bool,
         out: &mut Vec<u8>,
     ) -> Result<Change, Fault> {
         let (mut cells, unknown) = self.cells(row);
         self.take_from_key(key, &mut cells)?;
         let mut is_partial = false;
-        for cell in cells.iter_mut().filter(|cell| cell.is_some_and(values::is_placeholder)) {
+        for cell in cells.iter_mut().filter(|cell| !is_copied && cell.is_some_and(values::is_placeholder)) {
             (*cell, is_partial) = (None, true);
         }
 

@@ -368,3 +368,14 @@ async fn timestamp_has_the_unit_of_its_schema_and_is_bad_if_it_looks_like_anothe
     done(&it.start(KEEP, ""), 5).await;
     assert_eq!(it.rows("table t order by id"), ["4|2026-01-02 03:04:05", "5|1970-01-03 00:00:00"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn placeholder_has_the_type_of_its_column_and_is_a_value_in_a_copied_row() {
+    let table = "create table t (id int primary key, numbers int[], ids uuid[], note text)";
+    let Some(it) = Setup::new(table, &["t"]).await else { return };
+    let copied = json!({"id": 1, "numbers": [1], "ids": [], "note": PLACEHOLDER});
+    let unchanged = json!({"id": 1, "numbers": PLACEHOLDER.as_bytes(), "ids": ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"]});
+    it.send("t", &[("1", envelope("r", Value::Null, copied)), ("1", envelope("u", Value::Null, unchanged))]).await;
+    done(&it.start("", ""), 2).await;
+    assert_eq!(it.rows("table t"), [format!("1|{{1}}|{{}}|{PLACEHOLDER}")]);
+}
