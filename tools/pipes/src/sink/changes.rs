@@ -155,8 +155,8 @@ impl Translator {
                 let mut is_keyed = self.check_key(&key)?;
                 if !has_after && matches!(key, Key::Plain(_)) {
                     // Unlike a tombstone, this deletes one row, and a plain key may be that of many rows, or of another.
-                    is_keyed &= fields.present("before").is_none()
-                        && self.key_column.is_none_or(|at| self.table.key == [at]);
+                    is_keyed &=
+                        fields.present("before").is_none() && self.key_column.is_none_or(|at| self.table.key == [at]);
                 }
                 let before = match has_before && !is_keyed {
                     true => Some(part("before")?.ok_or("it has neither a key nor `before`")?),

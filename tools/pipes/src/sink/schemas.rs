@@ -6,8 +6,11 @@ use std::sync::Arc;
 
 use flowstone_client::{Client, RecordBatch, RecordRef};
 use flowstone_registry::{Decoder, Format, Part, Registry, SchemaId};
-use flowstone_schemas::{Form, wire};
+use flowstone_schemas::typed::{Member, Shape};
+use flowstone_schemas::wire::Payload;
+use flowstone_schemas::{Form, Schema, wire};
 
+use super::json::Fields;
 use super::units::{self, Units};
 use crate::error::Result;
 
@@ -22,8 +25,10 @@ pub(super) struct Schemas {
 }
 
 struct Known {
-    is_json: bool,
+    schema: Schema,
     units: Arc<Units>,
+    /// The fields of the Protobuf messages that records have named, by their variants.
+    messages: HashMap<usize, Vec<Member>>,
 }
 
 /// A record's key and value, without the encoding of a schema.
@@ -48,11 +53,12 @@ impl Schemas {
             if let Some(named) = Part::Key.named(record.key_bytes(), record.headers()) {
                 self.decoder.note(named.in_topic(record.topic()));
             }
-            let Some((id, _)) = schema_of_value(record) else { continue };
+            let Some((id, payload)) = schema_of_value(record) else { continue };
             if !self.known.contains_key(&id) {
                 let known = match self.registry.load(id).await {
                     Ok(loaded) => Ok(Known {
-                        is_json: loaded.schema.format() == Format::Json,
+                        schema: loaded.schema.clone(),
+                        messages: HashMap::new(),
                         units: Arc::new(units::of(&loaded.schema.text(Form::Canonical))),
                     }),
                     Err(error) if error.is_outage() => return Err(error.into()),
@@ -60,7 +66,15 @@ impl Schemas {
                 };
                 self.known.insert(id, known);
             }
-            if self.known[&id].as_ref().is_ok_and(|known| !known.is_json)
+            let Some(Ok(Known { schema, messages, .. })) = self.known.get_mut(&id) else { continue };
+            if schema.format() == Format::Protobuf
+                && let Ok(variant) = schema.variant(payload)
+                && !messages.contains_key(&variant)
+                && let Ok(Shape::Struct(members)) = schema.shape(payload)
+            {
+                messages.insert(variant, members);
+            }
+            if schema.format() != Format::Json
                 && let Some(named) = Part::Value.named(record.value_bytes(), record.headers())
             {
                 self.decoder.note(named.in_topic(record.topic()));
@@ -77,20 +91,43 @@ impl Schemas {
         };
         // A binary key may only seem to name a schema.
         let key = decode(Part::Key, record.key_bytes()).and_then(Result::ok).or(record.key_bytes().map(Cow::Borrowed));
-        let Some((id, body)) = schema_of_value(record) else {
+        let Some((id, payload)) = schema_of_value(record) else {
             return Ok(Plain { key, value: record.value_bytes().map(Cow::Borrowed), units: None });
         };
         let known = self.known[&id].as_ref().map_err(String::clone)?;
-        let value = match known.is_json {
-            true => Cow::Borrowed(body),
+        let mut value = match known.schema.format() == Format::Json {
+            true => Cow::Borrowed(payload.body),
             false => decode(Part::Value, record.value_bytes()).ok_or("it is not JSON")?.map_err(|it| it.to_string())?,
         };
+        if !known.messages.is_empty()
+            && let Some(members) = known.schema.variant(payload).ok().and_then(|variant| known.messages.get(&variant))
+        {
+            let whole = with_unset(&String::from_utf8_lossy(&value), members)?;
+            value = Cow::Owned(whole.into_bytes());
+        }
         Ok(Plain { key, value: Some(value), units: Some(&known.units) })
     }
 }
 
+/// Adds the fields that the JSON of a Protobuf message leaves out. Otherwise their columns would keep old values.
+fn with_unset(json: &str, members: &[Member]) -> Result<String, String> {
+    let (fields, mut parts) = (Fields::parse(json)?, Vec::new());
+    let is_envelope = members.iter().any(|member| member.name == "op");
+    let part = |name: &str, json: &str| format!("{}:{json}", serde_json::Value::from(name));
+    for (name, json) in &fields.0 {
+        let is_row = is_envelope && matches!(&**name, "before" | "after");
+        parts.push(match members.iter().find(|member| is_row && member.name == **name).map(|member| &member.shape) {
+            Some(Shape::Struct(columns)) => part(name, &with_unset(json, columns)?),
+            _ => part(name, json),
+        });
+    }
+    let unset = members.iter().filter(|member| fields.get(&member.name).is_none());
+    parts.extend(unset.map(|member| part(&member.name, member.default.as_deref().unwrap_or("null"))));
+    Ok(format!("{{{}}}", parts.join(",")))
+}
+
 /// Returns the schema that the value names, and the value without that prefix.
-fn schema_of_value(record: RecordRef<'_>) -> Option<(SchemaId, &[u8])> {
+fn schema_of_value(record: RecordRef<'_>) -> Option<(SchemaId, Payload<'_>)> {
     let header = record.headers().filter(|(name, _)| *name == wire::VALUE_HEADER.as_bytes()).last();
-    wire::split(record.value_bytes()?, header.and_then(|(_, id)| id)).map(|(id, payload)| (id, payload.body))
+    wire::split(record.value_bytes()?, header.and_then(|(_, id)| id))
 }

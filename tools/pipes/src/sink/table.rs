@@ -186,7 +186,8 @@ fn refusal(head: &Row) -> Option<Finding> {
         let refusal = Finding::refused(format!("{user} may not write {name}"));
         Some(refusal.mended_by(format!("GRANT {missing} ON {name} TO {user};")))
     } else if head.flag(9) {
-        let refusal = Finding::refused(format!("{name} is unlogged, so a crash would empty it while its position stays"));
+        let refusal =
+            Finding::refused(format!("{name} is unlogged, so a crash would empty it while its position stays"));
         Some(refusal.mended_by(format!("ALTER TABLE {name} SET LOGGED;")))
     } else if head.flag(6) {
         let refusal = Finding::refused(format!("row security would hide rows of {name} from the pipe's deletions"));

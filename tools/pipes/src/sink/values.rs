@@ -80,7 +80,9 @@ fn scalar<'a>(json: &'a str, column: &Column, form: Form<'_>) -> Result<Cow<'a, 
         (Kind::Bytes, b'"') => hex(&base64(json)?),
         (Kind::Bits, b't' | b'f') => u8::from(json == "true").to_string(),
         (Kind::Bits, b'"') if form.is_envelope && !is_bit_string(json) => bits(&base64(json)?, column.modifier),
-        (Kind::Numeric | Kind::Other, b'"') if let Some(Unit::Scaled(scale)) = unit() => decimal(&base64(json)?, scale)?,
+        (Kind::Numeric | Kind::Other, b'"') if let Some(Unit::Scaled(scale)) = unit() => {
+            decimal(&base64(json)?, scale)?
+        }
         (Kind::Numeric, b'{') => {
             let [value, scale] = members(json, ["value", "scale"])?;
             decimal(&base64(value)?, scale.parse().map_err(|_| "the scale is no whole number")?)?

@@ -374,8 +374,23 @@ async fn placeholder_has_the_type_of_its_column_and_is_a_value_in_a_copied_row()
     let table = "create table t (id int primary key, numbers int[], ids uuid[], note text)";
     let Some(it) = Setup::new(table, &["t"]).await else { return };
     let copied = json!({"id": 1, "numbers": [1], "ids": [], "note": PLACEHOLDER});
-    let unchanged = json!({"id": 1, "numbers": PLACEHOLDER.as_bytes(), "ids": ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"]});
+    let unchanged =
+        json!({"id": 1, "numbers": PLACEHOLDER.as_bytes(), "ids": ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"]});
     it.send("t", &[("1", envelope("r", Value::Null, copied)), ("1", envelope("u", Value::Null, unchanged))]).await;
     done(&it.start("", ""), 2).await;
     assert_eq!(it.rows("table t"), [format!("1|{{1}}|{{}}|{PLACEHOLDER}")]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unset_field_of_protobuf_clears_its_column() {
+    let Some(it) = Setup::new("create table t (id int primary key, n int)", &["t"]).await else { return };
+    let schema =
+        Source::new(Format::Protobuf, r#"syntax = "proto3"; message T { int32 id = 1; optional int32 n = 2; }"#);
+    let registered = it.world.client.schemas().register(RegisterSchema::new("s.public.t-value", schema)).await.unwrap();
+    for body in [&[8, 1, 16, 5][..], &[8, 1]] {
+        let value = [&[0][..], &registered.version.id.to_be_bytes(), &[0], body].concat();
+        it.world.producer.send(Record::to("s.public.t").value(value)).await.unwrap();
+    }
+    done(&it.start("", ""), 2).await;
+    assert_eq!(it.rows("table t"), ["1|"]);
 }
