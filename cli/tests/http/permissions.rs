@@ -284,6 +284,7 @@ async fn every_route_needs_exactly_its_permissions() {
     admin.post("topics", json!({"name": "dead", "partitions": 1})).await.ok();
     let compacted = json!({"cleanup.policy": "compact"});
     admin.post("topics", json!({"name": "piped.pipe", "partitions": 1, "configs": compacted})).await.ok();
+    admin.post("topics/piped.pipe/records", json!({"records": [{"key": "status", "value": "{}"}]})).await.ok();
     admin.post("queues", json!({"name": "queue", "topics": [NAME]})).await.ok();
     admin.delete("queues/queue").await.ok();
     admin.post("queues", json!({"name": "queue", "topics": [NAME]})).await.ok();
