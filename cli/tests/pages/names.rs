@@ -6,9 +6,14 @@ use flowstone_broker::Config;
 use flowstone_protocol::ErrorCode;
 use std::collections::BTreeSet;
 
-/// Upper-case names in the documentation that could be mistaken for error codes: a placeholder, a Linux flag and two
-/// environment variables.
-const NO_CODES: [&str; 5] = ["DATA_DIR", "RWF_NOWAIT", "HTTPS_PROXY", "NO_PROXY", "READONLY_OVERRIDE"];
+/// Upper-case names in the documentation that could be mistaken for error codes: a placeholder, a Linux flag,
+/// environment variables, a word of SQL and a constant.
+const NO_CODES: [&str; 7] =
+    ["DATA_DIR", "RWF_NOWAIT", "HTTPS_PROXY", "NO_PROXY", "READONLY_OVERRIDE", "TRY_CAST", "STATE_VERSION"];
+/// Names of what a pipe keeps in PostgreSQL, which look like those of metrics. The first is left of `flowstone_NAME`.
+const NO_METRICS: [&str; 4] = ["flowstone_", "flowstone_shop", "flowstone_positions", "flowstone_rejected"];
+/// Fields in the examples of SQL, and a method of an app.
+const NO_KEYS: [&str; 4] = ["struct.field", "o.customer", "p.id", "app.table_of"];
 /// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
 const KAFKA_KEYS: [&str; 29] = [
     "__connect.errors.topic",
@@ -162,6 +167,7 @@ fn configuration_keys_exist() {
             let key = code.split(['=', ' ']).next().unwrap_or_default();
             let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_lowercase() || c == '_');
             let is_other = KAFKA_KEYS.contains(&key)
+                || NO_KEYS.contains(&key)
                 || TABLE_PROPERTIES.contains(&key)
                 || CATALOG_PROPERTIES.contains(&key)
                 || OTHER_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
@@ -213,7 +219,9 @@ fn environment_variables_of_settings_exist() {
 fn metrics<'a>(page: &'a Page, crates: &BTreeSet<String>) -> BTreeSet<&'a str> {
     let words =
         page.inline_code().into_iter().flat_map(|code| code.split(|c: char| !(c.is_ascii_lowercase() || c == '_')));
-    words.filter(|word| word.starts_with("flowstone_") && !crates.contains(*word)).collect()
+    words
+        .filter(|word| word.starts_with("flowstone_") && !crates.contains(*word) && !NO_METRICS.contains(word))
+        .collect()
 }
 
 #[test]
