@@ -41,7 +41,7 @@ impl Shown for Findings {
 
 impl Row for Status {
     const HEADINGS: &'static [&'static str] =
-        &["NAME", "STATE", "LAG", "HELD-WAL", "NOTE", "RECORDS", "BAD", "REPORTED", "FROM", "TO"];
+        &["NAME", "STATE", "LAG", "HELD-WAL", "NOTE", "RECORDS", "BAD", "LATE", "REPORTED", "FROM", "TO"];
     const NARROW: usize = 5;
 
     fn cells(&self) -> Vec<String> {
@@ -55,6 +55,7 @@ impl Row for Status {
             note.or_else(|| self.snapshot.as_ref().map(ToString::to_string)),
             is_known.then(|| self.records.to_string()),
             is_known.then(|| self.bad_records.to_string()),
+            is_known.then(|| self.late_records.to_string()),
             self.reported_ms.map(moment::rfc3339),
             Some(self.from.clone()),
             Some(self.to.clone()),
@@ -77,6 +78,7 @@ pub(super) fn progress(status: &Status) -> String {
         status.snapshot.as_ref().map(ToString::to_string),
         Some(counted(status.records, "record")),
         (status.bad_records > 0).then(|| format!("{} bad", status.bad_records)),
+        (status.late_records > 0).then(|| format!("{} late", status.late_records)),
         lag(status).map(|lag| format!("lag {lag}")),
         status.held_bytes.map(|held| format!("the slot holds {}", output::bytes(held))),
     ];

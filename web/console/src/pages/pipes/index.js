@@ -37,7 +37,8 @@ export default function pipes(page) {
         { title: 'Lag', right: true, cell: lagOf },
         { title: 'Held WAL', sort: 'held_bytes', right: true, wide: true, cell: (pipe) => bytes(pipe.held_bytes) },
         { title: 'Records', right: true, wide: true, cell: (pipe) => count(pipe.state === 'unknown' ? null : pipe.records) },
-        { title: 'Bad', right: true, wide: true, cell: badOf },
+        { title: 'Bad', right: true, wide: true, cell: (pipe) => leftOut(pipe, pipe.bad_records) },
+        { title: 'Late', right: true, wide: true, cell: (pipe) => leftOut(pipe, pipe.late_records) },
         { title: 'Reported', right: true, wide: true, cell: (pipe) => ago(pipe.reported_ms) },
       ],
     }))),
@@ -49,7 +50,7 @@ function ends({ from, to }) {
   return from ? h('div.wrap.pipe-ends', h('div', shown(from)), h('div.dim', 'to ', shown(to))) : count(null);
 }
 
-/** @param {{ state: string, bad_records: number }} pipe */
-function badOf({ state, bad_records: bad }) {
-  return bad > 0 ? flag('warn', count(bad)) : h('span.dim', count(state === 'unknown' ? null : bad));
+/** @param {{ state: string }} pipe @param {number} records */
+function leftOut({ state }, records) {
+  return records > 0 ? flag('warn', count(records)) : h('span.dim', count(state === 'unknown' ? null : records));
 }
