@@ -15,7 +15,7 @@ use super::merge::{Merge, with_margin};
 use super::range::{Covered, LeftOut, Span};
 use super::request::{Order, Output, ReadRequest};
 use super::scan::{Scanned, Scanner, Tally};
-use super::shelf::PageStart;
+use super::shelf::{self, PageStart, Version};
 use super::slots::Slot;
 use super::topic::Topic;
 use super::windows;
@@ -34,8 +34,8 @@ pub(super) struct Reading {
     limit: u64,
     follows: bool,
     is_whole: bool,
-    /// The version of each partition's erasures, if this is a page that shares batches with the pages around it.
-    erasures: Option<Vec<u64>>,
+    /// The version of each partition, if this is a page that shares batches with the pages around it.
+    versions: Option<Vec<Version>>,
     progress: Progress,
     /// Held until the range is read. Following with a filter does not count as a search.
     search: Option<Slot>,
@@ -101,13 +101,16 @@ impl Reading {
             feed.mark_aborted(stable_ends)?;
         }
         // A mark of a transaction that was undecided may be outdated by the next page.
-        let erasures =
-            erasures.filter(|_| matches!(output, Output::Page { .. }) && !scanner.has_marks && indexed.is_none());
+        let shares = matches!(output, Output::Page { .. }) && !scanner.has_marks && indexed.is_none() && filled > 0;
+        let versions = match erasures {
+            Some(erasures) if shares => shelf::versions(&feed.topic, &spans, erasures).await,
+            _ => None,
+        };
         let is_backwards = order == Order::Newest;
         let is_merged = is_backwards || order == Order::Oldest && filled > 1;
         // Without a filter, a partition's share of the limit is mostly enough.
         let share = with_margin(limit / filled.max(1));
-        let keeps_passed = erasures.is_some() && is_merged && !scanner.is_search();
+        let keeps_passed = versions.is_some() && is_merged && !scanner.is_search();
         let first_fetch = (!is_merged && limit < u64::MAX).then_some(share);
         feed.cover(&spans, Course { is_backwards, keeps_passed, first_fetch });
         let progress = Progress { total, indexed: indexed.is_some(), left_out, ..Progress::default() };
@@ -120,7 +123,7 @@ impl Reading {
             Source::Flow(Flow::start(&mut feed, spans, follows, is_whole))
         };
         let mut reading =
-            Self { source, feed, scanner, isolation, limit, follows, is_whole, erasures, progress, search, memory };
+            Self { source, feed, scanner, isolation, limit, follows, is_whole, versions, progress, search, memory };
         if let Some(start) = reading.page_start() {
             reading.feed.continue_from(&start).await?;
         }
@@ -195,8 +198,8 @@ impl Reading {
 
     /// Describes a page that begins at the cursor; `None` if it has no use for batches of an earlier one.
     fn page_start(&self) -> Option<PageStart> {
-        let erasures = self.erasures.clone().filter(|_| !self.progress.caught_up)?;
-        Some(PageStart { topic_id: self.feed.topic.id.clone(), positions: self.positions(), erasures })
+        let versions = self.versions.clone().filter(|_| !self.progress.caught_up)?;
+        Some(PageStart { topic_id: self.feed.topic.id.clone(), positions: self.positions(), versions })
     }
 
     /// Passes over all but the newest `kept` records, and follows from there.

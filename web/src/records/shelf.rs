@@ -1,7 +1,7 @@
 //! Hands the batches that a page has fetched and not used to the same user's next page.
 //!
 //! That page gets the same records without them, so any of them may be dropped at any time. It looks up its range and
-//! is checked for permission like any other, and gets no batches if a partition has erased records in between.
+//! is checked for permission like any other, and gets no batches if a partition may have changed them in between.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::kept::{self, Kept};
 use super::lane::Past;
+use super::range::Span;
 use super::slots::{Slot, Slots};
 use super::tasks::Task;
+use super::topic::Topic;
 use crate::failure::Failure;
 use crate::visitor::{Sharing, Visitor};
 
@@ -22,6 +24,8 @@ use crate::visitor::{Sharing, Visitor};
 const KEPT_FOR: Duration = Duration::from_secs(30);
 /// Maximum number of pages whose batches wait. A further one replaces the oldest.
 const ENTRIES_MAX: usize = 256;
+/// Longest time for which a page waits to learn the versions of its partitions.
+const VERSIONS_WAIT: Duration = Duration::from_secs(2);
 
 /// What pages on one broker have left.
 #[derive(Clone)]
@@ -44,8 +48,30 @@ pub(super) struct UserShelf {
 pub(super) struct PageStart {
     pub(super) topic_id: String,
     pub(super) positions: Vec<(i32, i64)>,
-    /// The version of each partition's erasures, from before the batches were fetched.
-    pub(super) erasures: Vec<u64>,
+    /// The version of each partition, from before the batches were fetched.
+    pub(super) versions: Vec<Version>,
+}
+
+/// Changes whenever a partition may have erased or lost records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Version {
+    erasures: u64,
+    /// A recovery begins a new epoch, but may store its loss only later.
+    leader_epoch: i32,
+    last_loss_ms: Option<i64>,
+}
+
+/// Returns the versions of the partitions of `spans`, given those of their `erasures`; `None` if one cannot be told.
+pub(super) async fn versions(topic: &Topic, spans: &[Span], erasures: Vec<u64>) -> Option<Vec<Version>> {
+    let (admin, name) = (topic.client.admin(), topic.name.clone());
+    let lookup = topic.at_home(async move { admin.describe_topic(&name).await.map_err(Failure::from) });
+    let described = timeout(VERSIONS_WAIT, lookup).await.ok()?.ok()?;
+    let version = |(span, erasures): (&Span, u64)| {
+        let partition = described.partitions.get(span.partition as usize).filter(|it| it.error.is_none())?;
+        let last_loss_ms = partition.lost.iter().map(|lost| lost.at_ms).max();
+        Some(Version { erasures, leader_epoch: partition.leader_epoch, last_loss_ms })
+    };
+    spans.iter().zip(erasures).map(version).collect()
 }
 
 /// What a page leaves to the next.
@@ -96,7 +122,7 @@ impl UserShelf {
     }
 
     pub(super) fn put(&self, start: PageStart, mut leftover: Leftover) {
-        let own_bytes = size_of_val(&*start.positions) + size_of_val(&*start.erasures) + size_of_val(&*leftover.pasts);
+        let own_bytes = size_of_val(&*start.positions) + size_of_val(&*start.versions) + size_of_val(&*leftover.pasts);
         if !self.reserve(&mut leftover.kept, own_bytes) {
             return;
         }
