@@ -68,6 +68,10 @@ impl Kept {
         self.bytes
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.pieces.len()
+    }
+
     /// Takes or frees memory, so that there is enough for the pieces and `more_bytes`. Returns whether that fits.
     pub(super) fn reserve(&mut self, more_bytes: usize) -> bool {
         self.space.resize((self.bytes + more_bytes).div_ceil(KIB)).is_ok()
@@ -92,6 +96,16 @@ impl Kept {
         let piece = self.pieces.remove(&(partition, offsets.end))?;
         self.bytes -= piece.memory_bytes();
         Some(piece)
+    }
+
+    /// Drops all but `count` pieces. The small ones cost least to fetch again.
+    pub(super) fn retain_largest(&mut self, count: usize) {
+        let mut sizes = Vec::from_iter(self.pieces.iter().map(|(place, piece)| (piece.memory_bytes(), *place)));
+        sizes.sort_unstable();
+        for (bytes, place) in sizes.into_iter().rev().skip(count) {
+            self.pieces.remove(&place);
+            self.bytes -= bytes;
+        }
     }
 
     /// Drops the pieces of a partition that have none of these `offsets`.

@@ -24,6 +24,9 @@ use crate::visitor::{Sharing, Visitor};
 const KEPT_FOR: Duration = Duration::from_secs(30);
 /// Maximum number of pages whose batches wait. A further one replaces the oldest.
 const ENTRIES_MAX: usize = 256;
+/// Maximum number of pieces that wait; a page leaves half at most. However small a piece is, it may keep a connection's
+/// buffer of about 2 MiB allocated, which its size does not show.
+const PIECES_MAX: usize = 128;
 /// Longest time for which a page waits to learn the versions of its partitions.
 const VERSIONS_WAIT: Duration = Duration::from_secs(2);
 
@@ -122,6 +125,7 @@ impl UserShelf {
     }
 
     pub(super) fn put(&self, start: PageStart, mut leftover: Leftover) {
+        leftover.kept.retain_largest(PIECES_MAX / 2);
         let own_bytes = size_of_val(&*start.positions) + size_of_val(&*start.versions) + size_of_val(&*leftover.pasts);
         if !self.reserve(&mut leftover.kept, own_bytes) {
             return;
@@ -135,8 +139,9 @@ impl UserShelf {
             Ok(())
         });
         let mut entries = self.shelf.entries.lock();
-        if entries.len() == ENTRIES_MAX {
-            entries.pop_front();
+        let mut pieces = leftover.kept.count() + entries.iter().map(|entry| entry.leftover.kept.count()).sum::<usize>();
+        while entries.len() == ENTRIES_MAX || pieces > PIECES_MAX {
+            pieces -= entries.pop_front().expect("one page's pieces fit").leftover.kept.count();
         }
         entries.push_back(Entry { user: self.user.clone(), start, leftover, until, _expiry: expiry });
     }
