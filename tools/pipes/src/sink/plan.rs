@@ -1,7 +1,8 @@
 //! Reduces the changes of one table to few statements, which leave the same rows as the changes would one by one.
 //!
 //! A change drops the earlier ones of its key that it overwrites. If some stay, it goes into a later round. The changes of
-//! a round have distinct keys, so each kind of them is one statement.
+//! a round have distinct keys, so each kind of them is one statement. Keys are compared as text. If the database finds
+//! two spellings of one key, the transaction fails, and the writer halves it.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +35,8 @@ pub(super) struct Plan<'a> {
     table: &'a Table,
     /// The text of the batch.
     text: &'a [u8],
+    /// Number of changes that were added.
+    changes: usize,
     steps: Vec<Step<'a>>,
     last_steps: HashMap<&'a [u8], usize>,
     /// The rows that a table without a key gains and loses.
@@ -44,13 +47,14 @@ pub(super) struct Plan<'a> {
 impl<'a> Plan<'a> {
     pub(super) fn new(table: &'a Table, text: &'a [u8]) -> Self {
         let (last_steps, lost) = (HashMap::default(), HashMap::default());
-        Self { table, text, steps: Vec::new(), last_steps, gained: Vec::new(), lost }
+        Self { table, text, changes: 0, steps: Vec::new(), last_steps, gained: Vec::new(), lost }
     }
 
     /// Adds to `script` only if the change cannot be reordered.
     pub(super) fn add(&mut self, change: &'a Change, script: &mut Script) {
         let (table, text) = (self.table, self.text);
         let values = |line: &'a Line| -> Values<'a> { (&line.shape, &text[line.text.clone()]) };
+        self.changes += 1;
         match change {
             Change::Put { key, row, is_partial, old_key } => {
                 if let Some(old_key) = old_key {
@@ -111,6 +115,13 @@ impl<'a> Plan<'a> {
         let mut groups: BTreeMap<(usize, Action, &[usize]), Rows> = BTreeMap::new();
         for step in self.steps.iter().filter(|step| !step.is_overwritten) {
             groups.entry((step.round, step.action, step.values.0)).or_default().push(step.values.1);
+        }
+        // One change is in its order. Deletions alone need none, and one upsert itself refuses a key that comes twice.
+        let needs_order = groups.len() > 1 || groups.keys().any(|(_, action, _)| *action == Action::Update);
+        if needs_order && self.changes > 1 && self.last_steps.len() > 1 {
+            let mut keys = Rows::default();
+            self.last_steps.keys().for_each(|key| keys.push(key));
+            script.check_distinct(table, keys);
         }
         for ((_, action, shape), rows) in groups {
             match action {

@@ -118,6 +118,15 @@ impl Script {
         });
     }
 
+    /// Notices if two of `keys`, whose texts differ, are one key for the database, such as `1` and `1.0`.
+    pub(super) fn check_distinct(&mut self, table: &Table, keys: Rows) {
+        const SAME: Miss = Miss::Record("another record spells its key differently");
+        let key = table.list(&table.key, str::to_owned, ", ");
+        self.staging(table, &table.key, keys, |script, staged| {
+            script.expect(&format!("SELECT FROM {staged} GROUP BY {key} HAVING count(*) > 1 LIMIT 1"), 0, SAME);
+        });
+    }
+
     /// Deletes all rows that have these values.
     pub(super) fn purge(&mut self, table: &Table, shape: &[usize], rows: Rows) {
         let same = table.list(shape, |it| format!("(t.{it} = s.{it} OR t.{it} IS NULL AND s.{it} IS NULL)"), " AND ");
