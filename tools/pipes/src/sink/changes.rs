@@ -92,6 +92,8 @@ pub(super) struct Translator {
     pub(super) habits: Habits,
     /// The units of the last schema that a value has named or carried.
     pub(super) units: Arc<Units>,
+    /// Whether the present value names or carries a schema.
+    pub(super) has_schema: bool,
     /// The column that the pipe's file names for plain keys.
     key_column: Option<usize>,
     is_alone: bool,
@@ -109,6 +111,7 @@ impl Translator {
             table,
             habits,
             units: Arc::default(),
+            has_schema: false,
             key_column,
             is_alone,
             is_tombstone: false,
@@ -130,6 +133,7 @@ impl Translator {
         let value = std::str::from_utf8(flowstone_basics::text::without_mark(value)).map_err(|_| "it is not JSON")?;
         let mut fields = Fields::parse(value)?;
         if let Some((schema, payload)) = self.wrapped(&fields) {
+            self.has_schema |= schema != "null";
             if self.carried != schema {
                 (self.carried, self.units) = (schema.to_owned(), Arc::new(units::of(schema)));
             }
@@ -344,7 +348,12 @@ impl Translator {
     }
 
     fn write(&self, places: &[usize], cells: &Cells<'_>, out: &mut Vec<u8>) -> Result<Range<usize>, Fault> {
-        let form = Form { is_envelope: self.habits.has_envelopes, is_tombstone: self.is_tombstone, units: &self.units };
+        let form = Form {
+            is_envelope: self.habits.has_envelopes,
+            is_tombstone: self.is_tombstone,
+            has_schema: self.has_schema,
+            units: &self.units,
+        };
         let start = out.len();
         for (count, at) in (1..).zip(places) {
             values::push(out, cells[*at].unwrap_or("null"), &self.table.columns[*at], form)?;

@@ -171,6 +171,7 @@ fn translate(
     text: &mut Vec<u8>,
 ) -> Result<Change, Fault> {
     let plain = schemas.read(record)?;
+    translator.has_schema = plain.units.is_some();
     if let Some(units) = plain.units.filter(|units| !Arc::ptr_eq(units, &translator.units)) {
         translator.units = Arc::clone(units);
     }

@@ -26,6 +26,7 @@ const DECIMAL_BYTES_MAX: usize = 8192;
 pub(super) struct Form<'a> {
     pub(super) is_envelope: bool,
     pub(super) is_tombstone: bool,
+    pub(super) has_schema: bool,
     pub(super) units: &'a Units,
 }
 
@@ -82,6 +83,9 @@ fn scalar<'a>(json: &'a str, column: &Column, form: Form<'_>) -> Result<Cow<'a, 
         (Kind::Bits, b'"') if form.is_envelope && !is_bit_string(json) => bits(&base64(json)?, column.modifier),
         (Kind::Numeric | Kind::Other, b'"') if let Some(Unit::Scaled(scale)) = unit() => {
             decimal(&base64(json)?, scale)?
+        }
+        (Kind::Numeric, b'"') if form.is_envelope && !form.is_tombstone && !form.has_schema && may_be_base64(json) => {
+            return Err("the number may be base64, and no schema tells".to_owned());
         }
         (Kind::Numeric, b'{') => {
             let [value, scale] = members(json, ["value", "scale"])?;
@@ -141,12 +145,18 @@ fn members<'a>(json: &'a str, names: [&str; 2]) -> Result<[&'a str; 2], String> 
     Ok([first?, second?])
 }
 
-/// Returns the unit of a time that no schema describes. Fails if it looks like a timestamp in another unit.
+/// Returns the unit of a time that no schema describes. Fails if it may well have another.
 fn assumed_unit(number: i128, column: &Column, form: Form<'_>) -> Result<Unit, String> {
     // Debezium chooses the unit by the precision of the source's column, which a copy has too.
     let is_fine = form.is_envelope && (column.kind == Kind::Interval || !(0..=3).contains(&column.modifier));
     let (assumed, name, others): (_, _, &[Unit]) = match column.kind {
         Kind::Date => return Ok(Unit::Days),
+        Kind::Interval | Kind::Time if !form.is_envelope && number != 0 => {
+            return Err("no schema names the unit of the number; write the time as text".to_owned());
+        }
+        Kind::Time if is_fine && !form.is_tombstone && (1..=DAY_MICROS / 1000).contains(&number) => {
+            return Err("the time may be in milliseconds, and no schema names its unit".to_owned());
+        }
         _ if is_fine => (Unit::Micros, "microseconds", &[Unit::Millis, Unit::Nanos]),
         _ => (Unit::Millis, "milliseconds", &[Unit::Seconds, Unit::Micros, Unit::Nanos]),
     };
@@ -205,6 +215,11 @@ fn with_era(time: Cow<'_, str>) -> Cow<'_, str> {
 fn base64(json: &str) -> Result<Vec<u8>, String> {
     let text = if json.starts_with('"') { json::string(json)? } else { "?".into() };
     BASE64.decode(text.as_bytes()).map_err(|_| "it is not base64".to_owned())
+}
+
+/// Returns whether a string that begins like a number, such as `"1234"`, is also base64.
+fn may_be_base64(json: &str) -> bool {
+    matches!(json.as_bytes()[1], b'+' | b'0'..=b'9') && base64(json).is_ok()
 }
 
 pub(super) fn hex(bytes: &[u8]) -> String {

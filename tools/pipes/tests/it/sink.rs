@@ -405,3 +405,20 @@ async fn changes_keep_their_order_if_they_spell_one_key_differently() {
     done(&it.start("", ""), 6).await;
     assert_eq!(it.rows("table t order by id"), ["2|2", "3.0|4"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn value_with_two_readings_is_bad_without_a_schema() {
+    let table = "create table t (id int primary key, n numeric, at time, span interval)";
+    let Some(it) = Setup::new(table, &["t"]).await else { return };
+    let values = [
+        envelope("c", Value::Null, json!({"id": 1, "n": "1234"})),
+        envelope("c", Value::Null, json!({"id": 2, "at": 3_600_000})),
+        json!({"id": 3, "at": 3600}).to_string(),
+        json!({"id": 4, "span": 3600}).to_string(),
+        envelope("c", Value::Null, json!({"id": 5, "n": "12.5", "at": 3_600_000_000_i64, "span": 1_000_000})),
+        json!({"schema": {}, "payload": {"op": "c", "after": {"id": 6, "n": "1234"}}}).to_string(),
+    ];
+    it.send("t", &values.map(|value| ("", value))).await;
+    done(&it.start(KEEP, ""), 6).await;
+    assert_eq!(it.rows("table t order by id"), ["5|12.5|01:00:00|00:00:01", "6|1234||"]);
+}
