@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::json::{self, Fields};
 use super::ledger::Habits;
-use super::table::Table;
+use super::table::{self, Table};
 use super::units::{self, Units};
 use super::values::{self, Form};
 use crate::finding::Finding;
@@ -212,6 +212,7 @@ impl Translator {
         if fields.len() == table.key.len() && fields.iter().all(|(name, _)| is_of_key(name)) {
             return Ok(true);
         }
+        fields.iter().try_for_each(|(name, _)| table::check_column_name(name))?;
         let names = Vec::from_iter(fields.iter().map(|(name, _)| flowstone_postgres::quote_name(name))).join(", ");
         Err(Fault::Misfit(table.needs_key(&names)))
     }
@@ -258,6 +259,7 @@ impl Translator {
             return Err(format!("none of its fields is a column of {}", self.table.name).into());
         }
         if let Some(name) = unknown {
+            table::check_column_name(name)?;
             let (table, name) = (&self.table.name, flowstone_postgres::quote_name(name));
             return Err(Fault::Misfit(Finding::refused(format!("{table} lacks the column {name}; add it"))));
         }

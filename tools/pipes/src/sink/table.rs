@@ -8,6 +8,9 @@ use crate::error::Result;
 use crate::finding::Finding;
 
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
+/// PostgreSQL cuts a longer name.
+const NAME_BYTES_MAX: usize = 63;
+const SYSTEM_COLUMNS: [&str; 6] = ["cmax", "cmin", "ctid", "tableoid", "xmax", "xmin"];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Table {
@@ -126,6 +129,17 @@ impl Column {
         let (is_array, is_generated, can_change) = (row.flag(4), row.flag(5), row.flag(6));
         Ok(Self { name, quoted, kind, modifier: row.parse(3)?, is_array, is_generated, can_change })
     }
+}
+
+/// Fails if no column can be added for the field `name`, so that waiting for one would not end.
+pub(super) fn check_column_name(name: &str) -> std::result::Result<(), String> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(format!("a column's name has at most {NAME_BYTES_MAX} bytes, unlike its field {name:?}"));
+    }
+    if name.is_empty() || name.contains('\0') || SYSTEM_COLUMNS.contains(&name) {
+        return Err(format!("no column can be named after its field {name:?}"));
+    }
+    Ok(())
 }
 
 /// Returns an expression whose value changes with the names and types of the columns of the table `oid`.

@@ -422,3 +422,12 @@ async fn value_with_two_readings_is_bad_without_a_schema() {
     done(&it.start(KEEP, ""), 6).await;
     assert_eq!(it.rows("table t order by id"), ["5|12.5|01:00:00|00:00:01", "6|1234||"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn field_that_no_column_can_be_named_after_makes_a_bad_record() {
+    let Some(it) = Setup::new("create table t (id int primary key)", &["t"]).await else { return };
+    let (long, created) = (format!(r#"{{"{}":1}}"#, "é".repeat(32)), envelope("c", Value::Null, json!({"id": 2})));
+    it.send("t", &[("1", long.as_str()), (long.as_str(), created.as_str()), ("3", r#"{"xmin":1}"#), ("4", "{}")]).await;
+    done(&it.start(KEEP, ""), 4).await;
+    assert_eq!(it.rows("table t"), ["4"]);
+}
