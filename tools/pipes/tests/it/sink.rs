@@ -399,8 +399,14 @@ async fn unset_field_of_protobuf_clears_its_column() {
 async fn changes_keep_their_order_if_they_spell_one_key_differently() {
     let Some(it) = Setup::new("create table t (id numeric primary key, n int)", &["t"]).await else { return };
     let respelled = envelope("u", json!({"id": 3}), json!({"id": "3.0", "n": 4}));
-    let records =
-        [("1", r#"{"n":1}"#), ("1.0", ""), ("2.0", ""), ("2", r#"{"n":2}"#), ("3", r#"{"n":3}"#), ("", respelled.as_str())];
+    let records = [
+        ("1", r#"{"n":1}"#),
+        ("1.0", ""),
+        ("2.0", ""),
+        ("2", r#"{"n":2}"#),
+        ("3", r#"{"n":3}"#),
+        ("", respelled.as_str()),
+    ];
     it.send("t", &records).await;
     done(&it.start("", ""), 6).await;
     assert_eq!(it.rows("table t order by id"), ["2|2", "3.0|4"]);
