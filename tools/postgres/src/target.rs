@@ -91,7 +91,9 @@ impl Target {
         let invalid = |cause: &str| Error::Settings(format!("the address of PostgreSQL is invalid: {cause}"));
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
         let mut given = parameters::parse(text).map_err(invalid)?;
-        if given.contains_key("password") {
+        // After a wrong separator or an empty value, the password is part of a host or a name, which errors show.
+        let has_password = |value: &String| value.to_ascii_lowercase().contains("password=");
+        if given.contains_key("password") || given.values().any(has_password) {
             return Err(invalid(
                 "it has a password; put that into a file and set `password_file`, or set `PGPASSWORD`",
             ));
@@ -307,6 +309,9 @@ mod tests {
             "postgresql://app:sesame?x=y@db/shop",
             "postgresql://db?password=sesame",
             "host=db password=sesame",
+            "host=db;user=app;Password=sesame",
+            "host=db user= password=sesame",
+            "postgresql://db/shop&password=sesame",
             "jdbc:postgresql://db?password=sesame",
         ] {
             let error = parse(text).unwrap_err().to_string();
