@@ -29,6 +29,8 @@ const ROUND: Duration = Duration::from_secs(60);
 const BLOCKED_LOOK_EVERY: Duration = Duration::from_millis(100);
 const BLOCKED_NOTE_AFTER: Duration = Duration::from_secs(5);
 const BLOCKED: &str = "the copy";
+/// The id of the copier's process follows it.
+const SLOT_PREFIX: &str = "flowstone_copy_";
 
 /// What the status counts across the rounds, until no table is left.
 #[derive(Default)]
@@ -55,7 +57,10 @@ pub(super) async fn round(stream: &mut Stream<'_>, tally: &mut Tally) -> Result<
     // A sort would read the whole table in each round.
     let target = stream.settings.sessions().setting("enable_sort", "off").setting("row_security", "off");
     let mut copier = Connection::open_replication(&target).await?;
-    let at = take_snapshot(stream, &mut copier).await?;
+    let pid: u32 = copier.query_one("select pg_backend_pid()").await?.parse(0)?;
+    let at = take_snapshot(stream, &mut copier, pid).await?;
+    // The transaction keeps the snapshot. The slot would hold WAL for as long as a frozen runner keeps this session.
+    copier.execute(&format!("select pg_drop_replication_slot('{SLOT_PREFIX}{pid}')")).await?;
     if stream.lsn > at {
         return Ok(());
     }
@@ -89,10 +94,9 @@ pub(super) async fn round(stream: &mut Stream<'_>, tally: &mut Tally) -> Result<
 ///
 /// A new slot waits for the transactions that are open. Its position will be after their end, so the stream need not
 /// wait with it.
-async fn take_snapshot(stream: &mut Stream<'_>, copier: &mut Connection) -> Result<Lsn> {
-    let pid: u32 = copier.query_one("select pg_backend_pid()").await?.parse(0)?;
+async fn take_snapshot(stream: &mut Stream<'_>, copier: &mut Connection, pid: u32) -> Result<Lsn> {
     copier.execute("begin read only isolation level repeatable read").await?;
-    let sql = format!("CREATE_REPLICATION_SLOT flowstone_copy_{pid} TEMPORARY LOGICAL pgoutput USE_SNAPSHOT");
+    let sql = format!("CREATE_REPLICATION_SLOT {SLOT_PREFIX}{pid} TEMPORARY LOGICAL pgoutput USE_SNAPSHOT");
     let (mut creating, began) = (pin!(copier.query_one(&sql)), Instant::now());
     loop {
         if let Ok(created) = timeout(BLOCKED_LOOK_EVERY, &mut creating).await {
