@@ -44,6 +44,8 @@ pub(super) struct Facts {
     pub(super) hides_rows: bool,
     /// Id of the catalog's row that puts the table into the publication.
     pub(super) membership: Option<u32>,
+    /// The publication's owner, and the transaction that has last changed that or its options.
+    pub(super) publication_version: Option<(u32, u32)>,
     /// Whether the publication has only some of its rows or columns.
     pub(super) is_filtered: bool,
     /// All columns by their number, also the dropped ones.
@@ -84,6 +86,8 @@ pub(super) struct Column {
     pub(super) version: u32,
     /// Whether older rows lack the column, and read as its default.
     pub(super) has_missing_value: bool,
+    /// Id and hash of each label, if the column has an enum, also within arrays and domains. The ids ascend.
+    pub(super) labels: Vec<(u32, u32)>,
 }
 
 impl Catalog {
@@ -119,6 +123,7 @@ impl Catalog {
         let mut tables = read_tables(connection, &publication, names).await?;
         read_parts(connection, &mut tables).await?;
         read_columns(connection, &mut tables).await?;
+        read_labels(connection, &mut tables).await?;
         read_keys(connection, &mut tables).await?;
         Ok(Self {
             tables: tables.into_values().map(|facts| (facts.root.name.clone(), facts)).collect(),
@@ -222,7 +227,7 @@ async fn read_tables(connection: &mut Connection, publication: &str, names: &[Ta
             has_table_privilege(c.oid, 'select') and has_schema_privilege(n.oid, 'usage'),
             pg_has_role(c.relowner, 'usage'), row_security_active(c.oid),
             coalesce(case when p.puballtables then p.oid end, {by_schema}, r.oid),
-            coalesce(to_jsonb(r)->>'prqual', to_jsonb(r)->>'prattrs') is not null
+            coalesce(to_jsonb(r)->>'prqual', to_jsonb(r)->>'prattrs') is not null, p.pubowner, p.xmin
         from (values {names}) named (schema_name, table_name)
         join pg_namespace n on n.nspname = schema_name
         join pg_class c on c.relnamespace = n.oid and c.relname = table_name
@@ -239,6 +244,7 @@ async fn read_tables(connection: &mut Connection, publication: &str, names: &[Ta
             is_ours: row.flag(13),
             hides_rows: row.flag(14),
             membership: row.parse(15).ok(),
+            publication_version: row.parse(17).ok().zip(row.parse(18).ok()),
             is_filtered: row.flag(16),
             columns: Vec::new(),
             key: Vec::new(),
@@ -287,6 +293,7 @@ async fn read_columns(connection: &mut Connection, tables: &mut ByOid) -> Result
             is_required: row.flag(7),
             version: row.parse(8)?,
             has_missing_value: false,
+            labels: Vec::new(),
         });
     }
     let pairs = tables.iter().flat_map(|(root, facts)| facts.parts.iter().map(move |part| (*root, part.oid)));
@@ -300,6 +307,24 @@ async fn read_columns(connection: &mut Connection, tables: &mut ByOid) -> Result
     for row in connection.query(&sql).await? {
         for column in &mut of(tables, &row, 0)?.columns {
             column.has_missing_value |= column.attribute.name == row.text(1);
+        }
+    }
+    Ok(())
+}
+
+async fn read_labels(connection: &mut Connection, tables: &mut ByOid) -> Result<(), Error> {
+    let sql = format!(
+        "with recursive used (root, at, oid) as (
+            select attrelid, attnum - 1, atttypid from pg_attribute where attrelid = any('{{{}}}') and attnum > 0
+            union select root, at, case typtype when 'd' then typbasetype else typelem end
+            from used join pg_type using (oid))
+        select root, at, e.oid, hashtext(enumlabel::text)::oid from used join pg_enum e on enumtypid = used.oid
+        order by e.oid",
+        joined(tables.keys())
+    );
+    for row in connection.query(&sql).await? {
+        if let Some(column) = of(tables, &row, 0)?.columns.get_mut(row.parse::<usize>(1)?) {
+            column.labels.push((row.parse(2)?, row.parse(3)?));
         }
     }
     Ok(())

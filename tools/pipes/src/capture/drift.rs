@@ -13,6 +13,8 @@ pub(super) struct Shape {
     pub(super) oid: u32,
     /// [`Facts::membership`]. It changes if the table leaves the publication and comes back.
     membership: Option<u32>,
+    /// [`Facts::publication_version`]. Options that were changed and set back may have left out changes meanwhile.
+    publication_version: Option<(u32, u32)>,
     /// Each column's last name in a record, by its number. Empty if it has never been in one.
     columns: Vec<String>,
     /// Checksum of the columns' [versions](Column::version).
@@ -21,6 +23,8 @@ pub(super) struct Shape {
     pub(super) key_versions: u64,
     /// Types and precisions of the key's times. Those can change a key's bytes without a rewrite.
     key_times: Vec<(u32, i32)>,
+    /// For each column with an enum: its index, the highest id of a label, and the checksum of the labels.
+    labels: Vec<(usize, u32, u64)>,
     /// The file of each part, by the part's id.
     files: BTreeMap<u32, u32>,
 }
@@ -39,14 +43,21 @@ impl Shape {
     pub(super) fn of(facts: &Facts) -> Self {
         let name = |column: &Column| if column.is_captured() { column.attribute.name.clone() } else { String::new() };
         let types = facts.key_columns().map(|column| (column.attribute.type_oid, column.attribute.modifier));
+        let labels = facts.columns.iter().enumerate().filter(|(_, column)| column.is_captured());
+        let labels = labels.filter_map(|(at, column)| {
+            let (last, _) = *column.labels.last()?;
+            Some((at, last, labels_checksum(column, last)))
+        });
         Self {
             oid: facts.root.oid,
             membership: facts.membership,
+            publication_version: facts.publication_version,
             columns: facts.columns.iter().map(name).collect(),
             versions: checksum(facts.columns.iter()),
             key: facts.key_columns().map(|column| column.attribute.name.clone()).collect(),
             key_versions: checksum(facts.key_columns()),
             key_times: types.filter(|(oid, _)| [TIME, TIMESTAMP, TIMESTAMPTZ].contains(oid)).collect(),
+            labels: labels.collect(),
             files: facts.parts.iter().map(|part| (part.oid, part.file)).collect(),
         }
     }
@@ -62,10 +73,13 @@ impl Shape {
 
     /// Returns why changes are missing, if that is sure wherever the stream is.
     pub(super) fn loss(&self, facts: &Facts) -> Option<&'static str> {
+        let versions = self.publication_version.zip(facts.publication_version);
         if facts.root.oid != self.oid {
             Some("was replaced by another table with its name")
         } else if facts.membership != self.membership {
             Some("was taken out of the publication")
+        } else if versions.is_some_and(|((owner, version), now)| owner == now.0 && version != now.1) {
+            Some("may lack changes, because the publication's options were altered")
         } else if self.files.keys().any(|oid| facts.parts.binary_search_by_key(oid, |part| part.oid).is_err()) {
             Some("has lost a partition, and PostgreSQL sends no deletions for its rows")
         } else {
@@ -86,7 +100,13 @@ impl Shape {
             return Verdict::Lost("has a partition that was truncated or rewritten, which PostgreSQL does not send");
         }
         let is_key_rewritten = is_rewritten && now.key_versions != self.key_versions;
-        if now.key != self.key || now.key_times != self.key_times || is_key_rewritten {
+        // A new label has a higher id, and changes no row.
+        let relabeled = self.labels.iter().filter(|(at, last, checksum)| {
+            facts.columns.get(*at).is_some_and(|it| it.is_captured() && labels_checksum(it, *last) != *checksum)
+        });
+        let relabeled = Vec::from_iter(relabeled.map(|(at, _, _)| *at));
+        let is_key_relabeled = facts.key.iter().any(|at| relabeled.contains(at));
+        if now.key != self.key || now.key_times != self.key_times || is_key_rewritten || is_key_relabeled {
             return Verdict::CopyAgain { why: "its key has changed", empties: true };
         }
         let changed = facts.columns.iter().enumerate().filter(|(_, column)| column.is_captured());
@@ -97,7 +117,8 @@ impl Shape {
             Some(before) if before.is_empty() => Some("a column is no longer generated"),
             _ => None,
         });
-        match column_cause.or(is_rewritten.then_some("ALTER TABLE has rewritten its rows")) {
+        let label_cause = (!relabeled.is_empty()).then_some("a label of an enum was renamed");
+        match column_cause.or(is_rewritten.then_some("ALTER TABLE has rewritten its rows")).or(label_cause) {
             Some(why) => Verdict::CopyAgain { why, empties: false },
             None => Verdict::Same,
         }
@@ -107,6 +128,12 @@ impl Shape {
     pub(super) fn new_parts(&self, facts: &Facts) -> Vec<u32> {
         facts.parts.iter().map(|part| part.oid).filter(|oid| !self.files.contains_key(oid)).collect()
     }
+}
+
+/// Returns the checksum of the column's labels up to the one with the id `last`.
+fn labels_checksum(column: &Column, last: u32) -> u64 {
+    let labels = column.labels.iter().filter(|(oid, _)| *oid <= last);
+    labels.fold(0, |sum, (_, hash)| flowstone_basics::random::mix(sum ^ u64::from(*hash)))
 }
 
 fn checksum<'a>(columns: impl Iterator<Item = &'a Column>) -> u64 {

@@ -27,7 +27,11 @@ enum Body {
 
 /// Returns the schema of a topic's keys.
 pub(super) fn key<'a>(topic: &str, columns: impl Iterator<Item = (&'a str, &'a Kind)>) -> Schema {
-    let fields = columns.map(|(name, kind)| (name, of_kind(kind)));
+    let fields = columns.map(|(name, kind)| match kind {
+        // A key's bytes have its schema or that schema's id, and must not change with a new label.
+        Kind::Enum(_) => (name, scalar("string").named("io.debezium.data.Enum")),
+        _ => (name, of_kind(kind)),
+    });
     structure(&format!("{}.Key", namespace(topic)), fields)
 }
 

@@ -38,6 +38,42 @@ async fn table_is_copied_again_only_if_its_rows_have_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn renamed_label_of_an_enum_has_the_table_copied_again() {
+    let sql = "create type k as enum ('a'); create type v as enum ('x'); create table t (id k primary key, tags v[]);
+        alter table t replica identity full; insert into t values ('a', '{x}')";
+    let Some(shop) = Shop::new(sql, "tables = ['t']").await else { return };
+    shop.run().await.stop().await;
+    for (sql, wanted) in [
+        ("alter type k add value 'b' before 'a'; alter type v rename value 'x' to 'y'", "rr"),
+        ("alter type k rename value 'a' to 'c'", "rrtr"),
+    ] {
+        shop.sql(sql);
+        let running = shop.run().await;
+        assert_eq!(operations(&shop.until_equal("t").await), wanted, "{sql}");
+        running.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn publication_that_has_left_out_changes_for_a_while_stops_the_pipe() {
+    let Some(shop) = Shop::new("create table t (id int primary key); insert into t values (1)", "tables = ['t']").await
+    else {
+        return;
+    };
+    shop.run().await.stop().await;
+    let set = |what| shop.sql(&format!("alter publication {} set (publish = '{what}')", shop.slot()));
+    set("insert");
+    shop.sql("update t set id = 2");
+    set("insert, update, delete, truncate");
+    let error = shop.start().ended().await.to_string();
+    assert!(error.contains("options were altered"), "{error}");
+
+    shop.reset(Some("t")).await;
+    let _running = shop.run().await;
+    assert_eq!(operations(&shop.until_equal("t").await), "rtr");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn partitions_that_come_are_copied_and_those_that_go_stop_the_pipe() {
     let sql =
         "create table t (id int primary key) partition by list (id); create table one partition of t for values in (1);
