@@ -2,7 +2,7 @@
 //!
 //! The function gives all of a row's results or a fault, so a bad record leaves no part of itself behind.
 
-use crate::expr::tree::{Expr, Op};
+use crate::expr::tree::{Expr, Made, Op};
 use crate::value::datum::{Datum, Fault, memory_bytes};
 use crate::value::packing::Tuple;
 
@@ -76,7 +76,7 @@ impl Program {
     #[inline]
     pub(crate) fn run(&self, Tuple(mut row): Tuple) -> Result<Results, Fault> {
         let mut results = Results::default();
-        self.run_from(0, &mut row, &mut results).map(|()| results)
+        self.run_from(0, &mut row, &mut results, &Made::default()).map(|()| results)
     }
 
     /// Runs a program without `unnest`.
@@ -84,20 +84,20 @@ impl Program {
         Ok(self.run(row)?.first)
     }
 
-    fn run_from(&self, start: usize, row: &mut Vec<Datum>, results: &mut Results) -> Result<(), Fault> {
+    fn run_from(&self, start: usize, row: &mut Vec<Datum>, results: &mut Results, made: &Made) -> Result<(), Fault> {
         for (index, instruction) in self.instructions.iter().enumerate().skip(start) {
             match instruction {
-                Instruction::Filter(condition) if !condition.eval(row)?.is_true() => return Ok(()),
-                Instruction::Unmatch(right, condition) if !condition.eval(row)?.is_true() => {
+                Instruction::Filter(condition) if !condition.eval(row, made)?.is_true() => return Ok(()),
+                Instruction::Unmatch(right, condition) if !condition.eval(row, made)?.is_true() => {
                     row[*right..].fill(Datum::Null)
                 }
                 Instruction::Filter(_) | Instruction::Unmatch(_, _) => {}
                 Instruction::Compute(expr) => {
-                    let value = expr.eval(row)?.into_owned();
+                    let value = expr.owned(row, made)?;
                     row.push(value);
                 }
                 Instruction::Unnest(list) => {
-                    let Datum::List(items) = list.eval(row)?.into_owned() else { return Ok(()) };
+                    let Datum::List(items) = list.owned(row, made)? else { return Ok(()) };
                     let length = row.len();
                     for item in items {
                         results.bytes += size_of::<Datum>();
@@ -109,7 +109,7 @@ impl Program {
                         }
                         row.truncate(length);
                         row.push(item);
-                        self.run_from(index + 1, row, results)?;
+                        self.run_from(index + 1, row, results, made)?;
                     }
                     return Ok(());
                 }
@@ -120,7 +120,7 @@ impl Program {
         for (expr, may_take) in &self.outputs {
             values.push(match expr.op {
                 Op::Column(position) if *may_take => std::mem::take(&mut row[position]),
-                _ => expr.eval(row)?.into_owned(),
+                _ => expr.owned(row, made)?,
             });
         }
         match results.first {

@@ -1,6 +1,7 @@
 //! The results of a query that runs once or follows, for whoever shows them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flowstone_client::Client;
@@ -14,13 +15,15 @@ use crate::order::Sorter;
 use crate::plan::{Mode, Plan};
 use crate::steps::{Builder, Total};
 use crate::value::cast;
-use crate::value::datum::Datum;
+use crate::value::datum::{Datum, memory_bytes};
 use crate::value::packing::{Key, Tuple, key_of, values_of};
 
 /// How long windows and joins wait for records that are out of order, unless a query says otherwise.
 pub const GRACE: Duration = Duration::from_secs(60);
 /// Most sorted rows in a batch.
 const BATCH_ROWS_MAX: usize = 4096;
+/// The size at which the engine counts each result, when it decides to hand them over.
+const RESULT_BYTES: usize = 1024;
 /// The least memory that the engine takes.
 const ENGINE_BYTES_MIN: usize = 16 << 20;
 
@@ -59,6 +62,7 @@ pub struct Rows {
 pub(crate) struct Ending {
     pub(crate) sorter: Sorter,
     totals: Vec<Total>,
+    is_stopped: Arc<AtomicBool>,
 }
 
 /// A result.
@@ -78,18 +82,27 @@ pub(crate) fn results(
     sorted_bytes_max: usize,
 ) -> (Results<Key, Tuple>, Ending) {
     let mut flow = Builder::build(app, plan, grace);
-    let ending =
-        Ending { sorter: Sorter::new(plan.order.clone(), sorted_bytes_max), totals: flow.totals(&plan.outputs) };
+    let ending = Ending {
+        sorter: Sorter::new(plan.order.clone(), sorted_bytes_max),
+        totals: flow.totals(&plan.outputs),
+        is_stopped: flow.is_stopped.clone(),
+    };
     if flow.is_table() {
         return (flow.table(&plan.outputs).results(), ending);
     }
     let (has_key, count) = (plan.key.is_some(), plan.columns.len());
-    (
-        flow.stream(&plan.outputs)
-            .key_by(move |row| if has_key { key_of(&row.0[count..]) } else { Key::new() })
-            .results(),
-        ending,
-    )
+    let mut rows = flow.stream(&plan.outputs);
+    if plan.mode == Mode::Once {
+        rows = rows.flat_map(padded);
+    }
+    (rows.key_by(move |row| if has_key { key_of(&row.0[count..]) } else { Key::new() }).results(), ending)
+}
+
+/// Adds empty rows to a large one, which the [`Sorter`] drops. Otherwise the engine would gather thousands of rows,
+/// whatever their size.
+fn padded(row: Tuple) -> impl Iterator<Item = Tuple> {
+    let count = memory_bytes(&row.0) / RESULT_BYTES;
+    std::iter::once(row).chain(std::iter::repeat_n(Tuple::default(), count))
 }
 
 impl Ending {
@@ -168,6 +181,7 @@ impl Rows {
 
     /// Stops the query, and waits until its temporary folder is gone. Call it before the process exits.
     pub async fn stop(self) {
+        self.ending.is_stopped.store(true, Ordering::Relaxed);
         self.reading.stop().await;
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use flowstone_streams::{App, Stream, Table, Timestamp, Topic, Window, Within};
 
 use crate::expr::sums::{Merge, merge};
-use crate::expr::tree::{ColumnId, Expr};
+use crate::expr::tree::{ColumnId, Expr, Made};
 use crate::plan::{Group, Join, JoinKind, Mode, Node, Origin, Plan, Shape, Step};
 use crate::program::{Instruction, Program};
 use crate::source::reader::Reader;
@@ -36,6 +36,8 @@ pub(crate) struct Flow {
     sessions_at: usize,
     totals: Vec<Total>,
     mode: Mode,
+    /// Makes the steps of all flows fail. The engine looks for its end only between runs of many records.
+    pub(crate) is_stopped: Arc<AtomicBool>,
 }
 
 enum Input {
@@ -63,12 +65,14 @@ pub(crate) struct Builder<'a> {
     /// A stream is read once, because it has one event time.
     streams: BTreeMap<usize, Rows>,
     store_count: usize,
+    is_stopped: Arc<AtomicBool>,
 }
 
 impl<'a> Builder<'a> {
     /// Returns the flow from which the plan's outputs are computed.
     pub(crate) fn build(app: &'a App, plan: &'a Plan, grace: Duration) -> Flow {
-        let flow = Self { app, plan, grace, streams: BTreeMap::new(), store_count: 0 }.flow(&plan.root);
+        let flow = Self { app, plan, grace, streams: BTreeMap::new(), store_count: 0, is_stopped: Arc::default() }
+            .flow(&plan.root);
         app.call_steps("the query");
         flow
     }
@@ -79,7 +83,8 @@ impl<'a> Builder<'a> {
     }
 
     fn start(&self, input: Input, layout: Vec<ColumnId>) -> Flow {
-        Flow { input, instructions: Vec::new(), layout, sessions_at: 0, totals: Vec::new(), mode: self.plan.mode }
+        let (mode, is_stopped) = (self.plan.mode, self.is_stopped.clone());
+        Flow { input, instructions: Vec::new(), layout, sessions_at: 0, totals: Vec::new(), mode, is_stopped }
     }
 
     fn flow(&mut self, node: &Node) -> Flow {
@@ -244,8 +249,10 @@ impl<'a> Builder<'a> {
                 let (within, condition) = (Within::between(from, to).grace(self.grace), condition.take());
                 let matched = move |row: &Tuple, partner: Option<&Tuple>| {
                     let row = pair(row.clone(), partner);
-                    let holds =
-                        condition.as_ref().filter(|_| partner.is_some()).map(|it| Ok(it.eval(&row.0)?.is_true()));
+                    let holds = condition
+                        .as_ref()
+                        .filter(|_| partner.is_some())
+                        .map(|it| Ok(it.eval(&row.0, &Made::default())?.is_true()));
                     holds.unwrap_or(Ok::<_, Fault>(true)).map(|holds| holds.then_some(row)).transpose()
                 };
                 let pairs = match is_left {
@@ -292,7 +299,12 @@ impl Flow {
             Input::Stream(rows) => rows.clone(),
             Input::Table(table) => table.at_end().key_by(|_| ()),
         };
-        rows.try_map(move |row| program.run(row)).flat_map(|results| results)
+        let is_stopped = self.is_stopped.clone();
+        rows.try_map(move |row| match is_stopped.load(Ordering::Relaxed) {
+            true => Err("the query was stopped".to_owned()),
+            false => program.run(row),
+        })
+        .flat_map(|results| results)
     }
 
     /// Also returns a row that adds nothing for each row of the sessions, if a step may drop that. In SQL, `WHERE` comes

@@ -15,6 +15,8 @@ use crate::value::types::{Column, DIGITS_MAX, Type, position};
 pub const TEXT_BYTES_MAX: usize = 64 << 10;
 /// Most words and signs. A chain of operators makes a tree as deep as it is long.
 const TOKENS_MAX: usize = 10_000;
+/// Most bytes of a name. Each column has a copy of its table's.
+const NAME_BYTES_MAX: usize = 255;
 /// The stack on which such a tree can be parsed, bound and dropped. Only the part that is used takes memory.
 pub(crate) const STACK_BYTES: usize = TOKENS_MAX * (16 << 10);
 /// Most levels of the parser's own recursion.
@@ -64,6 +66,10 @@ pub(crate) fn parse(text: &str) -> Result<Script, Refusal> {
     let tokens = tokens(text)?;
     if let Some(token) = tokens.get(TOKENS_MAX) {
         return refuse(token.span, format!("the text has more than {TOKENS_MAX} words and signs"));
+    }
+    let is_long = |it: &&TokenWithSpan| matches!(&it.token, Token::Word(word) if word.value.len() > NAME_BYTES_MAX);
+    if let Some(token) = tokens.iter().find(is_long) {
+        return refuse(token.span, format!("a name has at most {NAME_BYTES_MAX} bytes; write a text in single quotes"));
     }
     let (mut declarations, mut statements) = (Vec::new(), statements(&tokens));
     while let Some(tokens) = statements.next() {

@@ -17,9 +17,9 @@ use futures::stream::FuturesUnordered;
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::sync::oneshot;
 
 use super::memory::Memory;
-use super::tasks::Task;
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::response::response;
@@ -64,24 +64,41 @@ pub(super) async fn query(call: Call) -> Answer {
     memory.resize(MEMORY_BYTES)?;
 
     let (visitor, registry) = (Arc::clone(&call.visitor), state.other_registry.get().map(|(it, _)| it.clone()));
-    // Parsing cannot be cancelled, so the slot and the memory go with the task.
-    let answering = Task::spawn(&state.search_threads.handle()?, async move {
-        let _search = search;
-        let answer = answer(&*visitor, registry, &request).await?;
-        memory.resize(answer.len())?;
-        Ok(Bytes::from_owner(memory.keep_with(answer)))
+    // The query's thread ends only between two records. So the task outlives the request, with the slot and the memory.
+    let (mut sender, answering) = oneshot::channel::<Result<Bytes, Failure>>();
+    state.search_threads.handle()?.spawn(async move {
+        let answered = answer(&*visitor, registry, &request, sender.closed()).await;
+        drop(search);
+        let _ = sender.send(answered.and_then(move |body| {
+            memory.resize(body.len())?;
+            Ok(Bytes::from_owner(memory.keep_with(body)))
+        }));
     });
     let too_long = |_| {
         let message = format!("the query has not ended in {TIME_MAX:?}; {WITHOUT_LIMITS}");
         Failure::invalid(message).with_status(StatusCode::UNPROCESSABLE_ENTITY)
     };
-    let answer = tokio::time::timeout(TIME_MAX, answering.result()).await.map_err(too_long)??;
+    let answered = tokio::time::timeout(TIME_MAX, answering).await.map_err(too_long)?;
+    let answer = answered.unwrap_or_else(|_| Err(ended_early()))?;
     Ok(response(StatusCode::OK, "application/json", Body::from(answer)))
 }
 
-async fn answer(visitor: &dyn Visitor, registry: Option<Remote>, request: &Request) -> Result<Vec<u8>, Failure> {
-    let client = visitor.connect()?;
-    let query = flowstone_sql::compile_with(&client, registry, &request.sql, Mode::Once).await?;
+fn ended_early() -> Failure {
+    Failure::new(ErrorCode::Internal, "the query has ended early; run it again")
+}
+
+/// `dropped` is ready once nobody waits for the answer.
+async fn answer(
+    visitor: &dyn Visitor,
+    registry: Option<Remote>,
+    request: &Request,
+    dropped: impl Future<Output = ()>,
+) -> Result<Vec<u8>, Failure> {
+    let (client, mut dropped) = (visitor.connect()?, Box::pin(dropped));
+    let query = tokio::select! {
+        () = &mut dropped => return Err(ended_early()),
+        query = flowstone_sql::compile_with(&client, registry, &request.sql, Mode::Once) => query?,
+    };
     let mut revocations = FuturesUnordered::new();
     for topic in query.topics().into_iter().map(Resource::topic) {
         visitor.check(Operation::Read, &topic)?;
@@ -93,9 +110,13 @@ async fn answer(visitor: &dyn Visitor, registry: Option<Remote>, request: &Reque
         threads: Some(1),
         ..Limits::default()
     };
-    let mut rows = query.rows(&client, limits).await?;
+    let mut rows = tokio::select! {
+        () = &mut dropped => return Err(ended_early()),
+        rows = query.rows(&client, limits) => rows?,
+    };
     let answer = tokio::select! {
         biased;
+        () = &mut dropped => Err(ended_early()),
         Some(reason) = revocations.next() => Err(reason.into()),
         answer = gather(&query, &mut rows, request) => answer,
     };

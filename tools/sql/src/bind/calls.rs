@@ -216,7 +216,7 @@ fn function(name: &str, mut args: Vec<Expr>) -> Result<Expr, Refusal> {
         }
         ("strftime", 2) => match constant_text(&args[1])?.to_owned() {
             format if time::formatted(0, &format).is_some() => {
-                typed(Function::Format(format), args, &[Timestamp], Text)
+                typed(Function::Format(format.into()), args, &[Timestamp], Text)
             }
             _ => wrong("a format may have %Y, %m, %d, %H, %M, %S, %g, %f and %%"),
         },

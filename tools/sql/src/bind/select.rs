@@ -138,6 +138,8 @@ impl Binder<'_> {
             };
             let is_meant = |named: &&Named| !named.is_hidden && table.as_ref().is_none_or(|table| named.is_in(table));
             let before = items.len();
+            let size = |it: &Named| 1 + it.name.len() / 64 + it.kind.size();
+            self.count_size(scope.names.iter().filter(is_meant).map(size).sum())?;
             items.extend(scope.names.iter().filter(is_meant).map(|it| Item {
                 name: it.name.clone(),
                 expr: it.expr(),
@@ -149,7 +151,6 @@ impl Binder<'_> {
                     "no column is known here; check the table's name, or declare its columns with `CREATE TABLE`",
                 );
             }
-            self.count_size(items.len() - before)?;
         }
         Ok(items)
     }

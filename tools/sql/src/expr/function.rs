@@ -1,5 +1,7 @@
 //! The functions and operators that give null for null.
 
+use std::sync::Arc;
+
 use super::pattern::{Pattern, Replacement};
 use super::sums;
 use crate::value::datum::{Datum, Fault};
@@ -9,6 +11,8 @@ use crate::value::types::Type;
 
 /// Most bytes of a text that a function makes. Without a limit, a short query could double a text until memory ends.
 const TEXT_BYTES_MAX: usize = 16 << 20;
+/// Most parts into which a function cuts a text. Each takes many times the memory of a character.
+const PARTS_MAX: usize = 2_000_000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Function {
@@ -58,7 +62,7 @@ pub(crate) enum Function {
     FromEpoch(i64),
     Truncate(Unit),
     Part(Unit),
-    Format(String),
+    Format(Arc<str>),
     /// The last multiple of this many microseconds since 1970.
     WindowStart(i64),
     /// The starts of the hopping windows that have a time.
@@ -204,16 +208,17 @@ impl Function {
                 Datum::Int(text.find(part.as_str()).map_or(0, |at| text[..at].chars().count() as i64 + 1))
             }
             (Self::Split, [Datum::Text(separator)]) => {
-                Datum::List(split(text, separator).into_iter().map(owned).collect())
+                Datum::List(split(text, separator)?.into_iter().map(owned).collect())
             }
             (Self::SplitPart, [Datum::Text(separator), Datum::Int(number)]) => {
-                let parts = split(text, separator);
+                let parts = split(text, separator)?;
                 owned(index_of(*number, parts.len()).map_or("", |index| parts[index]))
             }
             (Self::Matches(pattern), []) => Datum::Bool(pattern.is_in(text)),
             (Self::Extract(pattern, group), []) => owned(pattern.extract(text, *group).next().flatten().unwrap_or("")),
             (Self::ExtractAll(pattern, group), []) => {
-                Datum::List(pattern.extract(text, *group).map(|found| found.map_or(Datum::Null, owned)).collect())
+                let all = gathered(pattern.extract(text, *group))?;
+                Datum::List(all.into_iter().map(|found| found.map_or(Datum::Null, owned)).collect())
             }
             (Self::Rewrite(pattern, replacement), []) => {
                 let mut result = String::new();
@@ -265,11 +270,19 @@ fn is_space_separator(letter: char) -> bool {
     letter.is_whitespace() && !letter.is_control() && !matches!(letter, '\u{2028}' | '\u{2029}')
 }
 
-fn split<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
-    if separator.is_empty() && !text.is_empty() {
-        return text.split_inclusive(|_| true).collect();
+fn gathered<T>(parts: impl Iterator<Item = T>) -> Result<Vec<T>, Fault> {
+    let parts: Vec<T> = parts.take(PARTS_MAX + 1).collect();
+    if parts.len() > PARTS_MAX {
+        return Err(format!("the text has more than {PARTS_MAX} parts"));
     }
-    if text.is_empty() { vec![text] } else { text.split(separator).collect() }
+    Ok(parts)
+}
+
+fn split<'a>(text: &'a str, separator: &str) -> Result<Vec<&'a str>, Fault> {
+    if separator.is_empty() && !text.is_empty() {
+        return gathered(text.split_inclusive(|_| true));
+    }
+    if text.is_empty() { Ok(vec![text]) } else { gathered(text.split(separator)) }
 }
 
 /// A negative start counts from the end, and a negative length takes the characters before the start.

@@ -2,6 +2,7 @@
 
 use std::iter::Peekable;
 use std::str::Chars;
+use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
 
@@ -12,14 +13,15 @@ const PROGRAM_BYTES_MAX: usize = 1 << 20;
 /// RE2's limit for a counted repetition.
 const REPEATS_MAX: u32 = 1000;
 
+/// Its copies share one cache. A plan can have thousands of them.
 #[derive(Clone, Debug)]
-pub(crate) struct Pattern(Regex);
+pub(crate) struct Pattern(Arc<Regex>);
 
 /// What `regexp_replace` puts in the place of a match.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Replacement {
     /// Each text is followed by a group of the match, if there is a number.
-    parts: Vec<(String, Option<usize>)>,
+    parts: Arc<[(String, Option<usize>)]>,
     is_global: bool,
 }
 
@@ -68,7 +70,7 @@ impl Pattern {
     fn compile(regex: &str) -> Result<Self, String> {
         let compiled = RegexBuilder::new(regex).size_limit(PROGRAM_BYTES_MAX).build();
         let reason = |error: regex::Error| error.to_string().lines().last().unwrap_or_default().replace("error: ", "");
-        compiled.map(Self).map_err(reason)
+        compiled.map(Arc::new).map(Self).map_err(reason)
     }
 
     /// Returns the number of groups, without the whole match.
@@ -102,7 +104,7 @@ impl Pattern {
         for groups in self.0.captures_iter(text).take(if *is_global { usize::MAX } else { 1 }) {
             let found = groups.get_match();
             push(&text[from..found.start()])?;
-            for (part, group) in parts {
+            for (part, group) in parts.iter() {
                 push(part)?;
                 push(group.and_then(|group| groups.get(group)).map_or("", |group| group.as_str()))?;
             }
@@ -127,7 +129,7 @@ impl Replacement {
             parts.push((std::mem::take(&mut part), Some(group)));
         }
         parts.push((part, None));
-        Ok(Self { parts, is_global })
+        Ok(Self { parts: parts.into(), is_global })
     }
 }
 

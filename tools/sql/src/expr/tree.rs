@@ -1,13 +1,36 @@
 //! The tree of an expression, and the operators that do not simply pass null on.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
 use super::function::{Function, joined};
 use crate::value::cast;
-use crate::value::datum::{Datum, Fault};
+use crate::value::datum::{Datum, Fault, memory_bytes};
 use crate::value::types::Type;
+
+/// Most bytes of the texts and lists that are made of one row. A limit for each value is not enough, since a short
+/// query can have thousands of them.
+const MADE_BYTES_MAX: usize = 128 << 20;
+
+/// The bytes of the texts and lists that have been made of one row so far.
+#[derive(Default)]
+pub(crate) struct Made(Cell<usize>);
+
+impl Made {
+    /// Counts a value unless it is borrowed.
+    #[inline]
+    fn count<'a>(&self, value: Cow<'a, Datum>) -> Result<Cow<'a, Datum>, Fault> {
+        if let Cow::Owned(owned @ (Datum::Text(_) | Datum::List(_))) = &value {
+            self.0.set(self.0.get() + memory_bytes(std::slice::from_ref(owned)));
+            if self.0.get() > MADE_BYTES_MAX {
+                return Err(format!("the query makes more than {} MiB of texts and lists of it", MADE_BYTES_MAX >> 20));
+            }
+        }
+        Ok(value)
+    }
+}
 
 /// Names a column in a plan. No two columns of a query have the same.
 pub(crate) type ColumnId = usize;
@@ -100,7 +123,7 @@ impl Expr {
         let text = args.first().and_then(|first| first.text.clone()).filter(|_| matches!(op, Op::Cast));
         let expr = Self { op, args, kind, text };
         let is_constant = !expr.args.is_empty() && expr.args.iter().all(|arg| arg.constant().is_some());
-        match is_constant.then(|| expr.eval(&[]).map(Cow::into_owned)) {
+        match is_constant.then(|| expr.eval(&[], &Made::default()).map(Cow::into_owned)) {
             Some(Ok(value)) => Self { op: Op::Literal(value), args: Vec::new(), ..expr },
             _ => expr,
         }
@@ -143,10 +166,10 @@ impl Expr {
         self.as_column().into_iter().chain(self.args.iter().flat_map(Self::columns)).collect()
     }
 
-    /// Returns the number of nodes, and more for long constants.
+    /// Returns the number of nodes, and more for long constants and large types.
     pub(crate) fn size(&self) -> usize {
-        let own = self.constant().map_or(0, |value| crate::value::datum::memory_bytes(std::slice::from_ref(value)));
-        1 + own / 64 + self.args.iter().map(Self::size).sum::<usize>()
+        let own = self.constant().map_or(0, |value| memory_bytes(std::slice::from_ref(value)));
+        1 + own / 64 + self.kind.size() + self.args.iter().map(Self::size).sum::<usize>()
     }
 
     /// Returns the expression for rows that have these columns.
@@ -164,24 +187,33 @@ impl Expr {
     }
 
     #[inline]
-    pub(crate) fn eval<'a>(&'a self, row: &'a [Datum]) -> Result<Cow<'a, Datum>, Fault> {
+    pub(crate) fn eval<'a>(&'a self, row: &'a [Datum], made: &Made) -> Result<Cow<'a, Datum>, Fault> {
         match &self.op {
             Op::Column(position) => Ok(Cow::Borrowed(&row[*position])),
             Op::Literal(value) => Ok(Cow::Borrowed(value)),
-            _ => self.compute(row),
+            _ => self.compute(row, made).and_then(|value| made.count(value)),
         }
     }
 
-    fn compute<'a>(&'a self, row: &'a [Datum]) -> Result<Cow<'a, Datum>, Fault> {
+    /// As [`eval`](Self::eval), and copies a value of the row.
+    #[inline]
+    pub(crate) fn owned(&self, row: &[Datum], made: &Made) -> Result<Datum, Fault> {
+        match self.eval(row, made)? {
+            Cow::Borrowed(value) => made.count(Cow::Owned(value.clone())).map(Cow::into_owned),
+            Cow::Owned(value) => Ok(value),
+        }
+    }
+
+    fn compute<'a>(&'a self, row: &'a [Datum], made: &Made) -> Result<Cow<'a, Datum>, Fault> {
         let args = &self.args[..];
         let blame = |fault: Fault| format!("`{}` fails: {fault}", self.shown());
         Ok(Cow::Owned(match &self.op {
-            Op::Column(_) | Op::Literal(_) => return self.eval(row),
+            Op::Column(_) | Op::Literal(_) => return self.eval(row, made),
             Op::And | Op::Or => {
                 let decisive = matches!(self.op, Op::Or);
                 let mut result = Datum::Bool(!decisive);
                 for arg in args {
-                    match *arg.eval(row)? {
+                    match *arg.eval(row, made)? {
                         Datum::Bool(value) if value == decisive => return Ok(Cow::Owned(Datum::Bool(decisive))),
                         Datum::Bool(_) => {}
                         _ => result = Datum::Null,
@@ -191,21 +223,21 @@ impl Expr {
             }
             Op::Case => {
                 for [condition, result] in args.as_chunks().0 {
-                    if condition.eval(row)?.is_true() {
-                        return result.eval(row);
+                    if condition.eval(row, made)?.is_true() {
+                        return result.eval(row, made);
                     }
                 }
-                return args[args.len() - 1].eval(row);
+                return args[args.len() - 1].eval(row, made);
             }
             Op::Coalesce => {
-                let mut values = args.iter().map(|arg| arg.eval(row));
+                let mut values = args.iter().map(|arg| arg.eval(row, made));
                 let first = values.find(|value| !value.as_ref().is_ok_and(|value| value.is_null()));
                 return first.unwrap_or(Ok(Cow::Owned(Datum::Null)));
             }
             Op::In => {
-                let (wanted, mut result) = (args[0].eval(row)?, Datum::Bool(false));
+                let (wanted, mut result) = (args[0].eval(row, made)?, Datum::Bool(false));
                 for arg in &args[1..] {
-                    let value = arg.eval(row)?;
+                    let value = arg.eval(row, made)?;
                     if wanted.is_null() || value.is_null() {
                         result = Datum::Null;
                     } else if wanted.compare(&value).is_eq() {
@@ -214,18 +246,18 @@ impl Expr {
                 }
                 result
             }
-            Op::IsNull => Datum::Bool(args[0].eval(row)?.is_null()),
-            Op::IsSame => Datum::Bool(args[0].eval(row)?.compare(&*args[1].eval(row)?).is_eq()),
-            Op::Compare(comparison) => match (&*args[0].eval(row)?, &*args[1].eval(row)?) {
+            Op::IsNull => Datum::Bool(args[0].eval(row, made)?.is_null()),
+            Op::IsSame => Datum::Bool(args[0].eval(row, made)?.compare(&*args[1].eval(row, made)?).is_eq()),
+            Op::Compare(comparison) => match (&*args[0].eval(row, made)?, &*args[1].eval(row, made)?) {
                 (Datum::Null, _) | (_, Datum::Null) => Datum::Null,
                 (left, right) => Datum::Bool(comparison.holds(left.compare(right))),
             },
-            Op::Cast => cast::cast(&*args[0].eval(row)?, &args[0].kind, &self.kind).map_err(blame)?,
-            Op::TryCast => cast::converted(&*args[0].eval(row)?, &args[0].kind, &self.kind).unwrap_or_default(),
+            Op::Cast => cast::cast(&*args[0].eval(row, made)?, &args[0].kind, &self.kind).map_err(blame)?,
+            Op::TryCast => cast::converted(&*args[0].eval(row, made)?, &args[0].kind, &self.kind).unwrap_or_default(),
             Op::Concat => {
                 let mut text = String::new();
                 for arg in args {
-                    if let Datum::Text(part) = &*arg.eval(row)? {
+                    if let Datum::Text(part) = &*arg.eval(row, made)? {
                         joined(&mut text, part).map_err(blame)?;
                     }
                 }
@@ -234,19 +266,19 @@ impl Expr {
             Op::Extreme(wanted) => {
                 let mut best: Cow<'_, Datum> = Cow::Owned(Datum::Null);
                 for arg in args {
-                    let value = arg.eval(row)?;
+                    let value = arg.eval(row, made)?;
                     if best.is_null() || (!value.is_null() && value.compare(&best) == *wanted) {
                         best = value;
                     }
                 }
                 return Ok(best);
             }
-            Op::Field(index) => match args[0].eval(row)? {
+            Op::Field(index) => match args[0].eval(row, made)? {
                 Cow::Borrowed(Datum::List(fields)) => return Ok(Cow::Borrowed(&fields[*index])),
                 Cow::Owned(Datum::List(mut fields)) => fields.swap_remove(*index),
                 _ => Datum::Null,
             },
-            Op::HasTime if args[0].eval(row)?.is_null() => {
+            Op::HasTime if args[0].eval(row, made)?.is_null() => {
                 let time = args[0].shown();
                 return Err(format!("`{time}` is null, so the row is in no window; filter such rows out"));
             }
@@ -254,7 +286,7 @@ impl Expr {
             Op::Call(function) => {
                 let mut values = [const { Cow::Owned(Datum::Null) }; 3];
                 for (value, arg) in values.iter_mut().zip(args) {
-                    *value = arg.eval(row)?;
+                    *value = arg.eval(row, made)?;
                 }
                 let values = values.each_ref().map(|value| &**value);
                 match &values[..args.len()] {

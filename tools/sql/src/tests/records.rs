@@ -127,6 +127,9 @@ fn one_record_cannot_fill_the_memory() {
     let run = |query: &str| answer(&format!("CREATE TABLE s (x TEXT); {query}"), &[sent("s", "", &record)]);
     assert_has(&run("SELECT replace(x, 'a', x) FROM s"), "more than 16 MiB");
     assert_has(&run("SELECT x FROM s, unnest(string_split(x, ',')) AS z(y)"), "more than 64 MiB");
+    let large = format!("SELECT concat({}x) AS x FROM s", "x, ".repeat(50));
+    assert_has(&run(&format!("SELECT {}x FROM ({large})", "x, ".repeat(200))), "more than 128 MiB");
+    assert_eq!(run("SELECT x FROM s").lines().count(), 1);
     let sorted = "SELECT y, substring(x, 1, 200) AS x FROM s, unnest(string_split(x, ',')) AS z(y) ORDER BY y";
     assert_has(&run(sorted), "`ORDER BY` needs more than 1 MiB");
     assert_has(&run(&format!("{sorted} LIMIT 1")), r#"{"y":"","x":"a,"#);

@@ -127,6 +127,11 @@ fn deep_or_large_text_is_refused() {
         (format!("SELECT k FROM {}s{}", "(".repeat(40), ")".repeat(40)), "syntax error"),
         (format!("SELECT {} FROM s", "x LIKE 'a', ".repeat(101)), "100 patterns"),
         (format!("SELECT {}k{} FROM s", "nullif(".repeat(22), ",1)".repeat(22)), "too many expressions"),
+        (format!("SELECT k FROM s AS {}", "n".repeat(256)), "at most 255 bytes"),
+        (
+            format!("SELECT {}* FROM (SELECT length('{}') FROM s)", "*, ".repeat(300), "a".repeat(50_000)),
+            "too many expressions",
+        ),
         (format!("SELECT k FROM s{}", " UNION ALL SELECT k FROM s".repeat(1500)), "more than 64"),
         (format!("WITH w0 AS (SELECT k FROM s){doubled} SELECT k FROM w39"), "more than 64"),
         (format!("SELECT CAST(k AS INT{}) FROM s", "[]".repeat(4000)), "nested too deeply"),

@@ -87,6 +87,20 @@ impl Type {
         }
     }
 
+    /// Returns what a copy of the type adds to the size of a plan. That is zero for all but large structs.
+    pub(crate) fn size(&self) -> usize {
+        fn bytes(kind: &Type) -> usize {
+            match kind {
+                Type::List(item) => size_of::<Type>() + bytes(item),
+                Type::Struct(fields) => {
+                    fields.iter().map(|it| size_of::<Column>() + it.name.len() + bytes(&it.kind)).sum()
+                }
+                _ => 0,
+            }
+        }
+        bytes(self) / 512
+    }
+
     pub(crate) fn scale(&self) -> u8 {
         self.digits().map_or(0, |(_, scale)| scale)
     }
