@@ -18,6 +18,8 @@ mod drift;
 mod envelope;
 mod feed;
 pub mod fuzz_targets;
+mod java;
+mod keys;
 mod layout;
 mod outbox;
 mod pgoutput;

@@ -6,6 +6,7 @@ use flowstone_client::OffsetSpec;
 use flowstone_postgres::{Connection, quote_name};
 
 use super::catalog::{Catalog, joined};
+use super::keys;
 use super::layout::Draft;
 use super::publication;
 use super::rules::{Rules, reset_advice};
@@ -82,7 +83,7 @@ pub(crate) async fn check(pipe: &Pipe, settings: &Settings) -> Result<Vec<Findin
     findings
         .extend(held.map(|held| Finding::ok(format!("the slot {} holds {held} of WAL", settings.slot(&pipe.name)))));
     findings.extend(server.lack_of_slots(survey.slot.is_some()));
-    findings.extend(of_topics(pipe, settings, &survey.catalog, &mut connection).await?);
+    findings.extend(of_topics(pipe, settings, state.as_ref(), &survey.catalog, &mut connection).await?);
     connection.close().await;
     if findings.iter().all(|finding| finding.level != Level::Refused) {
         let topics = joined(settings.tables.iter().take(3).map(|table| topic_of(&pipe.name, table)));
@@ -296,6 +297,7 @@ async fn settled_state(pipe: &Pipe) -> Result<Option<State>> {
 async fn of_topics(
     pipe: &Pipe,
     settings: &Settings,
+    state: Option<&State>,
     catalog: &Catalog,
     connection: &mut Connection,
 ) -> Result<Vec<Finding>> {
@@ -310,7 +312,12 @@ async fn of_topics(
             ))),
             Some(_) => {}
         }
-        match Draft::of_catalog(pipe, settings, connection, facts).await?.check(&pipe.client, settings.format).await {
+        let draft = Draft::of_catalog(pipe, settings, connection, facts).await?;
+        let mut checked = draft.check(&pipe.client, settings.format).await;
+        if let Some(state) = state.filter(|_| checked.is_ok()) {
+            checked = keys::inherit(pipe, settings, state, facts, connection).await.map(drop);
+        }
+        match checked {
             Err(Error::Stop(text)) => findings.push(Finding::refused(text)),
             checked => checked?,
         }

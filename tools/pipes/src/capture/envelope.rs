@@ -8,8 +8,11 @@ use flowstone_postgres::Lsn;
 use serde_json::json;
 
 use super::chunk::{Chunk, Entry};
+use super::java;
 use super::layout::{Field, Form, Layout};
 use super::pgoutput::{OldPart, Operation, Rows};
+use super::settings::Types;
+use super::topics::TRUNCATION_KEYS;
 use super::tuple::{Cell, Tuple};
 use super::values::{Written, push};
 
@@ -145,7 +148,7 @@ impl Envelopes {
         chunk: &mut Chunk,
     ) -> Outcome {
         let start = chunk.bytes.len();
-        push("{}", &mut chunk.bytes);
+        push(TRUNCATION_KEYS[usize::from(matches!(layout.key_form, Form::Wrapped(_)))], &mut chunk.bytes);
         let key = is_compacted.then_some(start..chunk.bytes.len());
         let value = Some(self.value(layout, Event::new(b't', None, None), &mut chunk.bytes)?);
         chunk.entries.extend((0..partitions).map(|partition| Entry {
@@ -199,6 +202,9 @@ impl Envelopes {
             self.text(field, row.text(at).ok_or_else(missing)?, out)?;
         }
         out.push(b'}');
+        if layout.types == Types::Debezium {
+            java::respell(out, start);
+        }
         Ok(start..out.len())
     }
 
@@ -246,7 +252,7 @@ impl Envelopes {
                 Cell::Text { start, end } => self.text(field, &row.bytes[start..end], out)?,
                 Cell::Null if is_partial && field.has_zero => self.text(field, field.kind.zero().as_bytes(), out)?,
                 Cell::Null => push("null", out),
-                Cell::Unchanged if layout.allows_placeholder => field.kind.write_placeholder(out),
+                Cell::Unchanged if layout.allows_placeholder => field.kind.write_placeholder(layout.types, out),
                 Cell::Unchanged => return Err(Unwritable::Unchanged(field.name.clone())),
             }
         }

@@ -14,7 +14,7 @@ use super::catalog::Facts;
 use super::chunk::Route;
 use super::pgoutput::Attribute;
 use super::schemas::{self, Schema};
-use super::settings::{Format, Settings, topic_of};
+use super::settings::{Format, Settings, Types, topic_of};
 use super::types;
 use super::values::Kind;
 use crate::error::{Error, Result};
@@ -33,6 +33,7 @@ pub(super) struct Layout {
     pub(super) key_form: Form,
     pub(super) value_form: Form,
     pub(super) allows_placeholder: bool,
+    pub(super) types: Types,
 }
 
 #[derive(Debug)]
@@ -54,12 +55,18 @@ pub(super) enum Form {
     Avro(Box<Encoder>),
 }
 
+impl Form {
+    fn wrapped(schema: &str) -> Self {
+        Self::Wrapped(format!(r#"{{"schema":{schema},"payload":"#))
+    }
+}
+
 /// A table's columns and key, before their schemas are registered.
 pub(super) struct Draft {
     table: TableName,
     topic: String,
     pub(super) fields: Vec<Field>,
-    key: Vec<usize>,
+    pub(super) key: Vec<usize>,
 }
 
 impl Draft {
@@ -105,8 +112,22 @@ impl Draft {
         Ok(())
     }
 
-    pub(super) async fn register(self, client: &Client, settings: &Settings) -> Result<Layout> {
-        let (key_form, _) = self.form(client, settings.format, Part::Key).await?;
+    /// Returns whether a schema in Connect's JSON describes the key.
+    pub(super) fn key_fits(&self, schema: &str) -> bool {
+        self.schema(Part::Key).is_like(schema)
+    }
+
+    /// Keys get `key_schema` as their schema in Connect's JSON, as long as that fits them.
+    pub(super) async fn register(
+        self,
+        client: &Client,
+        settings: &Settings,
+        key_schema: Option<&str>,
+    ) -> Result<Layout> {
+        let key_form = match key_schema.filter(|schema| self.key_fits(schema)) {
+            Some(schema) => Form::wrapped(schema),
+            None => self.form(client, settings.format, Part::Key).await?.0,
+        };
         let (value_form, id) = self.form(client, settings.format, Part::Value).await?;
         let schema = id.filter(|_| settings.format == Format::Json).map(wire::prefix);
         Ok(Layout {
@@ -118,15 +139,14 @@ impl Draft {
             key_form,
             value_form,
             allows_placeholder: settings.allows_placeholder,
+            types: settings.types,
         })
     }
 
     async fn form(&self, client: &Client, format: Format, part: Part) -> Result<(Form, Option<i32>)> {
         let id = self.register_part(client, format, part, false).await?;
         let form = match (format, id) {
-            (Format::Connect, _) => {
-                Form::Wrapped(format!(r#"{{"schema":{},"payload":"#, self.schema(part).to_connect()))
-            }
+            (Format::Connect, _) => Form::wrapped(&self.schema(part).to_connect().to_string()),
             (Format::Avro, Some(id)) => {
                 Form::Avro(Box::new(Encoder::new(Registry::of(client).load(SchemaId::Id(id)).await?, None)?))
             }
@@ -136,7 +156,13 @@ impl Draft {
     }
 
     /// Returns the schema's id, if the format needs one for this part.
-    async fn register_part(&self, client: &Client, format: Format, part: Part, is_trial: bool) -> Result<Option<i32>> {
+    pub(super) async fn register_part(
+        &self,
+        client: &Client,
+        format: Format,
+        part: Part,
+        is_trial: bool,
+    ) -> Result<Option<i32>> {
         let source = match (format, part) {
             (Format::Json, Part::Value) => Source::new(registry::Format::Json, self.schema(part).to_json_schema(None)),
             (Format::Avro, _) if part == Part::Value || !self.key.is_empty() => {

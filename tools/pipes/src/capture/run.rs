@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout};
 use super::catalog::Catalog;
 use super::check::Survey;
 use super::drift::Shape;
+use super::keys;
 use super::publication;
 use super::rules::enforce;
 use super::settings::{Settings, topic_of};
@@ -106,7 +107,7 @@ async fn start(pipe: &Pipe, settings: &Settings) -> Result<Option<Started>> {
     let catalog = Catalog::now(&mut connection, &position.choices.publication, &settings.tables).await?;
     let mut tables = Vec::new();
     for name in &settings.tables {
-        tables.push(admit(pipe, settings, name, &catalog, &state, is_reset).await?);
+        tables.push(admit(pipe, settings, name, &catalog, &state, is_reset, &mut connection).await?);
     }
     let publication = quote_text(&quote_name(&position.choices.publication));
     let options = format!("proto_version '1', publication_names {publication}");
@@ -159,6 +160,7 @@ async fn admit(
     catalog: &Catalog,
     state: &State,
     is_reset: bool,
+    connection: &mut Connection,
 ) -> Result<Table> {
     let facts = catalog.tables.get(name).ok_or_else(|| Error::passing(format!("{name} has gone during the start")))?;
     let topic_name = topic_of(&pipe.name, name);
@@ -180,7 +182,8 @@ async fn admit(
                 (false, true) => first_copy(found.is_some() && topics::has_records(&pipe.client, &topic_name).await?),
                 (false, false) => None,
             };
-            Known { shape: Shape::of(facts), copy, truncated_by: None }
+            let key_schema = keys::inherit(pipe, settings, state, facts, connection).await?;
+            Known { shape: Shape::of(facts), copy, truncated_by: None, key_schema }
         }
     };
     let topic = match found {

@@ -81,6 +81,11 @@ pub(super) fn is_avro_name(name: &str) -> bool {
 }
 
 impl Schema {
+    /// Returns whether the fields of a schema in Connect's JSON have the same names, order and types.
+    pub(super) fn is_like(&self, connect: &str) -> bool {
+        serde_json::from_str(connect).is_ok_and(|other: Value| outline(&other) == outline(&self.to_connect()))
+    }
+
     /// Returns what Connect's JSON has in `schema`.
     pub(super) fn to_connect(&self) -> Value {
         let mut json = match &self.body {
@@ -175,6 +180,12 @@ impl Schema {
         self.parameters.push((key, value.to_string()));
         self
     }
+}
+
+/// Returns the parts of a schema in Connect's JSON that tell how its fields are read.
+fn outline(schema: &Value) -> Value {
+    let inner = schema["fields"].as_array().into_iter().flatten().chain(schema.get("items"));
+    inner.map(|it| json!([it["field"], it["type"], it["name"], it["parameters"]["scale"], outline(it)])).collect()
 }
 
 fn of_kind(kind: &Kind) -> Schema {

@@ -123,7 +123,8 @@ impl Round<'_, '_> {
         if self.lock(facts).await? {
             let (pipe, settings) = (self.stream.pipe, self.stream.settings);
             let draft = Draft::of_catalog(pipe, settings, &mut self.stream.connection, facts).await?;
-            let layout = draft.register(&pipe.client, settings).await?;
+            let key_schema = self.stream.tables[at].known.key_schema.clone();
+            let layout = draft.register(&pipe.client, settings, key_schema.as_deref()).await?;
             if !self.copy_rows(at, &layout, catalog).await? {
                 return Ok(());
             }

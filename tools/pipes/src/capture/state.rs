@@ -15,8 +15,10 @@ use crate::pipe::Pipe;
 
 const POSITION_KEY: &str = "position";
 const TABLES_KEY: &str = "tables";
-/// The timeouts that the producer asks for, in seconds. It takes the first that `transaction.max_timeout` allows.
-const TIMEOUTS: [u64; 8] = [86_400, 21_600, 3600, 1800, 900, 300, 60, 5];
+/// The default of `transaction.max_timeout`, in seconds.
+const USUAL_TIMEOUT: u64 = 900;
+/// The protocol has 31 bits for a timeout's milliseconds.
+const TIMEOUT_MAX: u64 = i32::MAX as u64 / 1000;
 /// The producer's buffer, and so the largest record.
 const BUFFER_BYTES: usize = 64 << 20;
 
@@ -54,6 +56,9 @@ pub(super) struct Known {
     pub(super) copy: Option<Copying>,
     /// The transaction that has truncated the table, until `shape` has the files that it has made.
     pub(super) truncated_by: Option<u32>,
+    /// The schema in Connect's JSON that the topic's keys had when the table joined the pipe.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) key_schema: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,19 +150,25 @@ pub(super) struct Committer {
 
 impl Committer {
     /// Fences the pipe's earlier producer, and ends its transaction. Only then is the stored state final.
+    ///
+    /// The producer gets the longest timeout that `transaction.max_timeout` allows. Reading that setting takes a
+    /// permission for the cluster, so it is found by bisection. A refused request fences no producer.
     pub(super) async fn take_over(pipe: &Pipe) -> Result<Self> {
         // A key stays in one partition, and the search for it would hold up every deletion.
         let producer = pipe.client.producer().tombstones_follow_keys(false);
         let producer =
             producer.buffer_bytes(BUFFER_BYTES).record_bytes_max(BUFFER_BYTES).transactional_id(pipe.topic());
-        let mut timeouts = TIMEOUTS.map(Duration::from_secs).into_iter();
-        loop {
-            let timeout = timeouts.next().expect("the last timeout returns");
-            match producer.clone().transaction_timeout(timeout).build().await {
-                Err(error) if error.code() == ErrorCode::InvalidTransactionTimeout && timeouts.len() > 0 => {}
-                built => return Ok(Self { producer: built?, topic: pipe.topic(), timeout }),
+        let (mut newest, mut allowed, mut refused) = (None, 0_u64, TIMEOUT_MAX + 1);
+        while allowed + 1 < refused {
+            let likely = [USUAL_TIMEOUT, USUAL_TIMEOUT + 1].into_iter().find(|it| allowed < *it && *it < refused);
+            let seconds = likely.unwrap_or(allowed.midpoint(refused));
+            match producer.clone().transaction_timeout(Duration::from_secs(seconds)).build().await {
+                Err(error) if error.code() == ErrorCode::InvalidTransactionTimeout && seconds > 1 => refused = seconds,
+                built => (newest, allowed) = (Some(built?), seconds),
             }
         }
+        let producer = newest.expect("a refusal of one second has returned");
+        Ok(Self { producer, topic: pipe.topic(), timeout: Duration::from_secs(allowed) })
     }
 
     /// Commits the state alone.

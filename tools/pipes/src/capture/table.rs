@@ -87,8 +87,8 @@ impl Table {
         for field in &mut draft.fields {
             field.has_zero = settings.types == Types::Debezium && present(&field.name).is_some_and(|it| it.is_required);
         }
-        self.decoding =
-            Some(Decoding::As { layout: Box::new(draft.register(&pipe.client, settings).await?), generated });
+        let layout = draft.register(&pipe.client, settings, self.known.key_schema.as_deref()).await?;
+        self.decoding = Some(Decoding::As { layout: Box::new(layout), generated });
         Ok(())
     }
 

@@ -1,11 +1,16 @@
 //! The topics of the tables.
 
-use flowstone_client::{Client, NewTopic, StopAt, TopicDescription};
+use bytes::Bytes;
+use flowstone_client::{Client, NewTopic, StartAt, StopAt, TopicDescription};
 
 use crate::error::Result;
 
 /// A row is often larger than a topic takes by default. This is close to the most that brokers allow by default.
 const RECORD_BYTES_MAX: usize = 15 << 20;
+/// The keys of a truncation in a compacted topic: bare, and in Connect's JSON.
+pub(super) const TRUNCATION_KEYS: [&str; 2] = ["{}", r#"{"schema":null,"payload":{}}"#];
+/// How far before its end a search begins in a partition. It goes further if it has found only aborted records.
+const TAILS: [u64; 3] = [16, 16 << 10, 16 << 30];
 
 /// What the pipe must know about a topic.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +54,25 @@ impl Topic {
 /// One partition keeps all changes of a table in order, also those of a changed key and a truncation.
 pub(super) fn definition(name: &str) -> NewTopic {
     NewTopic::new(name).partitions(1)
+}
+
+/// Returns the newest key of a row among the topic's last records.
+pub(super) async fn newest_key(client: &Client, name: &str) -> Result<Option<Bytes>> {
+    let is_of_row = |key: &Bytes| TRUNCATION_KEYS.iter().all(|other| key[..] != *other.as_bytes());
+    for tail in TAILS {
+        let consumer = client.consumer().topic(name).start_at(StartAt::FromEnd(tail)).stop_at(StopAt::End);
+        let (mut consumer, mut newest, mut has_records) = (consumer.build().await?, None, false);
+        while let Some(batch) = consumer.next_batch().await {
+            for record in batch?.iter().map(|record| record.to_record()) {
+                newest = newest.max(record.key.filter(is_of_row).map(|key| (record.timestamp, record.offset, key)));
+                has_records = true;
+            }
+        }
+        if has_records {
+            return Ok(newest.map(|(_, _, key)| key));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns whether a reader of the topic would get a record.

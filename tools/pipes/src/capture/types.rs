@@ -6,7 +6,7 @@ use flowstone_postgres::Connection;
 
 use super::pgoutput::Attribute;
 use super::settings::{Format, Settings, Types};
-use super::values::Kind;
+use super::values::{Kind, UUID_NAME};
 use crate::error::Result;
 
 // The numbers of built-in types are the same in every PostgreSQL.
@@ -32,6 +32,7 @@ const BIT: u32 = 1560;
 const VARBIT: u32 = 1562;
 const NUMERIC: u32 = 1700;
 const UUID: u32 = 2950;
+const TSVECTOR: u32 = 3614;
 const JSONB: u32 = 3802;
 
 /// What the catalog says about a type that is made of others.
@@ -103,7 +104,8 @@ impl Resolver<'_> {
             BYTEA => Kind::Bytes,
             JSON | JSONB => named("io.debezium.data.Json"),
             XML => named("io.debezium.data.Xml"),
-            UUID => named("io.debezium.data.Uuid"),
+            UUID => named(UUID_NAME),
+            TSVECTOR => named("io.debezium.data.Tsvector"),
             DATE => Kind::Date,
             TIME => Kind::Time { is_millis },
             TIMESTAMP => Kind::Timestamp { is_millis },

@@ -5,10 +5,14 @@ use std::io::Write;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use super::settings::Types;
 use super::times;
 
 /// Debezium's stand-in for a large value that an update has not changed.
 const PLACEHOLDER: &str = "__debezium_unavailable_value";
+/// Debezium's stand-in for an array of UUIDs has this one, which is made from the MD5 of that text.
+const PLACEHOLDER_UUID: &str = "b68a35a7-17ad-35b3-af2a-ae46edb4545a";
+pub(super) const UUID_NAME: &str = "io.debezium.data.Uuid";
 /// Debezium's numbers for the timestamps `infinity` and `-infinity`, in either unit.
 const INFINITE_TIMESTAMPS: [&str; 2] = ["9223372036825200000", "-9223372036832400000"];
 const INFINITE_DATES: [&str; 2] = ["2147483647", "-2147483648"];
@@ -59,7 +63,7 @@ pub(super) enum Kind {
     /// The digits in two's complement, and their scale.
     VariableDecimal,
     Microseconds,
-    /// The bytes of a bit string, with its last bit first.
+    /// The fewest bytes of a bit string as a number, with the lowest byte first.
     Bits {
         length: i32,
     },
@@ -131,7 +135,7 @@ impl Kind {
             },
             Self::Bits { .. } => {
                 let byte = |bits: &[u8]| bits.iter().fold(0_u8, |byte, bit| byte << 1 | bit & 1);
-                push_base64(&text.as_bytes().rchunks(8).map(byte).collect::<Vec<_>>(), out);
+                push_base64(&Vec::from_iter(text.trim_start_matches('0').as_bytes().rchunks(8).map(byte)), out);
             }
             Self::Point => write_point(text, out)?,
             // JSON has no place for bounds that do not begin at 1, as in `[0:1]={7,8}`.
@@ -142,12 +146,18 @@ impl Kind {
     }
 
     /// Appends the stand-in for a large value that is missing.
-    pub(super) fn write_placeholder(&self, out: &mut Vec<u8>) {
+    pub(super) fn write_placeholder(&self, types: Types, out: &mut Vec<u8>) {
         match self {
             Self::Bytes | Self::Bits { .. } => push_base64(PLACEHOLDER.as_bytes(), out),
             Self::Array { element, .. } => {
                 out.push(b'[');
-                element.write_placeholder(out);
+                match (types, &**element) {
+                    (Types::Debezium, Self::Integer { .. } | Self::Date) => {
+                        push(&Vec::from_iter(PLACEHOLDER.bytes().map(|byte| byte.to_string())).join(","), out);
+                    }
+                    (Types::Debezium, Self::Text { name: Some(UUID_NAME) }) => push_string(PLACEHOLDER_UUID, out),
+                    _ => element.write_placeholder(types, out),
+                }
                 out.push(b']');
             }
             _ => push_string(PLACEHOLDER, out),

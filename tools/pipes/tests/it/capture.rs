@@ -4,5 +4,6 @@ mod altering;
 mod checking;
 mod connecting;
 mod continuing;
+mod moving;
 mod records;
 mod shop;

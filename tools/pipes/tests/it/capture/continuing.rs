@@ -1,10 +1,11 @@
 //! Restarts, takeovers and failovers: the pipe goes on without a gap or a repetition, or it stops.
 
-use flowstone_client::{AlterTopic, NewTopic};
+use flowstone_client::{AlterTopic, Client, NewTopic};
 use flowstone_pipes::State;
 use flowstone_postgres::{Connection, Target};
-use flowstone_test_support::postgres::Postgres;
+use flowstone_test_support::postgres::{Database, Postgres};
 use flowstone_test_support::until;
+use flowstone_test_worlds::single;
 
 use super::shop::{Shop, changes, operations};
 use crate::support::{Running, World};
@@ -59,6 +60,22 @@ async fn transaction_beyond_the_buffers_appears_whole_or_not_at_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn transactions_get_the_longest_timeout_that_the_brokers_allow() {
+    for (setting, seconds) in [("15m", 900), ("16m", 960), ("59s", 59)] {
+        let Some(database) = Database::create() else { return };
+        database.sql(TABLE);
+        let broker = single::World::with(&[("transaction.max_timeout", setting)]).await;
+        let client = Client::builder(broker.address()).connect().await.unwrap();
+        let text = format!("name = '{}'\n[from]\npostgres = '{}'\ntables = ['t']", database.name(), database.url());
+        let running = Running::start(&client, &text);
+        running.until("the end of the copy", |status| status.state == State::Running).await;
+        let described = client.admin().describe_transaction(&format!("{}.pipe", database.name())).await.unwrap();
+        assert_eq!(described.summary.timeout_ms, seconds * 1000);
+        running.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn runners_that_take_over_pass_each_change_once() {
     let Some(shop) = Shop::new(TABLE, "tables = ['t']").await else { return };
     let mut running = shop.run().await;
@@ -71,6 +88,28 @@ async fn runners_that_take_over_pass_each_change_once() {
     }
     assert_eq!(operations(&shop.until_equal("t").await), format!("r{}", "c".repeat(120)));
     running.until("no lag", |status| status.lag_bytes == Some(0) && status.held_bytes.is_some()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_that_is_older_than_the_position_arrives_after_a_restart() {
+    // A server of its own, since the transaction would hold up the copies of other tests.
+    let Some(server) = Postgres::start() else { return };
+    server.sql("postgres", TABLE);
+    let (world, url) = (World::new().await, server.url("postgres"));
+    let text = format!("name = 'a'\n[from]\npostgres = '{url}'\ntables = ['t']");
+    let running = Running::start(&world.client, &text);
+    running.until("the end of the copy", |status| status.state == State::Running).await;
+    let mut session = Connection::open(&Target::parse(&url).unwrap()).await.unwrap();
+    session.execute("begin; insert into t values (2)").await.unwrap();
+    // The rows of a `COPY` share one position in the WAL.
+    server.sql("postgres", "copy t from stdin;\n3\n4\n\\.\n");
+    changes(&world, "a.public.t", 3).await;
+    running.stop().await;
+
+    session.execute("commit").await.unwrap();
+    let _running = Running::start(&world.client, &text);
+    let changes = changes(&world, "a.public.t", 4).await;
+    assert_eq!(Vec::from_iter(changes.iter().map(|it| it.key["id"].as_i64().unwrap())), [1, 3, 4, 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
