@@ -39,13 +39,8 @@ impl<K: Key, V: Value> Stream<K, V> {
             placed.pass_newest(step, steps, Some(AsOf::NEWEST));
             return next;
         }
-        let id = placed.pass_to_operator(
-            &self.lookup_name(table, "lookup"),
-            step,
-            table,
-            (&mut next, steps),
-            Wanted::AtTime,
-        );
+        let id = placed.pass_to_operator(&self.lookup_name(table, "lookup"), step, (&mut next, steps), Wanted::AtTime);
+        next.await_table(id, table);
         let mut plan = self.lineage.plan();
         for &(store, ref touched) in &table.stores {
             plan.operators[store].lookups.push(id);
@@ -64,7 +59,8 @@ impl<K: Key, V: Value> Stream<K, V> {
     }
 
     /// Gives each record the newest value that its key has in a table. A record waits until the app has read what had been
-    /// written to the table, whatever their timestamps are. Nothing is corrected, so a replay may find other values.
+    /// written to the table, whatever their timestamps are. A change of the table corrects nothing, so a replay may find
+    /// other values. If the stream withdraws a record, the result that it gave is withdrawn.
     ///
     /// If the stream and the table come from one topic without a shuffle, the order of its records decides.
     #[track_caller]
@@ -78,22 +74,25 @@ impl<K: Key, V: Value> Stream<K, V> {
     {
         let step = self.step("lookup_newest");
         let (placed, mut next, steps) = self.beside(table, step, Arc::new(f));
-        if next.lineage.feeds.len() == 1 {
+        let is_in_order = next.lineage.feeds.len() == 1;
+        if is_in_order && !placed.lineage.is_correctable {
             placed.pass_newest(step, steps, None);
             return next;
         }
-        placed.pass_to_operator(&self.lookup_name(table, "newest"), step, table, (&mut next, steps), Wanted::Newest);
+        let name = self.lookup_name(table, "newest");
+        let id = placed.pass_to_operator(&name, step, (&mut next, steps), Wanted::Newest);
+        if !is_in_order {
+            next.await_table(id, table);
+        }
         next.lineage.is_held_back = true;
         next
     }
 
-    /// Passes the records to a new operator with the store `name`, in which they can wait for the table. It gives its
-    /// results to `next`.
+    /// Passes the records to a new operator with the store `name`. It gives its results to `next`.
     fn pass_to_operator<T: Value, U: Value>(
         &self,
         name: &str,
         step: StepId,
-        table: &Table<K, T>,
         (next, steps): Onward<'_, K, V, T, U>,
         wanted: Wanted,
     ) -> OperatorId
@@ -106,14 +105,18 @@ impl<K: Key, V: Value> Stream<K, V> {
         self.outlet.add(move |scope, key, value| {
             scope.with(id, |lookup: &mut Lookup<K, V, T, U>, scope| lookup.add(scope, key, value))
         });
-        next.lineage.clocks.iter_mut().for_each(|clock| clock.lookups.push(id));
         let mut plan = self.lineage.plan();
         let topic = plan.operators[id].store.as_ref().map(|store| plan.changelog_topic(store));
         if let Some(carried) = plan.carried.get_mut(&topic.unwrap_or_default()) {
             carried.value = Some(crate::topic::short_name::<V>());
         }
-        plan.operators[id].awaits.clone_from(&table.lineage.clocks);
         id
+    }
+
+    /// Lets the records wait for the table in the lookup whose results this stream has.
+    fn await_table<T>(&mut self, lookup: OperatorId, table: &Table<K, T>) {
+        self.lineage.clocks.iter_mut().for_each(|clock| clock.lookups.push(lookup));
+        self.lineage.plan().operators[lookup].awaits.clone_from(&table.lineage.clocks);
     }
 
     /// Brings the records into the tasks of the table.

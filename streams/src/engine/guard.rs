@@ -78,6 +78,7 @@ impl Scope {
         match caught(|| work(self)) {
             Err(error) if error.is_refusal() => {
                 (self.moment, self.origin, self.own_headers, self.as_of) = before;
+                self.found = None;
                 self.reject_with_key(key, error)?;
                 self.step = step;
                 Ok(())

@@ -52,7 +52,7 @@ pub(crate) use operator::{AfterTick, Operator, Tick};
 pub(crate) use outbox::{CORRECTION, Destination, Outbox, Outgoing, header_bytes};
 pub(crate) use outlet::Outlet;
 pub(crate) use queue::Queue;
-pub(crate) use scope::{Origin, Scope};
+pub(crate) use scope::{Found, Origin, Scope};
 pub(crate) use start::{Extent, GroupPosition, InputStart, Start, out_of_range};
 pub(crate) use state::{State, named, tag};
 pub(crate) use task::{Commit, Task, Urgency};

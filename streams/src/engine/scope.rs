@@ -6,6 +6,8 @@ use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use serde_bytes::ByteBuf;
+
 use super::fetch::{ERASED, Records};
 use super::notices::Notices;
 use super::{AsOf, CORRECTION, Header, Moment, Notice, Operator, Outbox, OwnedRecord, Standing, Timeline, Times};
@@ -16,6 +18,9 @@ use crate::timestamp::NO_TIME;
 
 /// How far a record's time may be ahead of the clock. One time in a wrong unit must not end all windows.
 const AHEAD_MAX: i64 = 86_400_000;
+
+/// What a lookup has read: the name of each store, with the key's encoded value there.
+pub(crate) type Found = Vec<(String, Option<ByteBuf>)>;
 
 /// The record of an input from which a value comes.
 #[derive(Clone)]
@@ -62,6 +67,8 @@ pub(crate) struct Scope {
     pub(crate) timeline: Timeline,
     /// While a lookup reads its table: the moment for which it asks.
     pub(crate) as_of: Option<AsOf>,
+    /// While a lookup reads its table for a value that is not firm. A store gives what this has for it, or adds to it.
+    pub(crate) found: Option<Found>,
     /// While later steps get the deletions of expired keys: their store.
     pub(crate) expiring: Option<OperatorId>,
     /// Counts the changes that have gone into the task's journals.
@@ -102,6 +109,7 @@ impl Scope {
             own_headers: None,
             no_headers: Rc::default(),
             as_of: None,
+            found: None,
             expiring: None,
             changes: 0,
             notices: Notices::default(),

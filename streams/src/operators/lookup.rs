@@ -5,8 +5,9 @@
 //! that, so that a change of the table from before its time can correct its result. Records are kept in pages, in the
 //! order of their arrival: that costs no entry for each record, and a correction reads only the pages from its time on.
 //!
-//! A lookup of the newest value only waits. It keeps no record that has been told.
+//! A lookup of the newest value keeps no record that has been told, but [what it has found](findings) for a tentative one.
 
+mod findings;
 mod page;
 
 use std::collections::VecDeque;
@@ -23,6 +24,7 @@ use crate::timestamp::millis;
 use crate::topic::{Data, Value, message_pack};
 
 pub(crate) use page::is_waiting;
+use findings::Findings;
 use page::{Kept, OpenPage, Page};
 
 pub(crate) type Finder<V, T, U> = Arc<dyn Fn(V, Option<&T>) -> U + Send + Sync>;
@@ -63,6 +65,7 @@ pub(crate) struct Lookup<K, V, T, U> {
     dropped_to: i64,
     /// The keys that have changed at a time up to `told_to`, each with its [`AsOf::known`] from before.
     disturbed: HashMap<Vec<u8>, (u64, i64)>,
+    findings: Findings,
     /// The key and the value of the current record.
     buffer: Vec<u8>,
 }
@@ -75,7 +78,13 @@ impl<K: Key, V, T, U: Value> Steps<K, V, T, U> {
         scope.as_of = as_of.filter(|_| !is_injected(Bug::LookupTakesNewest));
         let found = (self.get)(scope, &key);
         (scope.as_of, scope.step) = (None, step);
-        self.out.push(scope, key, (self.f)(value, found?.as_ref()))?;
+        self.pass_on(scope, key, value, found?)
+    }
+
+    #[inline]
+    fn pass_on(&self, scope: &mut Scope, key: K, value: V, found: Option<T>) -> Result<()> {
+        let step = scope.step;
+        self.out.push(scope, key, (self.f)(value, found.as_ref()))?;
         scope.step = step;
         Ok(())
     }
@@ -100,6 +109,7 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
                 || plan.operators[id].awaits.iter().any(can_lag),
             is_once: plan.run == Run::Once,
             steps,
+            findings: Findings::open(&state)?,
             state,
             told_to: told.iter().map(|page| page.latest).max().unwrap_or(i64::MIN),
             dropped_to: i64::MIN,
@@ -123,7 +133,7 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
     pub(crate) fn add(&mut self, scope: &mut Scope, key: K, value: V) -> Result<()> {
         let waits = self.waits || self.first_waiting().is_some();
         if self.wanted == Wanted::Newest && !waits {
-            return self.steps.tell(scope, key, value, None);
+            return self.tell_newest(scope, key, value);
         }
         let (mut buffer, time) = (std::mem::take(&mut self.buffer), self.asks_for(scope.moment));
         buffer.clear();
@@ -152,6 +162,35 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
         }
         self.told_to = self.told_to.max(time);
         scope.at(moment, |scope| self.steps.tell(scope, key, value, Some(AsOf { time, known: None })))
+    }
+
+    #[inline]
+    fn tell_newest(&mut self, scope: &mut Scope, key: K, value: V) -> Result<()> {
+        let (moment, step) = (scope.moment, scope.step);
+        if moment.standing == Standing::Firm {
+            return self.steps.tell(scope, key, value, None);
+        }
+        // A value that cannot be encoded is found by its id.
+        let mut bytes = Vec::new();
+        let _ = (message_pack().encode)(&value, &mut bytes);
+        let (name, is_withdrawal) = (findings::name(moment, &key::bytes_of(&key), &bytes), moment.standing.is_withdrawal());
+        let earlier = if is_withdrawal { findings::take(&mut self.state, &name)? } else { None };
+        if is_withdrawal && earlier.is_none() {
+            scope.miss_withdrawal();
+        }
+        scope.found = Some(earlier.unwrap_or_default());
+        let row = (self.steps.get)(scope, &key);
+        let found = scope.found.take().unwrap_or_default();
+        scope.step = step;
+        if !is_withdrawal {
+            self.findings.keep(&mut self.state, name, &found)?;
+        }
+        self.steps.pass_on(scope, key, value, row?)
+    }
+
+    /// Returns the time before which no withdrawal can come, or still waits.
+    fn withdraws_from(&self, tick: Tick) -> i64 {
+        self.waiting.iter().chain(self.open.page()).map(|page| page.least_seen).fold(tick.firm, i64::min)
     }
 
     fn store_open(&mut self) -> Result<()> {
@@ -221,12 +260,15 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
         Ok(())
     }
 
-    fn tell_kept(&self, scope: &mut Scope, kept: &Kept, standing: Standing, known: Option<(u64, i64)>) -> Result<()> {
+    fn tell_kept(&mut self, scope: &mut Scope, kept: &Kept, standing: Standing, known: Option<(u64, i64)>) -> Result<()> {
         let (moment, as_of) = (Moment { standing, ..kept.moment }, self.as_of(self.asks_for(kept.moment), known));
         let decoded = K::decode(&kept.key).and_then(|key| Ok((key, (message_pack().decode)(&kept.value)?)));
         scope.for_record(kept.origin.clone(), |scope| {
             scope.own_headers.clone_from(&kept.headers);
             scope.at(moment, |scope| match decoded {
+                Ok((key, value)) if as_of.is_none() => {
+                    scope.attempt(&kept.key, |scope| self.tell_newest(scope, key, value)).map(drop)
+                }
                 Ok((key, value)) => {
                     scope.attempt(&kept.key, |scope| self.steps.tell(scope, key, value, as_of)).map(drop)
                 }
@@ -293,6 +335,7 @@ impl<K: Key, V: Data, T: Value, U: Value> Operator for Lookup<K, V, T, U> {
         !self.disturbed.is_empty()
             || self.first_waiting().is_some_and(|page| self.is_ready(page, tick))
             || self.has_old_page(tick)
+            || self.findings.has_any_before(tick.firm) && self.findings.has_any_before(self.withdraws_from(tick))
     }
 
     fn tick(&mut self, scope: &mut Scope, tick: Tick) -> Result<()> {
@@ -305,6 +348,10 @@ impl<K: Key, V: Data, T: Value, U: Value> Operator for Lookup<K, V, T, U> {
         {
             self.dropped_to = self.dropped_to.max(page.latest);
             page.remove(&mut self.state)?;
+        }
+        let from = self.withdraws_from(tick);
+        if self.findings.has_any_before(from) {
+            self.findings.forget_some(&mut self.state, from)?;
         }
         Ok(())
     }

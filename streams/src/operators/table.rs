@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::engine::injected_bugs::{Bug, is_injected};
 use crate::engine::{
-    AfterTick, AsOf, Bytes, Cache, HashMap, Journal, Notice, Operator, Replay, Scope, Standing, State, Tick,
+    AfterTick, AsOf, Bytes, Cache, Found, HashMap, Journal, Notice, Operator, Replay, Scope, Standing, State, Tick,
 };
 use crate::error::{BoxError, Result};
 use crate::key::{self, Key};
@@ -104,6 +104,11 @@ impl<K: Key, V: Value> TableStore<K, V> {
 
     /// Returns a key's value: the current one, or else the one for which a lookup asks.
     pub(crate) fn get(&mut self, scope: &mut Scope, key: &K) -> Result<Option<V>> {
+        if let Some(mut found) = scope.found.take() {
+            let value = self.get_as_found(scope, key, &mut found);
+            scope.found = Some(found);
+            return value;
+        }
         if let Some((rule, as_of)) = self.expiry.rule().zip(scope.as_of) {
             return self.get_expiring(scope, rule, key, as_of);
         }
@@ -129,6 +134,19 @@ impl<K: Key, V: Value> TableStore<K, V> {
                 )
             });
         }
+        Ok(value)
+    }
+
+    /// Returns the value that `found` has of this store. If it has none, the current one is added.
+    fn get_as_found(&mut self, scope: &mut Scope, key: &K, found: &mut Found) -> Result<Option<V>> {
+        let (bytes, state) = (key::bytes_of(key), &self.values.state);
+        if let Some((_, earlier)) = found.iter().find(|(store, _)| store == state.name()) {
+            return earlier.as_ref().map(|earlier| state.decode(self.codec, &bytes, earlier)).transpose();
+        }
+        let value = self.get(scope, key)?;
+        let state = &self.values.state;
+        let encoded = value.as_ref().map(|value| state.encoded(self.codec, &bytes, value)).transpose()?;
+        found.push((state.name().to_owned(), encoded.map(Into::into)));
         Ok(value)
     }
 

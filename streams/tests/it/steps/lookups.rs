@@ -104,3 +104,25 @@ fn old_record_waits_for_the_windows_of_its_table() {
     assert_eq!(results(&mut test, ">5000 a 1, >5000 a 11, >5000 a 12, 5000 a 10, 5000 a 25, 5000 a 90"), "a 10:1");
     assert_eq!(results(&mut test, "+100"), "a 25:2, a 90:2");
 }
+
+#[test]
+fn withdrawal_gets_the_newest_value_that_its_record_got() {
+    for (is_shuffled, has_one_topic) in [(false, false), (true, false), (false, true)] {
+        let app = app().quiet_after(Some(ms(100)));
+        let stream = app.stream(IN);
+        let table = if has_one_topic { stream.to_table("last") } else { app.table(OTHER) };
+        let counts = stream.window(Window::tumbling(ms(10))).count("counts").map(|it| it.value.to_string());
+        let counts = if is_shuffled { moved(&counts) } else { counts };
+        counts.lookup_newest(&table.map(|value| value.to_uppercase()), with_found).to(OUT);
+        let mut test = app.test();
+        let mut with_row = |row: &str, time: u8| {
+            let change = if has_one_topic { String::new() } else { format!(">{time} a {row}, ") };
+            let found = results(&mut test, &format!("{change}{time} a {row}, +200"));
+            test.crash();
+            found
+        };
+        assert_eq!([with_row("p", 1), with_row("q", 2), with_row("r", 3)], ["a 1P", "a 2Q (1P)", "a 3R (2Q)"]);
+        // What is kept goes once the window is firm.
+        assert_eq!(results(&mut test, "3500000 b x, 7000000 b x, 7000001 b x").matches("a ").count(), 0);
+    }
+}

@@ -135,3 +135,18 @@ fn plan_lists_the_steps_and_the_state_that_grows() {
     );
     assert_eq!(query.growing_state().len(), 2);
 }
+
+#[test]
+fn corrected_window_leaves_the_group_that_its_row_had_then() {
+    let windows = "SELECT k, count(*) AS m FROM tumble(s, t, INTERVAL 10 SECOND) GROUP BY k, window_start";
+    let mut pipe = pipe(&format!("SELECT n, sum(m) AS m FROM ({windows}) JOIN c ON id = length(k) GROUP BY n"));
+    for (n, expected) in [(7, r#"{"n":7,"m":1}"#), (8, r#"{"n":8,"m":2}"#)] {
+        pipe.send(sent("c", "1", &format!(r#"{{"n": {n}}}"#)));
+        pipe.send(sent("s", "", &at(1)));
+        pipe.test.advance(Duration::from_secs(60));
+        let changes = pipe.changes();
+        assert_eq!(changes.contains(&change(r#"{"n":7}"#, "")), n == 8, "{changes:?}");
+        assert_eq!(changes.into_iter().filter_map(|(_, row)| row).collect::<Vec<_>>(), [expected]);
+        pipe.test.crash();
+    }
+}
