@@ -138,6 +138,8 @@ pub(crate) struct Input {
     pub(crate) is_awaited: bool,
     /// Whether it feeds the table of a lookup, and the stream of none. Its records are taken before all others.
     pub(crate) goes_first: bool,
+    /// The lookup that alone reads this shuffle. Its records then wait here for the table, and need no pages.
+    pub(crate) waits_for: Option<OperatorId>,
     pub(crate) is_table: bool,
 }
 
@@ -252,8 +254,8 @@ impl Plan {
     }
 
     pub(crate) fn input(&mut self, topic: String, step: StepId, time: TimeSource) -> InputId {
-        let (is_timed, holds_results, is_awaited, goes_first, is_table) = Default::default();
-        self.inputs.push(Input { topic, step, time, is_timed, holds_results, is_awaited, goes_first, is_table });
+        let (is_timed, holds_results, is_awaited, goes_first, waits_for, is_table) = Default::default();
+        self.inputs.push(Input { topic, step, time, is_timed, holds_results, is_awaited, goes_first, waits_for, is_table });
         self.inputs.len() - 1
     }
 
@@ -332,6 +334,10 @@ impl Plan {
         for (id, input) in self.inputs.iter_mut().enumerate() {
             input.goes_first = lookups().flat_map(|it| &it.awaits).any(|clock| clock.input == id)
                 && lookups().flat_map(|it| &it.clocks).all(|clock| clock.input != id);
+            if input.is_awaited || self.run != Run::Stored {
+                // The table may need these records. Or they would fill a queue in memory, which stops the table's reader.
+                input.waits_for = None;
+            }
             if self.run == Run::Once {
                 // The time tells each task of the end. Until that, no table is complete, even if its source is read.
                 (input.is_timed, input.goes_first) = (true, false);

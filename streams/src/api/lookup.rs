@@ -84,6 +84,9 @@ impl<K: Key, V: Value> Stream<K, V> {
         if !is_in_order {
             next.await_table(id, table);
         }
+        if self.lineage.is_moved {
+            self.lineage.plan().inputs[placed.lineage.feeds[0]].waits_for = Some(id);
+        }
         next.lineage.is_held_back = true;
         next
     }

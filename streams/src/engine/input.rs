@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use flowstone_client::Cursor;
 
 use super::marks::Writers;
-use super::{Extent, Fetch, HashMap, Raw};
+use super::{Extent, Fetch, HashMap, Raw, shuffle};
 use crate::key;
 use crate::plan::InputId;
 
@@ -14,8 +14,8 @@ const RECORD_BYTES: usize = 64;
 
 pub(crate) struct Input {
     pub(super) id: InputId,
-    /// Fetches with records, each with its size.
-    queue: VecDeque<(Fetch, usize)>,
+    /// Fetches with records, each with its size and the time of its arrival.
+    queue: VecDeque<(Fetch, usize, i64)>,
     /// Index of the next record in the first fetch.
     pub(super) next: usize,
     queued_bytes: usize,
@@ -32,6 +32,8 @@ pub(crate) struct Input {
     pub(super) silent_since: i64,
     /// An offset that was readable at a time of the clock. Once it is reached, the input was caught up at that time.
     pub(super) goal: Option<(i64, i64)>,
+    /// Records that were written after this time of the clock are [held](Self::is_held).
+    pub(super) free_to: i64,
     pub(super) writers: Writers,
     pub(super) keys: KeySample,
 }
@@ -50,6 +52,7 @@ impl Input {
             active_at: now,
             silent_since: now,
             goal: None,
+            free_to: i64::MAX,
             writers,
             keys: KeySample::default(),
         }
@@ -61,8 +64,8 @@ impl Input {
         if fetch.records.count() > 0 {
             let bytes = fetch.iter().map(|raw| size(raw) + RECORD_BYTES).sum::<usize>() + fetch.records.header_bytes();
             (self.queued_bytes, self.active_at, self.silent_since) = (self.queued_bytes + bytes, now, now);
-            self.queue.push_back((fetch, bytes));
-        } else if let Some((last, _)) = self.queue.back_mut() {
+            self.queue.push_back((fetch, bytes, now));
+        } else if let Some((last, ..)) = self.queue.back_mut() {
             last.next = fetch.next;
         } else {
             self.finished = fetch.next;
@@ -74,7 +77,7 @@ impl Input {
     }
 
     pub(super) fn front(&self) -> Option<&Fetch> {
-        self.queue.front().map(|(fetch, _)| fetch)
+        self.queue.front().map(|(fetch, ..)| fetch)
     }
 
     /// Returns the next record.
@@ -82,10 +85,19 @@ impl Input {
         self.front()?.records.raw(self.next)
     }
 
+    /// Returns whether a record of the first fetch must wait for the table of its lookup. Its arrival counts too, because
+    /// the clock of its writer may be far ahead.
+    #[inline]
+    pub(super) fn is_held(&self, raw: Raw<'_>) -> bool {
+        raw.timestamp > self.free_to
+            && self.queue.front().is_some_and(|(.., arrived)| *arrived > self.free_to)
+            && !shuffle::is_mark(raw)
+    }
+
     /// Moves past the records before index `next` of the first fetch.
     pub(super) fn advance_to(&mut self, next: usize) {
         self.next = next;
-        if let Some((fetch, bytes)) = self.queue.pop_front_if(|(fetch, _)| next >= fetch.records.count()) {
+        if let Some((fetch, bytes, _)) = self.queue.pop_front_if(|(fetch, ..)| next >= fetch.records.count()) {
             (self.finished, self.next) = (fetch.next, 0);
             self.queued_bytes -= bytes;
         }

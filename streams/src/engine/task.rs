@@ -12,7 +12,7 @@ use super::marks::{Marks, Writers};
 use super::shuffle::{self, Mark};
 use super::{
     CacheBudget, Changelog, Code, Extent, Fetch, InputRecord, Moment, Origin, Outbox, Raw, Scope, Standing, Start,
-    State, StoreRecord, Tick, Times, limit, start,
+    State, StoreRecord, Tick, Timeline, Times, limit, start,
 };
 use crate::error::{Error, ErrorKind, FailedSum, Result, panic_message};
 use crate::key;
@@ -93,6 +93,9 @@ impl Task {
             let record = start.ledger.inputs.get(&plan.inputs[input].topic);
             let position = start::position(layout, (input, id.number), *facts, record)?;
             let mut opened = Input::new(input, position, facts.extent, Writers::new(layout, input, record), now);
+            if plan.inputs[input].waits_for.is_some() {
+                opened.free_to = NO_TIME;
+            }
             if let Some(record) = record {
                 let times = &mut scope.timeline.inputs[input];
                 (times.firm, times.provisional) = (record.time, record.provisional.unwrap_or(record.time));
@@ -251,9 +254,8 @@ impl Task {
         let layout = &self.scope.layout;
         let (mut first, mut second) = (None, (i64::MAX, usize::MAX));
         for (index, input) in self.inputs.iter().enumerate() {
-            let Some(head) = input.head().map(|raw| (time_of(&layout.plan.inputs[input.id], raw), index)) else {
-                continue;
-            };
+            let Some(raw) = input.head().filter(|raw| !input.is_held(*raw)) else { continue };
+            let head = (time_of(&layout.plan.inputs[input.id], raw), index);
             second = second.min(first.map_or(second, |first| head.max(first)));
             first = Some(first.map_or(head, |first| head.min(first)));
         }
@@ -276,6 +278,7 @@ impl Task {
             while next < first + LOOK_EVERY
                 && self.scope.calls.full_steps == 0
                 && let Some(raw) = records.raw(next).filter(|raw| (time_of(input, *raw), index) <= until)
+                && !self.inputs[index].is_held(raw)
             {
                 if let Some(origin) = &mut self.scope.origin {
                     origin.index = next;
@@ -361,11 +364,13 @@ impl Task {
         }
         self.follow_clock();
         let Scope { layout, timeline, operators, now, .. } = &mut self.scope;
+        let caught_up = |timeline: &Timeline, id: OperatorId| {
+            timeline.earliest(&layout.plan.operators[id].awaits, |input| layout.plan.inputs[input].is_ahead()).caught_up
+        };
         let due = layout.stages[self.id.stage].operators.iter().find_map(|&id| {
             let (plan, operator) = (&layout.plan.operators[id], operators[id].as_mut()?);
             let Times { firm, provisional, .. } = timeline.of(&plan.clocks);
-            let caught_up = timeline.earliest(&plan.awaits, |input| layout.plan.inputs[input].is_ahead()).caught_up;
-            let table = Times { caught_up, ..timeline.of(&plan.awaits) };
+            let table = Times { caught_up: caught_up(timeline, id), ..timeline.of(&plan.awaits) };
             let needed = plan.lookups.iter().map(|lookup| timeline.needs[*lookup]).fold(Times::ENDLESS.firm, i64::min);
             let tick = Tick { time: provisional, firm, now: *now, table, needed };
             if operator.is_due(tick) {
@@ -377,6 +382,9 @@ impl Task {
         self.is_behind = due.is_some();
         if !self.is_behind {
             self.marks.settle(timeline);
+            for input in &mut self.inputs {
+                input.free_to = layout.plan.inputs[input.id].waits_for.map_or(i64::MAX, |id| caught_up(timeline, id));
+            }
         }
         due
     }

@@ -106,7 +106,7 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
             wanted,
             history: millis(plan.settings.lookup_history),
             waits: (steps.is_table_held_back && wanted == Wanted::AtTime)
-                || plan.operators[id].awaits.iter().any(can_lag),
+                || plan.operators[id].awaits.iter().any(can_lag) && plan.inputs.iter().all(|it| it.waits_for != Some(id)),
             is_once: plan.run == Run::Once,
             steps,
             findings: Findings::open(&state)?,

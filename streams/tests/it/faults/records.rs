@@ -213,7 +213,7 @@ async fn key_with_half_of_all_records_is_stored_once_per_commit_and_is_noted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backlog_finds_the_newest_rows_of_a_table_that_was_filled_after_it() {
     const PRICES: Topic<String, u64> = Topic::new("prices", json());
-    for is_shuffled in [false, true] {
+    for (is_shuffled, is_moved) in [(false, false), (true, false), (true, true)] {
         let scene = Scene::of(1, &[("words", 1), ("prices", 1), ("counts", 1)]).await;
         let now = Timestamp::now().0;
         scene.brokers.send([word_at("a", now - 10_000_000)]).await;
@@ -222,7 +222,13 @@ async fn backlog_finds_the_newest_rows_of_a_table_that_was_filled_after_it() {
         scene.brokers.send([("1", 20_000_000), ("7", 0)].map(price)).await;
         let app = scene.app("state");
         let prices = if is_shuffled { app.table(PRICES).shuffle() } else { app.table(PRICES) };
-        app.stream(WORDS).lookup_newest(&prices, |_, price| price.copied().unwrap_or(0)).to(COUNTS);
+        let words = app.stream(WORDS).with_key();
+        let words = if is_moved { words.key_by(|(word, _)| word.clone()) } else { words };
+        words.lookup_newest(&prices, |_, price| price.copied().unwrap_or(0)).to(COUNTS);
         scene.run_to(app, &[("a".to_owned(), 7)].into()).await;
+        if is_moved {
+            // The record has waited in its shuffle.
+            assert!(scene.brokers.records("app.words.prices.newest.changelog").await.is_empty());
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! The bytes of rows and keys in state and shuffles: the number of values, then a tag and the content of each.
 
+use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_bytes::ByteBuf;
 
 use super::datum::Datum;
 
@@ -134,7 +134,21 @@ impl Serialize for Tuple {
 
 impl<'de> Deserialize<'de> for Tuple {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let values = unpack(&ByteBuf::deserialize(deserializer)?);
-        values.map(Self).ok_or_else(|| serde::de::Error::custom("the bytes are no row of a query"))
+        deserializer.deserialize_bytes(Unpacker)
+    }
+}
+
+/// Reads a row from bytes where they are.
+struct Unpacker;
+
+impl Visitor<'_> for Unpacker {
+    type Value = Tuple;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a row of a query")
+    }
+
+    fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<Tuple, E> {
+        unpack(bytes).map(Tuple).ok_or_else(|| E::custom("the bytes are no row of a query"))
     }
 }
