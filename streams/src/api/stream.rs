@@ -7,7 +7,7 @@ use futures::{FutureExt, TryFutureExt};
 use super::followers::{Followers, Treatment, refuse};
 use super::lineage::Lineage;
 use crate::engine::{Moment, Outlet, Scope, Standing, shuffle};
-use crate::error::{BoxError, Result};
+use crate::error::{BoxError, Result, Stop};
 use crate::key::Key;
 use crate::operators::calls::{Call, Calls};
 use crate::operators::pairs::{Paired, Pairs};
@@ -210,6 +210,21 @@ impl<K: Key, V: Value> Stream<K, V> {
                 true => items.collect::<Vec<_>>().into_iter().try_for_each(pass_on),
                 false => items.try_for_each(pass_on),
             }
+        })
+    }
+
+    /// Tells the app how many bytes of memory each value takes. It otherwise goes by the size of the records, so steps that
+    /// make large values of small records can take more than its [memory](crate::App::memory).
+    ///
+    /// The results of one record cannot be divided among commits, nor those of some thousand keys of a window. The app stops
+    /// if they have more than `at_once_max` bytes.
+    #[track_caller]
+    pub fn weigh(&self, at_once_max: usize, bytes: impl Fn(&V) -> usize + Send + Sync + 'static) -> Self {
+        self.then(self.step("weigh"), move |scope, key, value, out| {
+            if scope.weigh(bytes(&value)) <= at_once_max {
+                return out.push(scope, key, value);
+            }
+            scope.reject_for(Box::new(Stop(format!("more than {at_once_max} bytes of results are made at once"))))
         })
     }
 

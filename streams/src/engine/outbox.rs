@@ -54,6 +54,8 @@ pub(crate) struct Outbox {
     /// For a run that only reads: a `Vec<(K, Option<V>)>`.
     pub(crate) results: Option<Box<dyn Any + Send>>,
     result_count: usize,
+    /// What large values take besides: as results, or in sums before a shuffle.
+    pub(super) weighed_bytes: usize,
 }
 
 /// Returns the space that headers take in a record, at most.
@@ -156,7 +158,7 @@ impl Outbox {
 
     pub(crate) fn bytes(&self) -> usize {
         let records = self.entries.bytes() + self.destinations.len() * size_of::<Destination>();
-        // The sizes of these are not known.
-        records + self.header_bytes + (self.dead_letters.len() + self.result_count) * 1024
+        // The sizes of these are not known, unless the program has weighed them.
+        records + self.header_bytes + self.weighed_bytes + (self.dead_letters.len() + self.result_count) * 1024
     }
 }

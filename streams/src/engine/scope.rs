@@ -18,6 +18,10 @@ use crate::timestamp::NO_TIME;
 
 /// How far a record's time may be ahead of the clock. One time in a wrong unit must not end all windows.
 const AHEAD_MAX: i64 = 86_400_000;
+/// A piece of work ends early once it has made this many bytes.
+const PIECE_BYTES: usize = 1 << 20;
+/// About what a sum before a shuffle counts as in any case.
+const SMALL_VALUE_BYTES: usize = 256;
 
 /// What a lookup has read: the name of each store, with the key's encoded value there.
 pub(crate) type Found = Vec<(String, Option<ByteBuf>)>;
@@ -82,6 +86,8 @@ pub(crate) struct Scope {
     /// By [`OperatorId`]. An operator is taken out while it runs.
     pub(super) operators: Vec<Option<Box<dyn Operator>>>,
     pub(super) notices: Notices,
+    /// The bytes that have been [weighed](Self::weigh) in the current piece of work, and the outbox's size before it.
+    piece: (usize, usize),
     /// Input and offset of the last dead letter, so that a record with several bad parts is copied once.
     last_rejected: Option<(InputId, i64)>,
 }
@@ -124,6 +130,7 @@ impl Scope {
             calls: Calls::default(),
             late: 0,
             buffer: Vec::new(),
+            piece: (0, 0),
             last_rejected: None,
         }
     }
@@ -141,6 +148,25 @@ impl Scope {
         self.step = self.layout.plan.operators[id].step;
         let mut lent = Lent { operator: self.operators[id].take(), scope: self, id };
         work(lent.operator.as_deref_mut().expect("an operator of this task that is not running"), lent.scope)
+    }
+
+    /// Begins a piece of work: some records, or a tick.
+    pub(super) fn begin_piece(&mut self) {
+        self.piece = (0, self.outbox.bytes());
+    }
+
+    /// Returns whether the piece of work should end, so that the task can see whether a commit is due.
+    #[inline]
+    pub(crate) fn is_piece_full(&self) -> bool {
+        self.piece.0 + self.outbox.bytes() >= self.piece.1 + PIECE_BYTES
+    }
+
+    /// Counts the memory of a value, and returns the sum for the current piece of work.
+    #[inline]
+    pub(crate) fn weigh(&mut self, bytes: usize) -> usize {
+        self.outbox.weighed_bytes += bytes.saturating_sub(SMALL_VALUE_BYTES);
+        self.piece.0 += bytes;
+        self.piece.0
     }
 
     /// Runs `work` for a record with other times.

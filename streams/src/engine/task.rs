@@ -17,7 +17,7 @@ use super::{
 use crate::error::{Error, ErrorKind, FailedSum, Result, panic_message};
 use crate::key;
 use crate::layout::{Layout, TaskId};
-use crate::plan::{self, OperatorId, TimeSource};
+use crate::plan::{self, InputId, OperatorId, TimeSource};
 use crate::store::{Entries, KEY_BYTES_MAX, Pair};
 use crate::timestamp::{NO_TIME, millis};
 
@@ -62,8 +62,10 @@ pub(crate) struct Task {
     /// Whether equal keys of several inputs must meet here.
     is_meeting: bool,
     marks: Marks,
-    /// Whether an operator has work left. Records wait for that, or a backlog would keep time from ever settling.
-    is_behind: bool,
+    /// The first operator that has work left. Records wait for that, or a backlog would keep time from ever settling.
+    due: Option<OperatorId>,
+    /// The only input whose records are taken; see [`drain`](Self::drain).
+    draining: Option<InputId>,
     /// Whether the sources end at the ends that are known.
     is_ending: bool,
     /// Whether a step has run since the last commit.
@@ -116,7 +118,7 @@ impl Task {
             scope.operators[operator] = Some(code.openers[operator](state.transpose()?, layout, operator)?);
         }
         let (is_meeting, marks) = (stage.inputs.len() > 1, Marks::new(layout, &stage.inputs));
-        let (is_behind, has_changes, has_read_marks, taken_bytes) = (false, false, false, 0);
+        let (has_changes, has_read_marks, taken_bytes) = (false, false, 0);
         Ok(Self {
             id,
             code: code.clone(),
@@ -125,7 +127,8 @@ impl Task {
             changelogs,
             is_meeting,
             marks,
-            is_behind,
+            due: None,
+            draining: None,
             is_ending: false,
             has_changes,
             has_read_marks,
@@ -197,10 +200,17 @@ impl Task {
         self.is_ending = true;
     }
 
+    /// Makes the task take only the records of a shuffle that is full, or with `None` those of all inputs again. They then
+    /// also go before the work of operators that do not read them, since that may be what fills the shuffle.
+    pub(crate) fn drain(&mut self, shuffle: Option<InputId>) {
+        assert!(self.scope.is_once, "only in a run with an end does no step depend on the order among inputs");
+        self.draining = shuffle;
+    }
+
     /// Returns whether all inputs have ended, and the last [`run`](Self::run) has left no work but a commit.
     pub(crate) fn has_ended(&self) -> bool {
         let has_ended = |input: &Input| Times::is_end(self.scope.timeline.inputs[input.id].firm);
-        self.inputs.iter().all(has_ended) && !self.is_behind && self.scope.calls.values == 0
+        self.inputs.iter().all(has_ended) && self.due.is_none() && self.scope.calls.values == 0
     }
 
     /// Does a bounded piece of work, and returns whether there was any. It does none once the changes have `bytes_max`.
@@ -211,8 +221,13 @@ impl Task {
             let calls = task.scope.calls.values;
             task.poll_calls(context)?;
             let mut has_worked = task.scope.calls.values < calls;
+            if let Some((due, shuffle)) = task.due.zip(task.draining)
+                && !task.scope.layout.plan.operators[due].feeds.contains(&shuffle)
+            {
+                return Ok(task.take_records(bytes_max)? > 0 || has_worked);
+            }
             has_worked |= task.tick(bytes_max)? > 0;
-            if !task.is_behind && task.take_records(bytes_max)? > 0 {
+            if task.due.is_none() && task.take_records(bytes_max)? > 0 {
                 has_worked = true;
                 task.tick(bytes_max)?;
             }
@@ -248,6 +263,10 @@ impl Task {
     /// Returns the index of the input whose record is next, and the time up to which it stays so. Returns `None` if
     /// there is no record, or if the broker has one that may be older.
     fn oldest_input(&self) -> Option<(usize, (i64, usize))> {
+        if let Some(shuffle) = self.draining {
+            let index = self.inputs.iter().position(|input| input.id == shuffle && input.head().is_some())?;
+            return Some((index, (i64::MAX, usize::MAX)));
+        }
         if self.inputs.iter().any(Input::is_awaited) {
             return None;
         }
@@ -275,7 +294,9 @@ impl Task {
             let input = &layout.plan.inputs[id];
             self.scope.origin = Some(Origin { input: id, records: records.clone(), index: first });
             let mut next = first;
+            self.scope.begin_piece();
             while next < first + LOOK_EVERY
+                && !self.scope.is_piece_full()
                 && self.scope.calls.full_steps == 0
                 && let Some(raw) = records.raw(next).filter(|raw| (time_of(input, *raw), index) <= until)
                 && !self.inputs[index].is_held(raw)
@@ -345,6 +366,7 @@ impl Task {
             && self.changed_bytes() < bytes_max
         {
             let written = self.changed_bytes();
+            self.scope.begin_piece();
             self.scope.with_any(id, |operator, scope| operator.tick(scope, tick))?;
             if let Some(rest) = self.scope.with_any(id, |operator, _| operator.after_tick()) {
                 rest(&mut self.scope)?;
@@ -379,8 +401,8 @@ impl Task {
             (timeline.holds[id], timeline.needs[id]) = operator.holds(tick)?;
             None
         });
-        self.is_behind = due.is_some();
-        if !self.is_behind {
+        self.due = due.map(|(id, _)| id);
+        if due.is_none() {
             self.marks.settle(timeline);
             for input in &mut self.inputs {
                 input.free_to = layout.plan.inputs[input.id].waits_for.map_or(i64::MAX, |id| caught_up(timeline, id));
@@ -518,7 +540,7 @@ impl Task {
 }
 
 /// Tells the log if a query would look for the record's key in another task.
-fn note_misplaced(scope: &mut Scope, input: plan::InputId, raw: Raw<'_>) {
+fn note_misplaced(scope: &mut Scope, input: InputId, raw: Raw<'_>) {
     if let Some(key) = raw.key.filter(|key| scope.layout.partition_for(input, key) != scope.number) {
         scope.note(super::Notice::Misplaced, |scope| {
             format!(

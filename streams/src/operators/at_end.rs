@@ -42,8 +42,7 @@ impl<K: Key, V: Value> AtEnd<K, V> {
             keys.extend(of_store(scope, from)?);
         }
         // Each store has given its least keys, so none is missing among the least of all.
-        let next = keys.iter().nth(PIECE - 1).map(|last| [&last[..], &[0]].concat());
-        for bytes in keys.iter().take(PIECE) {
+        for (index, bytes) in keys.iter().enumerate() {
             let undecodable =
                 |error| Error::new(ErrorKind::Step, format!("a key of a table cannot be decoded: {error}"));
             let key = K::decode(bytes).map_err(undecodable)?;
@@ -51,8 +50,11 @@ impl<K: Key, V: Value> AtEnd<K, V> {
                 Some(value) => self.out.push(scope, key.clone(), value),
                 None => Ok(()),
             })?;
+            if index + 1 == PIECE || scope.is_piece_full() {
+                return Ok(Phase::Passes([&bytes[..], &[0]].concat()));
+            }
         }
-        Ok(next.map_or(Phase::Done, Phase::Passes))
+        Ok(Phase::Done)
     }
 }
 

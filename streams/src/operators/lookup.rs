@@ -57,6 +57,8 @@ pub(crate) struct Lookup<K, V, T, U> {
     state: State,
     told: VecDeque<Page>,
     waiting: VecDeque<Page>,
+    /// How many records of the first waiting page have been told. Only an app that recovers nothing stops within a page.
+    told_of_first: usize,
     /// The newest records. Their results have been passed on, unless `waits` is set or an older page still waits.
     open: OpenPage,
     /// The latest time for which the table has been asked.
@@ -115,6 +117,7 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
             dropped_to: i64::MIN,
             told,
             waiting,
+            told_of_first: 0,
             open: OpenPage::default(),
             disturbed: HashMap::default(),
             buffer: Vec::new(),
@@ -301,7 +304,14 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
             self.store_open()?;
         }
         let Some(mut page) = self.waiting.pop_front() else { return Ok(()) };
-        for kept in page.read(&self.state, scope, |_, _| true)? {
+        let may_stop = self.wanted == Wanted::Newest && scope.layout.plan.run != Run::Stored;
+        let records = page.read(&self.state, scope, |_, _| true)?;
+        for (index, kept) in records.into_iter().enumerate().skip(std::mem::take(&mut self.told_of_first)) {
+            if may_stop && scope.is_piece_full() {
+                self.told_of_first = index;
+                self.waiting.push_front(page);
+                return Ok(());
+            }
             self.tell_kept(scope, &kept, kept.moment.standing, None)?;
         }
         if self.wanted == Wanted::Newest {

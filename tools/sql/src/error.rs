@@ -154,6 +154,7 @@ impl From<flowstone_streams::Error> for Error {
             flowstone_streams::ErrorKind::BadRecord => ErrorKind::BadRecord,
             flowstone_streams::ErrorKind::Denied => ErrorKind::Denied,
             flowstone_streams::ErrorKind::Cluster => ErrorKind::Cluster,
+            flowstone_streams::ErrorKind::LocalState => ErrorKind::Limit,
             _ => ErrorKind::Failed,
         };
         let mut error = Self::new(kind, cause.to_string());

@@ -8,7 +8,7 @@ use crate::json::infer::Inference;
 use crate::json::{read, write};
 use crate::plan::Mode;
 use crate::query::{Bound, Query, bind};
-use crate::rows::{GRACE, results};
+use crate::rows::{Limits, results};
 use crate::source::topic::Source;
 use crate::syntax::STACK_BYTES;
 use crate::value::datum::Datum;
@@ -24,7 +24,7 @@ pub const TARGETS: [(&str, Target); 2] = [("sql_text", sql_text), ("sql_record",
 pub fn sql_text(data: &[u8]) {
     for mode in [Mode::Once, Mode::Follow] {
         match declared(&String::from_utf8_lossy(data), mode) {
-            Ok(query) => drop((query.plan(), results(&App::new("query"), &query.plan, GRACE, 0))),
+            Ok(query) => drop((query.plan(), results(&App::new("query"), &query.plan, Limits::default(), 0))),
             Err(error) => assert!(error.place().is_some(), "{error}"),
         }
     }

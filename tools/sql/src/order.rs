@@ -29,9 +29,8 @@ impl Sorter {
         self.order.limit == Some(0)
     }
 
-    /// Takes rows, and returns those that are results already. A row without values is only padding.
-    pub(crate) fn add(&mut self, mut rows: Vec<Tuple>) -> Result<Vec<Tuple>, Error> {
-        rows.retain(|row| !row.0.is_empty());
+    /// Takes rows, and returns those that are results already.
+    pub(crate) fn add(&mut self, rows: Vec<Tuple>) -> Result<Vec<Tuple>, Error> {
         if self.order.directions.is_empty() {
             return Ok(self.within_limit(rows));
         }

@@ -37,7 +37,7 @@ pub(crate) fn add(app: &App, plan: &Plan, topic: &str, schema: Option<Loaded>, g
     }
     app.fingerprint(&fingerprint(plan, topic));
 
-    let flow = Builder::build(app, plan, grace);
+    let flow = Builder::build(app, plan, grace, None);
     let (columns, count) = (plan.columns.clone(), plan.columns.len());
     let value = move |row: Tuple| encoded(&row.0, &columns, schema.as_ref());
     let Some(key_columns) = plan.key.as_deref().map(Arc::<[Column]>::from) else {

@@ -6,9 +6,6 @@ use crate::expr::tree::{Expr, Made, Op};
 use crate::value::datum::{Datum, Fault, memory_bytes};
 use crate::value::packing::Tuple;
 
-/// Most bytes of the rows that `unnest` makes of one row.
-const UNNESTED_BYTES_MAX: usize = 64 << 20;
-
 /// A step whose expression is [placed](Expr::placed).
 #[derive(Clone)]
 pub(crate) enum Instruction {
@@ -23,6 +20,8 @@ pub(crate) struct Program {
     instructions: Vec<Instruction>,
     /// Each with whether it may take its column out of the row, because nothing reads that later.
     outputs: Vec<(Expr, bool)>,
+    /// Most bytes of the texts and lists that are made of one row. The rows of `unnest` may have half as many.
+    made_bytes_max: usize,
 }
 
 /// The results of one row. There is seldom more than one, which then needs no list.
@@ -43,7 +42,7 @@ impl IntoIterator for Results {
 }
 
 impl Program {
-    pub(crate) fn new(instructions: Vec<Instruction>, outputs: Vec<Expr>) -> Self {
+    pub(crate) fn new(instructions: Vec<Instruction>, outputs: Vec<Expr>, made_bytes_max: usize) -> Self {
         let is_once = !instructions.iter().any(|it| matches!(it, Instruction::Unnest(_)));
         let mut read_later = std::collections::BTreeSet::new();
         let with_take = |expr: Expr| {
@@ -53,7 +52,7 @@ impl Program {
         };
         let mut outputs: Vec<_> = outputs.into_iter().rev().map(with_take).collect();
         outputs.reverse();
-        Self { instructions, outputs }
+        Self { instructions, outputs, made_bytes_max }
     }
 
     pub(crate) fn can_drop(&self) -> bool {
@@ -76,7 +75,7 @@ impl Program {
     #[inline]
     pub(crate) fn run(&self, Tuple(mut row): Tuple) -> Result<Results, Fault> {
         let mut results = Results::default();
-        self.run_from(0, &mut row, &mut results, &Made::default()).map(|()| results)
+        self.run_from(0, &mut row, &mut results, &Made::up_to(self.made_bytes_max)).map(|()| results)
     }
 
     /// Runs a program without `unnest`.
@@ -101,10 +100,10 @@ impl Program {
                     let length = row.len();
                     for item in items {
                         results.bytes += size_of::<Datum>();
-                        if results.bytes > UNNESTED_BYTES_MAX {
+                        if results.bytes > self.made_bytes_max / 2 {
                             return Err(format!(
                                 "`unnest` makes more than {} MiB of rows of it",
-                                UNNESTED_BYTES_MAX >> 20
+                                (self.made_bytes_max / 2) >> 20
                             ));
                         }
                         row.truncate(length);

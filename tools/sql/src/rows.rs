@@ -15,15 +15,13 @@ use crate::order::Sorter;
 use crate::plan::{Mode, Plan};
 use crate::steps::{Builder, Total};
 use crate::value::cast;
-use crate::value::datum::{Datum, memory_bytes};
+use crate::value::datum::Datum;
 use crate::value::packing::{Key, Tuple, key_of, values_of};
 
 /// How long windows and joins wait for records that are out of order, unless a query says otherwise.
 pub const GRACE: Duration = Duration::from_secs(60);
 /// Most sorted rows in a batch.
 const BATCH_ROWS_MAX: usize = 4096;
-/// The size at which the engine counts each result, when it decides to hand them over.
-const RESULT_BYTES: usize = 1024;
 /// The least memory that the engine takes.
 const ENGINE_BYTES_MIN: usize = 16 << 20;
 
@@ -36,6 +34,9 @@ pub struct Limits {
     pub memory_bytes: usize,
     /// The size of that folder. By default there is no limit.
     pub disk_bytes: Option<u64>,
+    /// The texts and lists that expressions make of one record; 128 MiB by default. If it is set, all rows that a record
+    /// finds in a join may have twice as many bytes.
+    pub record_bytes: Option<usize>,
     /// The threads that compute. By default there is one for each core.
     pub threads: Option<usize>,
     /// With [`Mode::Follow`], how long records may be out of order; [`GRACE`] by default.
@@ -44,7 +45,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { time: None, memory_bytes: 256 << 20, disk_bytes: None, threads: None, grace: GRACE }
+        Self { time: None, memory_bytes: 256 << 20, disk_bytes: None, record_bytes: None, threads: None, grace: GRACE }
     }
 }
 
@@ -78,10 +79,10 @@ pub struct Row {
 pub(crate) fn results(
     app: &App,
     plan: &Plan,
-    grace: Duration,
+    limits: Limits,
     sorted_bytes_max: usize,
 ) -> (Results<Key, Tuple>, Ending) {
-    let mut flow = Builder::build(app, plan, grace);
+    let mut flow = Builder::build(app, plan, limits.grace, limits.record_bytes);
     let ending = Ending {
         sorter: Sorter::new(plan.order.clone(), sorted_bytes_max),
         totals: flow.totals(&plan.outputs),
@@ -91,18 +92,8 @@ pub(crate) fn results(
         return (flow.table(&plan.outputs).results(), ending);
     }
     let (has_key, count) = (plan.key.is_some(), plan.columns.len());
-    let mut rows = flow.stream(&plan.outputs);
-    if plan.mode == Mode::Once {
-        rows = rows.flat_map(padded);
-    }
+    let rows = flow.stream(&plan.outputs);
     (rows.key_by(move |row| if has_key { key_of(&row.0[count..]) } else { Key::new() }).results(), ending)
-}
-
-/// Adds empty rows to a large one, which the [`Sorter`] drops. Otherwise the engine would gather thousands of rows,
-/// whatever their size.
-fn padded(row: Tuple) -> impl Iterator<Item = Tuple> {
-    let count = memory_bytes(&row.0) / RESULT_BYTES;
-    std::iter::once(row).chain(std::iter::repeat_n(Tuple::default(), count))
 }
 
 impl Ending {
@@ -137,7 +128,7 @@ impl Rows {
         if let Some(registry) = registry {
             app = app.registry(registry);
         }
-        let (results, ending) = results(&app, &plan, limits.grace, sorted_bytes);
+        let (results, ending) = results(&app, &plan, limits, sorted_bytes);
         let reading = match plan.mode {
             Mode::Once => before(deadline, app.read_once(client, results)).await?,
             Mode::Follow | Mode::Pipe => before(deadline, app.follow(client, results)).await?,
@@ -231,6 +222,11 @@ impl Row {
     /// Appends an array with the same values.
     pub fn write_json_array(&self, out: &mut Vec<u8>) {
         write::array(&self.values, self.plan.columns.iter().map(|column| &column.kind), out);
+    }
+
+    /// Returns how many bytes the row has as JSON at least. Escapes and names of fields can make it many times its memory.
+    pub fn json_bytes_min(&self) -> usize {
+        self.values.iter().zip(&self.plan.columns).map(|(value, column)| write::bytes_min(value, &column.kind)).sum()
     }
 
     /// Appends an object with the [key](crate::Query::key). A row replaces the earlier one that has the same key.

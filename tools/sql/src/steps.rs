@@ -11,11 +11,11 @@ use std::time::Duration;
 use flowstone_streams::{App, Stream, Table, Timestamp, Topic, Window, Within};
 
 use crate::expr::sums::{Merge, merge};
-use crate::expr::tree::{ColumnId, Expr, Made};
+use crate::expr::tree::{ColumnId, Expr, MADE_BYTES_MAX, Made};
 use crate::plan::{Group, Join, JoinKind, Mode, Node, Origin, Plan, Shape, Step};
 use crate::program::{Instruction, Program};
 use crate::source::reader::Reader;
-use crate::value::datum::{Datum, Fault};
+use crate::value::datum::{Datum, Fault, memory_bytes};
 use crate::value::packing::{Key, Tuple, key_of, values_of};
 use crate::value::time::MILLISECOND;
 
@@ -36,6 +36,7 @@ pub(crate) struct Flow {
     sessions_at: usize,
     totals: Vec<Total>,
     mode: Mode,
+    record_bytes: Option<usize>,
     /// Makes the steps of all flows fail. The engine looks for its end only between runs of many records.
     pub(crate) is_stopped: Arc<AtomicBool>,
 }
@@ -62,6 +63,8 @@ pub(crate) struct Builder<'a> {
     app: &'a App,
     plan: &'a Plan,
     grace: Duration,
+    /// See [`Limits::record_bytes`](crate::Limits::record_bytes).
+    record_bytes: Option<usize>,
     /// A stream is read once, because it has one event time.
     streams: BTreeMap<usize, Rows>,
     store_count: usize,
@@ -70,9 +73,9 @@ pub(crate) struct Builder<'a> {
 
 impl<'a> Builder<'a> {
     /// Returns the flow from which the plan's outputs are computed.
-    pub(crate) fn build(app: &'a App, plan: &'a Plan, grace: Duration) -> Flow {
-        let flow = Self { app, plan, grace, streams: BTreeMap::new(), store_count: 0, is_stopped: Arc::default() }
-            .flow(&plan.root);
+    pub(crate) fn build(app: &'a App, plan: &'a Plan, grace: Duration, record_bytes: Option<usize>) -> Flow {
+        let (streams, store_count, is_stopped) = Default::default();
+        let flow = Self { app, plan, grace, record_bytes, streams, store_count, is_stopped }.flow(&plan.root);
         app.call_steps("the query");
         flow
     }
@@ -83,8 +86,8 @@ impl<'a> Builder<'a> {
     }
 
     fn start(&self, input: Input, layout: Vec<ColumnId>) -> Flow {
-        let (mode, is_stopped) = (self.plan.mode, self.is_stopped.clone());
-        Flow { input, instructions: Vec::new(), layout, sessions_at: 0, totals: Vec::new(), mode, is_stopped }
+        let (mode, record_bytes, is_stopped) = (self.plan.mode, self.record_bytes, self.is_stopped.clone());
+        Flow { input, instructions: Vec::new(), layout, sessions_at: 0, totals: Vec::new(), mode, record_bytes, is_stopped }
     }
 
     fn flow(&mut self, node: &Node) -> Flow {
@@ -247,12 +250,13 @@ impl<'a> Builder<'a> {
                 let (left, right) =
                     (keyed(left.stream(&left_exprs), is_left), keyed(right.stream(&right_exprs), false));
                 let (within, condition) = (Within::between(from, to).grace(self.grace), condition.take());
+                let made_bytes_max = self.record_bytes.unwrap_or(MADE_BYTES_MAX);
                 let matched = move |row: &Tuple, partner: Option<&Tuple>| {
                     let row = pair(row.clone(), partner);
                     let holds = condition
                         .as_ref()
                         .filter(|_| partner.is_some())
-                        .map(|it| Ok(it.eval(&row.0, &Made::default())?.is_true()));
+                        .map(|it| Ok(it.eval(&row.0, &Made::up_to(made_bytes_max))?.is_true()));
                     holds.unwrap_or(Ok::<_, Fault>(true)).map(|holds| holds.then_some(row)).transpose()
                 };
                 let pairs = match is_left {
@@ -276,7 +280,11 @@ impl Flow {
     }
 
     fn program(&self, exprs: &[Expr]) -> Program {
-        Program::new(self.instructions.clone(), exprs.iter().map(|expr| expr.placed(&self.layout)).collect())
+        self.program_of(&self.instructions, exprs.iter().map(|expr| expr.placed(&self.layout)).collect())
+    }
+
+    fn program_of(&self, instructions: &[Instruction], outputs: Vec<Expr>) -> Program {
+        Program::new(instructions.to_vec(), outputs, self.record_bytes.unwrap_or(MADE_BYTES_MAX))
     }
 
     /// Returns the totals in this flow, with `exprs` computed for their rows.
@@ -305,19 +313,20 @@ impl Flow {
             false => program.run(row),
         })
         .flat_map(|results| results)
+        .weigh(self.record_bytes.map_or(usize::MAX, |bytes| bytes.saturating_mul(2)), |row| memory_bytes(&row.0))
     }
 
     /// Also returns a row that adds nothing for each row of the sessions, if a step may drop that. In SQL, `WHERE` comes
     /// after the sessions, so a dropped row still holds its session together.
     fn with_session_marks(&self, exprs: &[Expr], key_count: usize) -> Rows {
         let (before, after) = self.instructions.split_at(self.sessions_at);
-        if !Program::new(after.to_vec(), Vec::new()).can_drop() {
+        if !self.program_of(after, Vec::new()).can_drop() {
             return self.stream(exprs);
         }
         let (keys, parts) = exprs.split_at(key_count);
         let nothing = parts.iter().map(|part| Expr::literal(Datum::Null, part.kind.clone()));
         let marks = keys.iter().map(|key| key.placed(&self.layout)).chain(nothing).collect();
-        self.stream(exprs).merge(&self.stream_of(Program::new(before.to_vec(), marks)))
+        self.stream(exprs).merge(&self.stream_of(self.program_of(before, marks)))
     }
 
     /// Returns a table of `exprs`, in which a row that has failed is its fault.

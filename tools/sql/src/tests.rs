@@ -14,7 +14,7 @@ use flowstone_streams::{App, Test, Timestamp, Topic};
 
 use crate::fuzz_targets::declared;
 use crate::value::packing::Key;
-use crate::{Error, GRACE, Mode, Query, Row, output, rows};
+use crate::{Error, Limits, Mode, Query, Row, output, rows};
 
 const PARTITIONS: i32 = 3;
 /// The timestamp of the first record: 2024-03-01 00:00:00.
@@ -36,7 +36,7 @@ fn sent<'a>(topic: &'a str, key: &'a str, value: &'a str) -> Sent<'a> {
 
 fn once(query: &Query, records: &[Sent<'_>]) -> Result<Vec<Row>, Error> {
     let app = App::new("query");
-    let (results, mut ending) = rows::results(&app, &query.plan, GRACE, 1 << 20);
+    let (results, mut ending) = rows::results(&app, &query.plan, Limits::default(), 1 << 20);
     let mut test = app.test_once(PARTITIONS, results);
     for (time, Sent { topic, partition, key, value }) in (START..).zip(records) {
         test.send(topic, *partition, Timestamp(time), key.map(str::as_bytes), value.map(str::as_bytes));

@@ -28,8 +28,10 @@ use crate::visitor::Visitor;
 
 const TIME_MAX: Duration = Duration::from_secs(30);
 const ROWS_MAX: usize = 10_000;
-/// An answer takes no further row once it has this size.
+/// Size of an answer, and of what expressions make of one record.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// What follows the last row, at most.
+const END_BYTES: usize = 32;
 /// Memory for groups, joins and sorting.
 const STATE_BYTES_MAX: usize = 64 << 20;
 /// Size of the temporary folder for groups and joins beyond that.
@@ -107,6 +109,7 @@ async fn answer(
     let limits = Limits {
         memory_bytes: STATE_BYTES_MAX,
         disk_bytes: Some(DISK_BYTES_MAX),
+        record_bytes: Some(ANSWER_BYTES_MAX),
         threads: Some(1),
         ..Limits::default()
     };
@@ -134,15 +137,18 @@ async fn gather(query: &Query, rows: &mut Rows, request: &Request) -> Result<Vec
     let is_cut = 'rows: loop {
         let Some(batch) = rows.next().await? else { break false };
         for row in &batch {
-            if count == request.limit || body.len() >= ANSWER_BYTES_MAX {
+            if count == request.limit {
                 break 'rows true;
             }
+            let Some(json) = written(row, query, request, ANSWER_BYTES_MAX.saturating_sub(body.len() + END_BYTES)) else {
+                if count > 0 {
+                    break 'rows true;
+                }
+                let message = format!("the first row has more than {} MiB; {WITHOUT_LIMITS}", ANSWER_BYTES_MAX >> 20);
+                return Err(Failure::invalid(message).with_status(StatusCode::UNPROCESSABLE_ENTITY));
+            };
             body.extend((count > 0).then_some(b','));
-            if request.as_text {
-                write_texts(row, query.columns().len(), &mut body);
-            } else {
-                row.write_json_array(&mut body);
-            }
+            body.extend(json);
             count += 1;
         }
     };
@@ -150,9 +156,19 @@ async fn gather(query: &Query, rows: &mut Rows, request: &Request) -> Result<Vec
     Ok(body)
 }
 
-fn write_texts(row: &Row, columns: usize, body: &mut Vec<u8>) {
-    let texts = Vec::from_iter((0..columns).map(|column| row.text(column)));
-    serde_json::to_writer(body, &texts).expect("texts are written to memory");
+/// Returns a row's JSON, unless it has more than `bytes_max`.
+fn written(row: &Row, query: &Query, request: &Request, bytes_max: usize) -> Option<Vec<u8>> {
+    if row.json_bytes_min() > bytes_max {
+        return None;
+    }
+    let mut json = Vec::new();
+    if request.as_text {
+        let texts = Vec::from_iter((0..query.columns().len()).map(|column| row.text(column)));
+        serde_json::to_writer(&mut json, &texts).expect("texts are written to memory");
+    } else {
+        row.write_json_array(&mut json);
+    }
+    (json.len() <= bytes_max).then_some(json)
 }
 
 impl From<Error> for Failure {

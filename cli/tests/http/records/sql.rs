@@ -45,3 +45,18 @@ async fn mistakes_have_their_status_and_leave_the_broker_running() {
     ask(format!("CREATE TABLE \"{topic}\" (id BIGINT); SELECT id FROM \"{topic}\"")).await.fails(422, "offset 0");
     api.post("sql", json!({"sql": "SELECT 1", "limit": 10_001})).await.fails(400, "from 1 to 10000");
 }
+
+#[tokio::test]
+async fn answer_and_what_a_record_makes_have_8_mib_at_most() {
+    let cluster = Cluster::open();
+    let (api, _turn) = (cluster.api(1), cluster.turn_to_search().await);
+    let record = json!({"x": "a".repeat(1000), "control": "\u{1}".repeat(1500)}).to_string();
+    let topic = topic_with(&api, &[&record, &record]).await;
+    let ask = async |columns: &str| api.post("sql", json!({"sql": format!("SELECT {columns} FROM \"{topic}\"")})).await;
+    let megabytes = |count: usize| vec!["replace(x, 'a', x)"; count].join(", ");
+
+    let cut = ask(&megabytes(5)).await.ok();
+    assert_eq!((cut["rows"].as_array().map(Vec::len), &cut["is_cut"]), (Some(1), &json!(true)));
+    ask(&megabytes(9)).await.fails(422, "makes more than 8 MiB");
+    ask("replace(x, 'a', control)").await.fails(422, "the first row has more than 8 MiB");
+}

@@ -9,6 +9,8 @@ use crate::topic::{Data, message_pack};
 
 /// Fewest entries that one tick reads from each slice.
 const SLICE_PIECE_MIN: usize = limit(8, 1);
+/// If entries have more bytes than this on average, a tick reads fewer.
+const ENTRY_BYTES: usize = 512;
 
 impl<K: Key, V, A: Data> Slices<K, V, A> {
     /// Returns the end of the next window to close.
@@ -38,14 +40,16 @@ impl<K: Key, V, A: Data> Slices<K, V, A> {
         // A slice that fills its limit has more keys. Only the keys up to the least last one are complete.
         let mut complete_to: Option<Vec<u8>> = None;
         for (tag, slice) in parts {
-            let (full, bound) = (entries.len() + limit, complete_to.as_deref().map(|last| [last, &[0]].concat()));
+            let (full, full_bytes) = (entries.len() + limit, entries.bytes() + limit * ENTRY_BYTES);
+            let is_full = |entries: &Entries| entries.len() == full || entries.bytes() >= full_bytes;
+            let bound = complete_to.as_deref().map(|last| [last, &[0]].concat());
             let to = bound.map_or_else(|| entry(tag, slice + 1, b""), |bound| entry(tag, slice, &bound));
             self.state.visit(&entry(tag, slice, &from), &to, &mut |entry, sum| {
                 entries.push(&entry[PREFIX_BYTES..], Some(sum));
-                entries.len() < full
+                !is_full(&entries)
             })?;
-            if entries.len() == full {
-                complete_to = Some(entries.get(full - 1).0.to_vec());
+            if is_full(&entries) {
+                complete_to = Some(entries.get(entries.len() - 1).0.to_vec());
             }
             if (tag, slice) == (tag::OWN, oldest) {
                 of_oldest = entries.len();

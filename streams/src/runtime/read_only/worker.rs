@@ -263,6 +263,9 @@ fn poll_work(shared: &Shared, tasks: &mut Tasks, full: Option<InputId>, context:
     let (now, is_once, mut is_ready) = (Timestamp::now().0, shared.layout.plan.run == Run::Once, false);
     let may_work = |id: &TaskId| full.is_none_or(|full| shared.layout.stages[id.stage].inputs.contains(&full));
     for (_, Open { task, has_ended, .. }) in tasks.iter_mut().filter(|(id, _)| may_work(id)) {
+        if is_once {
+            task.drain(full);
+        }
         is_ready |= task.run(now, shared.shares.changes, context)?;
         *has_ended = task.has_ended();
         is_ready |= *has_ended || is_once && task.has_new_time();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flowstone_client::schemas::{Format, RegisterSchema, Source};
 use flowstone_client::{AlterTopic, Record};
-use flowstone_streams::{App, BoxError, ErrorKind, Key, Reading, Topic, Value, Window};
+use flowstone_streams::{App, BoxError, ErrorKind, Key, Reading, Stream, Topic, Value, Window};
 use flowstone_test_support::{soon, until};
 
 use super::scene::{Scene, WORDS, assert_says, counts, numbered_words};
@@ -94,6 +94,52 @@ async fn app_waits_for_its_reader_and_can_be_stopped_halfway() {
     assert_eq!(all(&mut other.read_once(&scene.brokers.client, count).await.unwrap()).await, [((), 200_000)]);
     soon("the stop", reading.stop()).await;
     assert!(MADE.load(Ordering::Relaxed) < 50_000, "{MADE:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_results_come_in_small_batches_from_records_tables_and_lookups() {
+    let scene = Scene::new(1).await;
+    scene.send(numbered_words(100)).await;
+    let steps: [fn(&App) -> Stream<String, ()>; 3] = [
+        |app| app.stream(WORDS).map(drop),
+        |app| app.stream(WORDS).count("counts").at_end().map(drop),
+        |app| {
+            let words = app.stream(WORDS);
+            words.lookup_newest(&words.shuffle().count("counts"), |_, _| ())
+        },
+    ];
+    for (number, steps) in steps.into_iter().enumerate() {
+        let app = App::new("query").memory(MEMORY);
+        // They only claim their size.
+        let large = steps(&app).weigh(2 << 20, |()| 1 << 20);
+        let (mut reading, mut count) = (app.read_once(&scene.brokers.client, large.results()).await.unwrap(), 0);
+        while let Some(batch) = soon("results", reading.next()).await.unwrap() {
+            assert!(batch.len() <= 4, "{} results of steps {number}", batch.len());
+            count += batch.len();
+        }
+        assert_eq!(count, 100);
+    }
+
+    let app = App::new("query");
+    let large = app.stream(WORDS).flat_map(|_| [(); 3]).weigh(2 << 20, |()| 1 << 20);
+    let mut reading = app.read_once(&scene.brokers.client, large.results()).await.unwrap();
+    assert_says(&soon("the limit", reading.next()).await.unwrap_err(), ErrorKind::BadRecord, &["at once"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_stays_small_although_its_reader_fills_it() {
+    static QUEUED: AtomicUsize = AtomicUsize::new(0);
+
+    let scene = Scene::new(1).await;
+    scene.send(numbered_words(400)).await;
+    let app = App::new("query").memory(MEMORY);
+    let counts = app.stream(WORDS).count("counts");
+    let large = counts.at_end().map(|_| (QUEUED.fetch_add(1, Ordering::Relaxed), "a".repeat(50_000)));
+    let queued = large.shuffle().map(|_| QUEUED.fetch_sub(1, Ordering::Relaxed));
+    let queued = queued.lookup_newest(&counts, |queued, _| queued);
+    let queued = all(&mut app.read_once(&scene.brokers.client, queued.results()).await.unwrap()).await;
+    assert_eq!(queued.len(), 400);
+    assert!(queued.iter().all(|(_, count)| *count < 200), "{queued:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

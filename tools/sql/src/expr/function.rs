@@ -12,7 +12,7 @@ use crate::value::types::Type;
 /// Most bytes of a text that a function makes. Without a limit, a short query could double a text until memory ends.
 const TEXT_BYTES_MAX: usize = 16 << 20;
 /// Most parts into which a function cuts a text. Each takes many times the memory of a character.
-const PARTS_MAX: usize = 2_000_000;
+const PARTS_MAX: usize = 500_000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Function {

@@ -10,22 +10,29 @@ use crate::value::cast;
 use crate::value::datum::{Datum, Fault, memory_bytes};
 use crate::value::types::Type;
 
-/// Most bytes of the texts and lists that are made of one row. A limit for each value is not enough, since a short
-/// query can have thousands of them.
-const MADE_BYTES_MAX: usize = 128 << 20;
+/// Most bytes of the texts and lists that are made of one row, unless a query has a lower limit. A limit for each value is
+/// not enough, since a short query can have thousands of them.
+pub(crate) const MADE_BYTES_MAX: usize = 128 << 20;
 
 /// The bytes of the texts and lists that have been made of one row so far.
-#[derive(Default)]
-pub(crate) struct Made(Cell<usize>);
+pub(crate) struct Made {
+    bytes: Cell<usize>,
+    max: usize,
+}
 
 impl Made {
+    #[inline]
+    pub(crate) fn up_to(max: usize) -> Self {
+        Self { bytes: Cell::new(0), max }
+    }
+
     /// Counts a value unless it is borrowed.
     #[inline]
     fn count<'a>(&self, value: Cow<'a, Datum>) -> Result<Cow<'a, Datum>, Fault> {
         if let Cow::Owned(owned @ (Datum::Text(_) | Datum::List(_))) = &value {
-            self.0.set(self.0.get() + memory_bytes(std::slice::from_ref(owned)));
-            if self.0.get() > MADE_BYTES_MAX {
-                return Err(format!("the query makes more than {} MiB of texts and lists of it", MADE_BYTES_MAX >> 20));
+            self.bytes.set(self.bytes.get() + memory_bytes(std::slice::from_ref(owned)));
+            if self.bytes.get() > self.max {
+                return Err(format!("the query makes more than {} MiB of texts and lists of it", self.max >> 20));
             }
         }
         Ok(value)
@@ -123,7 +130,7 @@ impl Expr {
         let text = args.first().and_then(|first| first.text.clone()).filter(|_| matches!(op, Op::Cast));
         let expr = Self { op, args, kind, text };
         let is_constant = !expr.args.is_empty() && expr.args.iter().all(|arg| arg.constant().is_some());
-        match is_constant.then(|| expr.eval(&[], &Made::default()).map(Cow::into_owned)) {
+        match is_constant.then(|| expr.eval(&[], &Made::up_to(MADE_BYTES_MAX)).map(Cow::into_owned)) {
             Some(Ok(value)) => Self { op: Op::Literal(value), args: Vec::new(), ..expr },
             _ => expr,
         }

@@ -11,27 +11,33 @@ const FIELDS_MAX: usize = 200;
 const COLUMNS_MAX: usize = 1000;
 /// Deeper values stay JSON.
 const DEPTH_MAX: usize = 8;
+/// Most memory of the columns, and of all fields inside them.
+const BYTES_MAX: usize = 256 << 10;
 
-/// The type that fits all samples so far.
-pub(crate) struct Inference(Type);
+pub(crate) struct Inference {
+    /// The type that fits all samples so far.
+    kind: Type,
+    /// The memory that its columns have taken, and that of their fields.
+    bytes: [usize; 2],
+}
 
 impl Inference {
     pub(crate) fn new() -> Self {
-        Self(Type::Struct(Vec::new()))
+        Self { kind: Type::Struct(Vec::new()), bytes: [0; 2] }
     }
 
     /// Passes over what is no JSON object. The query reports such a record, with its offset.
     pub(crate) fn add(&mut self, sample: &[u8]) {
         let mut scanner = Scanner::new(sample);
         if scanner.peek() == b'{' {
-            let _ = widen(&mut self.0, &mut scanner, 0);
+            let _ = widen(&mut self.kind, &mut scanner, 0, &mut self.bytes);
         }
     }
 
     /// Returns the fields in the order of their first appearance. One that has had values of several types, or only
     /// nulls, has the type JSON.
     pub(crate) fn columns(self) -> Vec<Column> {
-        match settled(self.0) {
+        match settled(self.kind) {
             Type::Struct(columns) => columns,
             _ => Vec::new(),
         }
@@ -39,7 +45,7 @@ impl Inference {
 }
 
 /// Reads a value, and changes `kind` so that it also fits that.
-fn widen(kind: &mut Type, scanner: &mut Scanner<'_>, depth: usize) -> Result<(), Fault> {
+fn widen(kind: &mut Type, scanner: &mut Scanner<'_>, depth: usize, bytes: &mut [usize; 2]) -> Result<(), Fault> {
     let first = scanner.peek();
     match (first, &*kind) {
         (b'{', Type::Null) if depth < DEPTH_MAX => *kind = Type::Struct(Vec::new()),
@@ -47,19 +53,23 @@ fn widen(kind: &mut Type, scanner: &mut Scanner<'_>, depth: usize) -> Result<(),
         _ => {}
     }
     let found = match (first, &mut *kind) {
-        (b'[', Type::List(item)) => return scanner.items(|scanner| widen(item, scanner, depth + 1)),
+        (b'[', Type::List(item)) => return scanner.items(|scanner| widen(item, scanner, depth + 1, bytes)),
         (b'{', Type::Struct(fields)) => {
+            let mut has_all = true;
             scanner.members(|scanner, name| {
                 let index = fields.iter().position(|field| field.name.as_bytes() == name).unwrap_or(fields.len());
-                if index == fields.len() && index < COLUMNS_MAX {
+                let (taken, size) = (&mut bytes[depth.min(1)], size_of::<Column>() + name.len());
+                if index == fields.len() && index < COLUMNS_MAX && *taken + size <= BYTES_MAX {
+                    *taken += size;
                     fields.push(Column::new(String::from_utf8_lossy(name), Type::Null));
                 }
+                has_all &= index < fields.len();
                 match fields.get_mut(index) {
-                    Some(field) => widen(&mut field.kind, scanner, depth + 1),
+                    Some(field) => widen(&mut field.kind, scanner, depth + 1, bytes),
                     None => scanner.skip().map(drop),
                 }
             })?;
-            if depth == 0 || fields.len() <= FIELDS_MAX {
+            if depth == 0 || (has_all && fields.len() <= FIELDS_MAX) {
                 return Ok(());
             }
             Type::Json

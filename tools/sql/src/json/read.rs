@@ -45,9 +45,11 @@ fn fields(scanner: &mut Scanner<'_>, columns: &[Column], row: &mut [Datum]) -> R
         others.extend(other.map(|index| (index, scanner.clone())));
         scanner.skip().map(drop)
     })?;
-    for (index, mut scanner) in others {
+    for (index, mut earlier) in others {
         if row[index].is_null() && !nulls.contains(&index) {
-            row[index] = read(&mut scanner, &columns[index])?;
+            earlier.read = scanner.read;
+            row[index] = read(&mut earlier, &columns[index])?;
+            scanner.read = earlier.read;
         }
     }
     Ok(())
@@ -68,10 +70,14 @@ fn value(scanner: &mut Scanner<'_>, kind: &Type) -> Result<Datum, Fault> {
         (b'-' | b'0'..=b'9', _) => of_number(scanner.word()?, kind),
         (b'[', Type::List(item)) => {
             let mut items = Vec::new();
-            scanner.items(|scanner| value(scanner, item).map(|value| items.push(value)))?;
+            scanner.items(|scanner| {
+                scanner.read.add(1)?;
+                value(scanner, item).map(|value| items.push(value))
+            })?;
             Some(Datum::List(items))
         }
         (b'{', Type::Struct(columns)) => {
+            scanner.read.add(columns.len())?;
             let mut values = vec![Datum::Null; columns.len()];
             fields(scanner, columns, &mut values)?;
             Some(Datum::List(values))

@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use crate::value::datum::Fault;
+use crate::value::datum::{Fault, Parts};
 
 /// Most arrays and objects inside each other.
 const DEPTH_MAX: usize = 128;
@@ -14,11 +14,13 @@ pub(crate) struct Scanner<'a> {
     bytes: &'a [u8],
     at: usize,
     depth: usize,
+    /// For the reader of values.
+    pub(super) read: Parts,
 }
 
 impl<'a> Scanner<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes: flowstone_basics::text::without_mark(bytes), at: 0, depth: 0 }
+        Self { bytes: flowstone_basics::text::without_mark(bytes), at: 0, depth: 0, read: Parts::default() }
     }
 
     /// Returns the next byte that is no space, or 0 at the end.

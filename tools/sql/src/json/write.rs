@@ -35,6 +35,19 @@ pub(crate) fn value(datum: &Datum, kind: &Type, out: &mut Vec<u8>) {
     }
 }
 
+/// Returns the bytes that [`value`] writes for texts and names, without the escapes that only double a character.
+pub(crate) fn bytes_min(datum: &Datum, kind: &Type) -> usize {
+    let of_text = |text: &str| text.len() + 5 * text.bytes().filter(|byte| matches!(byte, 0..8 | 11 | 14..32)).count();
+    match (datum, kind) {
+        (Datum::Text(text), _) => of_text(text),
+        (Datum::List(fields), Type::Struct(columns)) => {
+            fields.iter().zip(columns).map(|(field, it)| of_text(&it.name) + bytes_min(field, &it.kind)).sum()
+        }
+        (Datum::List(items), Type::List(kind)) => items.iter().map(|item| bytes_min(item, kind)).sum(),
+        _ => 1,
+    }
+}
+
 fn plain(value: &(impl serde::Serialize + ?Sized), out: &mut Vec<u8>) {
     serde_json::to_writer(out, value).expect("strings and numbers are JSON");
 }

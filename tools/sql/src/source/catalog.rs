@@ -15,6 +15,8 @@ use crate::value::types::{Column, Type};
 
 /// How many records are read at the start and at the end of each partition.
 const SAMPLES: usize = 1000;
+/// How much each broker may send ahead of them.
+const PREFETCH_BYTES: usize = 1 << 20;
 
 /// Completes a declaration. `stored` is what it was completed to when its pipe first started.
 pub(crate) async fn source(
@@ -103,7 +105,8 @@ fn after_of(columns: &[Column]) -> Option<&[Column]> {
 async fn samples(client: &Client, topic: &str) -> Result<(Vec<Column>, Vec<Column>), Error> {
     let (mut keys, mut values) = (Inference::new(), Inference::new());
     for start in [StartAt::Earliest, StartAt::FromEnd(SAMPLES as u64)] {
-        let mut consumer = client.consumer().topic(topic).start_at(start).stop_at(StopAt::End).build().await?;
+        let consumer = client.consumer().topic(topic).start_at(start).stop_at(StopAt::End);
+        let mut consumer = consumer.prefetch_bytes(PREFETCH_BYTES).build().await?;
         let mut counts = std::collections::HashMap::new();
         while let Some(batch) = consumer.next_batch().await.transpose()? {
             let count = counts.entry(batch.partition()).or_insert(0);

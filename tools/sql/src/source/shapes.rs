@@ -11,7 +11,7 @@ use flowstone_schemas::{Format, Schema};
 use flowstone_table_columns::declared::{Converted, column_shape, convert};
 
 use crate::json::{read, write};
-use crate::value::datum::{Datum, Fault};
+use crate::value::datum::{Datum, Fault, Parts};
 use crate::value::types::{Column, Type, position};
 use crate::value::{cast, time};
 
@@ -94,7 +94,7 @@ impl Decoder {
 
         let mut tokens = Tokens::default();
         schema.read(&written.shape, payload, &mut tokens).map_err(unreadable)?;
-        let mut cursor = Cursor { rest: &tokens.list, bytes: &tokens.bytes };
+        let mut cursor = Cursor { rest: &tokens.list, bytes: &tokens.bytes, read: Parts::default() };
         match &written.named {
             Shape::Struct(members) if *cursor.take() != Token::Null => cursor.fields(members, &self.columns, row),
             Shape::Struct(_) => Ok(()),
@@ -157,6 +157,7 @@ fn add_names(shape: &mut Shape, latest: &Shape) {
 struct Cursor<'a> {
     rest: &'a [Token],
     bytes: &'a [u8],
+    read: Parts,
 }
 
 impl<'a> Cursor<'a> {
@@ -215,16 +216,19 @@ impl<'a> Cursor<'a> {
         let values = match (self.take(), shape, kind) {
             (token, Shape::Scalar(scalar), _) => return of_token(token, self.bytes, *scalar, kind),
             (_, Shape::Struct(members), Type::Struct(columns)) => {
+                self.read.add(columns.len())?;
                 let mut fields = vec![Datum::Null; columns.len()];
                 self.fields(members, columns, &mut fields).map(|()| fields)
             }
             (Token::Group(count), Shape::List(item), Type::List(kind)) => {
+                self.read.add(*count)?;
                 (0..*count).map(|_| self.value(item, declared, kind)).collect()
             }
             (Token::Group(count), Shape::Map(value), Type::List(entry))
                 if let Type::Struct(columns) = &**entry
                     && let [key, own] = &columns[..] =>
             {
+                self.read.add(3 * *count)?;
                 let mut entry = || {
                     let key = self.value(&Shape::Scalar(Scalar::String), None, &key.kind)?;
                     Ok(Datum::List(vec![key, self.value(value, declared, &own.kind)?]))

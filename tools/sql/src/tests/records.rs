@@ -1,6 +1,8 @@
 //! How records become rows, and rows become JSON.
 
 use super::{answer, sent};
+use crate::Type;
+use crate::json::infer::Inference;
 
 #[track_caller]
 fn assert_has(found: &str, part: &str) {
@@ -133,4 +135,22 @@ fn one_record_cannot_fill_the_memory() {
     let sorted = "SELECT y, substring(x, 1, 200) AS x FROM s, unnest(string_split(x, ',')) AS z(y) ORDER BY y";
     assert_has(&run(sorted), "`ORDER BY` needs more than 1 MiB");
     assert_has(&run(&format!("{sorted} LIMIT 1")), r#"{"y":"","x":"a,"#);
+}
+
+#[test]
+fn small_record_cannot_stand_for_millions_of_nulls() {
+    let fields: Vec<_> = (0..500).map(|number| format!("f{number} INT")).collect();
+    let json = format!("[{}{{}}]", "{},".repeat(3000));
+    assert_has(&read_as(&format!("STRUCT({})[]", fields.join(", ")), &json), "more than 1048576 values");
+}
+
+#[test]
+fn names_beyond_the_memory_for_columns_stay_json() {
+    let (mut inference, long) = (Inference::new(), "n".repeat(100_000));
+    for number in 0..5 {
+        inference.add(format!(r#"{{"c{number}": {{"{long}": 1}}, "{long}{number}": 1}}"#).as_bytes());
+    }
+    let (short, long): (Vec<_>, Vec<_>) = inference.columns().into_iter().partition(|it| it.name.len() == 2);
+    let are_json: Vec<_> = short.iter().map(|it| it.kind == Type::Json).collect();
+    assert_eq!((are_json, long.len()), (vec![false, false, true, true, true], 2));
 }

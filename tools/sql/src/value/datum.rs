@@ -68,6 +68,20 @@ pub(crate) fn memory_bytes(values: &[Datum]) -> usize {
     size_of_val(values) + values.iter().map(owned).sum::<usize>()
 }
 
+/// Counts the items and fields that are read from one record. `{}` can stand for a thousand nulls.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Parts(usize);
+
+impl Parts {
+    const MAX: usize = 1 << 20;
+
+    #[inline]
+    pub(crate) fn add(&mut self, count: usize) -> Result<(), Fault> {
+        self.0 += count;
+        if self.0 > Self::MAX { Err(format!("its lists and structs have more than {} values", Self::MAX)) } else { Ok(()) }
+    }
+}
+
 /// Returns the start of a text, for a message.
 pub(crate) fn shortened(text: &str) -> String {
     const BYTES_MAX: usize = 60;
