@@ -1,6 +1,7 @@
 //! Topics as tables: where their columns come from, and how their records become rows.
 
 pub(crate) mod catalog;
+mod fitting;
 pub(crate) mod reader;
 pub(crate) mod shapes;
 pub(crate) mod topic;

@@ -2,7 +2,7 @@
 
 use flowstone_client::{Client, StartAt, StopAt};
 use flowstone_registry::{Loaded, Part, Registry, Version};
-use flowstone_schemas::typed::Shape;
+use flowstone_schemas::Schema;
 use sqlparser::ast::Ident;
 
 use super::shapes::{columns_of, first_shape};
@@ -30,7 +30,8 @@ pub(crate) async fn source(
     let (topic, span, is_declared) = (table.topic.clone(), table.span, table.columns.is_some());
     let refused = |message: String| Refusal { span, message }.in_text(text);
     client.partition_count(&topic).await.map_err(|cause| Error::from(cause).at(span, text))?;
-    let latest = shape(registry, &topic, Part::Value).await?;
+    let latest = schema(registry, &topic, Part::Value).await?;
+    let shape = latest.as_ref().and_then(first_shape);
 
     if let Some(stored) = stored.filter(|stored| !is_declared && stored.topic == topic) {
         table.columns.clone_from(&stored.columns);
@@ -39,16 +40,17 @@ pub(crate) async fn source(
             table.key.clone_from(&stored.key);
         }
     }
-    let is_inferred = table.columns.is_none() && latest.is_none();
+    let is_inferred = table.columns.is_none() && shape.is_none();
     let mut sampled = if is_inferred { Some(samples(client, &topic).await?) } else { None };
-    let found = latest.as_ref().map(columns_of).or_else(|| Some(sampled.as_ref()?.1.clone())).unwrap_or_default();
+    let found = shape.as_ref().map(columns_of).or_else(|| Some(sampled.as_ref()?.1.clone())).unwrap_or_default();
     let after = after_of(&found).filter(|_| table.is_envelope != Some(false));
     table.is_envelope = table.is_envelope.or(after.map(|_| true));
     let fields = if table.is_envelope == Some(true) { after.unwrap_or_default() } else { &found };
     table.columns.get_or_insert_with(|| fields.to_vec());
 
     if table.is_bare && table.is_envelope == Some(true) {
-        let key = match (shape(registry, &topic, Part::Key).await?, sampled.take()) {
+        let key_schema = schema(registry, &topic, Part::Key).await?;
+        let key = match (key_schema.as_ref().and_then(first_shape), sampled.take()) {
             (Some(shape), _) => columns_of(&shape),
             (None, Some((key, _))) => key,
             (None, None) => samples(client, &topic).await?.0,
@@ -84,11 +86,11 @@ pub(crate) async fn latest(registry: &Registry, topic: &str, part: Part) -> Resu
     }
 }
 
-async fn shape(registry: &Registry, topic: &str, part: Part) -> Result<Option<Shape>, Error> {
+async fn schema(registry: &Registry, topic: &str, part: Part) -> Result<Option<Schema>, Error> {
     match latest(registry, topic, part).await {
         // Plain JSON needs no permission in the registry. A record that names a schema reports the lack.
         Err(error) if error.kind() == ErrorKind::Denied => Ok(None),
-        loaded => Ok(loaded?.and_then(|loaded| first_shape(&loaded.schema))),
+        loaded => Ok(loaded?.map(|loaded| loaded.schema)),
     }
 }
 

@@ -7,9 +7,10 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flowstone_schemas::typed::{Declared, Member, Scalar, Shape, Token, Tokens};
 use flowstone_schemas::wire::{Payload, SchemaId};
-use flowstone_schemas::{Format, Schema};
+use flowstone_schemas::{Format, RecordError, Schema};
 use flowstone_table_columns::declared::{Converted, column_shape, convert};
 
+use super::fitting::{add_names, lacks_default, narrow, needs_schema};
 use crate::json::{read, write};
 use crate::value::datum::{Datum, Fault, Parts};
 use crate::value::types::{Column, Type, position};
@@ -53,10 +54,13 @@ fn type_of(shape: &Shape, declared: Option<Declared>) -> Type {
 /// Reads some columns of the keys or the values of one topic, whatever their schemas are.
 pub(super) struct Decoder {
     pub(super) columns: Vec<Column>,
-    latest: Option<Shape>,
-    /// By schema and variant. The lock is held for one entry.
-    known: RwLock<HashMap<(SchemaId, usize), Arc<Written>>>,
+    latest: Option<Schema>,
+    /// The lock is held for one entry.
+    known: RwLock<HashMap<Variant, Arc<Written>>>,
 }
+
+/// A schema, or `None` for the latest one, and a variant of its records.
+type Variant = (Option<SchemaId>, usize);
 
 struct Written {
     shape: Shape,
@@ -64,10 +68,12 @@ struct Written {
     named: Shape,
     /// Whether the record is JSON in which no wanted field has a unit or an encoding of its own.
     is_plain: bool,
+    /// Whether a wanted field is newer than the record, and has a default.
+    lacks_default: bool,
 }
 
 impl Decoder {
-    pub(super) fn new(columns: Vec<Column>, latest: Option<Shape>) -> Self {
+    pub(super) fn new(columns: Vec<Column>, latest: Option<Schema>) -> Self {
         Self { columns, latest, known: RwLock::default() }
     }
 
@@ -77,17 +83,39 @@ impl Decoder {
         (id, schema, payload): (SchemaId, Schema, Payload<'_>),
         row: &mut [Datum],
     ) -> Result<(), Fault> {
-        let unreadable = |error| format!("it does not fit its schema {id}: {error}");
-        let variant = if schema.format() == Format::Json { 0 } else { schema.variant(payload).map_err(unreadable)? };
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner).get(&(id, variant)).cloned();
-        let written = match known {
-            Some(written) => written,
-            None => {
-                let written = Arc::new(self.written(schema.shape(payload).map_err(unreadable)?, schema.format()));
-                self.known.write().unwrap_or_else(PoisonError::into_inner).insert((id, variant), written.clone());
-                written
-            }
-        };
+        let unreadable = |error: RecordError| format!("it does not fit its schema {id}: {error}");
+        let written = self.known(Some(id), &schema, payload).map_err(unreadable)?;
+        self.read_in(&written, (&schema, payload), row, unreadable)?;
+        let Some(latest) = self.latest.as_ref().filter(|_| written.lacks_default) else { return Ok(()) };
+
+        // The latest schema alone would lose the fields that it has dropped.
+        let unfit = |error: RecordError| format!("it lacks a field of the latest schema, and gets no default: {error}");
+        let (mut bytes, mut defaults) = (Vec::new(), vec![Datum::Null; self.columns.len()]);
+        latest.encode(&schema.decode_for(latest, payload).map_err(unfit)?, None, &mut bytes).map_err(unfit)?;
+        let payload = Payload::new(&bytes);
+        let written = self.known(None, latest, payload).map_err(unfit)?;
+        self.read_in(&written, (latest, payload), &mut defaults, unfit)?;
+        fill_nulls(row, defaults);
+        Ok(())
+    }
+
+    fn known(&self, id: Option<SchemaId>, schema: &Schema, payload: Payload<'_>) -> Result<Arc<Written>, RecordError> {
+        let variant = (id, if schema.format() == Format::Json { 0 } else { schema.variant(payload)? });
+        if let Some(written) = self.known.read().unwrap_or_else(PoisonError::into_inner).get(&variant) {
+            return Ok(written.clone());
+        }
+        let written = Arc::new(self.written(schema, payload)?);
+        self.known.write().unwrap_or_else(PoisonError::into_inner).insert(variant, written.clone());
+        Ok(written)
+    }
+
+    fn read_in(
+        &self,
+        written: &Written,
+        (schema, payload): (&Schema, Payload<'_>),
+        row: &mut [Datum],
+        unreadable: impl Fn(RecordError) -> Fault,
+    ) -> Result<(), Fault> {
         if written.is_plain {
             return read::record(payload.body, &self.columns, row);
         }
@@ -106,50 +134,37 @@ impl Decoder {
         }
     }
 
-    fn written(&self, shape: Shape, format: Format) -> Written {
-        let mut named = shape.clone();
-        if let Some(latest) = &self.latest {
-            add_names(&mut named, latest);
-        }
+    fn written(&self, schema: &Schema, payload: Payload<'_>) -> Result<Written, RecordError> {
+        let (mut shape, wanted) = (schema.shape(payload)?, Type::Struct(self.columns.clone()));
+        let is_json = schema.format() == Format::Json;
         let is_object = matches!(shape, Shape::Struct(_))
             || (shape == Shape::Scalar(Scalar::Json) && position(&self.columns, ONLY_COLUMN).is_none());
-        let is_plain =
-            format == Format::Json && is_object && !needs_schema(&shape, &Type::Struct(self.columns.clone()));
-        Written { shape, named, is_plain }
-    }
-}
-
-/// Returns whether JSON of this shape means something else for a column than it would without a schema.
-fn needs_schema(shape: &Shape, kind: &Type) -> bool {
-    match (shape, kind) {
-        (Shape::Map(_), Type::List(_)) => true,
-        (Shape::List(item), Type::List(kind)) => needs_schema(item, kind),
-        (Shape::Struct(members), Type::Struct(columns)) => members.iter().any(|member| {
-            position(columns, &member.name)
-                .is_some_and(|at| member.declared.is_some() || needs_schema(&member.shape, &columns[at].kind))
-        }),
-        _ => false,
-    }
-}
-
-/// Makes renamed fields of Avro and Protobuf known by their later names too.
-fn add_names(shape: &mut Shape, latest: &Shape) {
-    match (shape, latest) {
-        (Shape::List(own), Shape::List(latest)) | (Shape::Map(own), Shape::Map(latest)) => add_names(own, latest),
-        (Shape::Struct(members), Shape::Struct(latest)) => {
-            for member in members {
-                let by_number = latest.iter().find(|it| it.number.is_some() && it.number == member.number);
-                let by_name = || latest.iter().find(|it| it.name == member.name);
-                if let Some(later) =
-                    by_number.or_else(by_name).or_else(|| latest.iter().find(|it| it.aliases.contains(&member.name)))
-                {
-                    let earlier = std::mem::replace(&mut member.name, later.name.clone());
-                    member.aliases.extend(later.aliases.iter().cloned().chain([earlier]));
-                    add_names(&mut member.shape, &later.shape);
-                }
-            }
+        let is_plain = is_json && is_object && !needs_schema(&shape, &wanted);
+        if is_json {
+            narrow(&mut shape, &wanted);
         }
-        _ => {}
+        let mut written = Written { named: shape.clone(), shape, is_plain, lacks_default: false };
+        if let Some(latest) = &self.latest
+            && let Some(later) = first_shape(latest)
+        {
+            add_names(&mut written.named, &later);
+            let own = schema.record_type(payload)?;
+            let is_same_type = !own.has_others || latest.record_type(Payload::new(&[0])).is_ok_and(|it| it.name == own.name);
+            // In a JSON Schema, a default is only a remark.
+            let has_defaults = !is_json && latest.format() == schema.format() && is_same_type;
+            written.lacks_default = has_defaults && lacks_default(&written.named, &later, &wanted);
+        }
+        Ok(written)
+    }
+}
+
+fn fill_nulls(values: &mut [Datum], others: Vec<Datum>) {
+    for pair in values.iter_mut().zip(others) {
+        match pair {
+            (value @ Datum::Null, other) => *value = other,
+            (Datum::List(parts), Datum::List(others)) => fill_nulls(parts, others),
+            _ => {}
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flowstone_schemas::typed::Shape;
+use flowstone_schemas::Schema;
 
 use crate::error::{Refusal, refuse};
 use crate::syntax::Declaration;
@@ -36,8 +36,8 @@ pub(crate) struct Source {
     /// The positions of the primary key. A stream has none.
     pub(super) key: Vec<usize>,
     pub(super) is_envelope: Option<bool>,
-    /// The latest schema of the values. It tells the earlier names of fields.
-    pub(super) latest: Option<Shape>,
+    /// The latest schema of the values. It tells the earlier names of fields, and their defaults.
+    pub(super) latest: Option<Schema>,
     /// Whether the text itself has the columns.
     pub(crate) is_declared: bool,
     /// The positions of the columns that the query reads.

@@ -130,6 +130,51 @@ async fn schemas_give_the_columns_also_for_records_of_earlier_versions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn earlier_records_get_the_defaults_of_later_fields() {
+    let cluster = Cluster::with(&["avro", "proto"]).await;
+    let avro = |outer: &str, inner: &str| {
+        format!(
+            r#"{{"type": "record", "name": "R", "fields": [{outer}, {{"name": "items", "type": {{"type": "array", "items":
+                {{"type": "record", "name": "I", "fields": [{{"name": "n", "type": "int"}}{inner}]}}}}}}]}}"#
+        )
+    };
+    let first = avro(r#"{"name": "dropped", "type": "int"}"#, "");
+    cluster.send_in("avro", Format::Avro, &first, r#"{"dropped": 1, "items": [{"n": 2}]}"#).await;
+    let later = avro(
+        r#"{"name": "tags", "type": {"type": "array", "items": "string"}, "default": ["new"]}"#,
+        r#", {"name": "unit", "type": "string", "default": "kg"}"#,
+    );
+    cluster.register("avro", Format::Avro, &later).await;
+    assert_eq!(cluster.answer("SELECT * FROM avro").await, r#"{"tags":["new"],"items":[{"n":2,"unit":"kg"}]}"#);
+    let both = "CREATE TABLE avro (dropped INT, tags TEXT[]); SELECT * FROM avro";
+    assert_eq!(cluster.answer(both).await, r#"{"dropped":1,"tags":["new"]}"#);
+
+    let proto = |more: &str| format!(r#"syntax = "proto3"; message M {{ string a = 1; {more} }}"#);
+    cluster.send_in("proto", Format::Protobuf, &proto(""), r#"{"a": "x"}"#).await;
+    cluster.register("proto", Format::Protobuf, &proto("int32 b = 2; repeated int32 c = 3; optional int32 d = 4;")).await;
+    assert_eq!(cluster.answer("SELECT * FROM proto").await, r#"{"a":"x","b":0,"c":[],"d":null}"#);
+    assert_eq!(cluster.answer("SELECT c FROM proto").await, r#"{"c":[]}"#);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn value_outside_its_json_schema_fails_only_where_plain_json_would() {
+    let cluster = Cluster::with(&["rows"]).await;
+    let schema = r#"{"type": "object", "properties": {"row": {"type": "object", "properties": {
+        "at": {"type": "integer", "title": "io.debezium.time.MicroTimestamp"}, "f": {"type": "number"},
+        "grid": {"type": "array", "items": {"type": "integer"}}}}}}"#;
+    let id = wire::prefix(cluster.register("rows", Format::Json, schema).await);
+    let value = r#"{"row": {"at": 1, "f": "NaN", "grid": [[1], [2]]}}"#;
+    cluster.send([Record::to("rows").value(value).header(wire::VALUE_HEADER, id.to_vec())]).await;
+    let with = async |more: &str| {
+        let table = format!(r#"CREATE TABLE t ("row" STRUCT("at" TIMESTAMP, {more})) WITH (topic = 'rows')"#);
+        cluster.answer(&format!("{table}; SELECT * FROM t")).await
+    };
+    assert_eq!(with("f DOUBLE").await, r#"{"row":{"at":"1970-01-01T00:00:00.000001Z","f":"NaN"}}"#);
+    assert_eq!(with("grid JSON").await, r#"{"row":{"at":"1970-01-01T00:00:00.000001Z","grid":[[1],[2]]}}"#);
+    assert!(with("grid BIGINT[]").await.contains("`[1]` does not fit BIGINT"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn envelopes_of_a_pipe_are_a_table_that_a_query_follows() {
     let cluster = Cluster::with(&["shop.public.orders"]).await;
     let row = r#"{"type": ["object", "null"], "properties": {"id": {"type": "integer"},
