@@ -255,7 +255,17 @@ impl Plan {
 
     pub(crate) fn input(&mut self, topic: String, step: StepId, time: TimeSource) -> InputId {
         let (is_timed, holds_results, is_awaited, goes_first, waits_for, is_table) = Default::default();
-        self.inputs.push(Input { topic, step, time, is_timed, holds_results, is_awaited, goes_first, waits_for, is_table });
+        self.inputs.push(Input {
+            topic,
+            step,
+            time,
+            is_timed,
+            holds_results,
+            is_awaited,
+            goes_first,
+            waits_for,
+            is_table,
+        });
         self.inputs.len() - 1
     }
 

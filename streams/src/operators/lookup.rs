@@ -23,8 +23,8 @@ use crate::plan::{Clock, OperatorId, Run};
 use crate::timestamp::millis;
 use crate::topic::{Data, Value, message_pack};
 
-pub(crate) use page::is_waiting;
 use findings::Findings;
+pub(crate) use page::is_waiting;
 use page::{Kept, OpenPage, Page};
 
 pub(crate) type Finder<V, T, U> = Arc<dyn Fn(V, Option<&T>) -> U + Send + Sync>;
@@ -108,7 +108,8 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
             wanted,
             history: millis(plan.settings.lookup_history),
             waits: (steps.is_table_held_back && wanted == Wanted::AtTime)
-                || plan.operators[id].awaits.iter().any(can_lag) && plan.inputs.iter().all(|it| it.waits_for != Some(id)),
+                || plan.operators[id].awaits.iter().any(can_lag)
+                    && plan.inputs.iter().all(|it| it.waits_for != Some(id)),
             is_once: plan.run == Run::Once,
             steps,
             findings: Findings::open(&state)?,
@@ -176,7 +177,8 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
         // A value that cannot be encoded is found by its id.
         let mut bytes = Vec::new();
         let _ = (message_pack().encode)(&value, &mut bytes);
-        let (name, is_withdrawal) = (findings::name(moment, &key::bytes_of(&key), &bytes), moment.standing.is_withdrawal());
+        let (name, is_withdrawal) =
+            (findings::name(moment, &key::bytes_of(&key), &bytes), moment.standing.is_withdrawal());
         let earlier = if is_withdrawal { findings::take(&mut self.state, &name)? } else { None };
         if is_withdrawal && earlier.is_none() {
             scope.miss_withdrawal();
@@ -263,7 +265,13 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
         Ok(())
     }
 
-    fn tell_kept(&mut self, scope: &mut Scope, kept: &Kept, standing: Standing, known: Option<(u64, i64)>) -> Result<()> {
+    fn tell_kept(
+        &mut self,
+        scope: &mut Scope,
+        kept: &Kept,
+        standing: Standing,
+        known: Option<(u64, i64)>,
+    ) -> Result<()> {
         let (moment, as_of) = (Moment { standing, ..kept.moment }, self.as_of(self.asks_for(kept.moment), known));
         let decoded = K::decode(&kept.key).and_then(|key| Ok((key, (message_pack().decode)(&kept.value)?)));
         scope.for_record(kept.origin.clone(), |scope| {

@@ -5,3 +5,4 @@ mod fitting;
 pub(crate) mod reader;
 pub(crate) mod shapes;
 pub(crate) mod topic;
+pub(crate) mod truncations;

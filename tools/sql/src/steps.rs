@@ -15,6 +15,7 @@ use crate::expr::tree::{ColumnId, Expr, MADE_BYTES_MAX, Made};
 use crate::plan::{Group, Join, JoinKind, Mode, Node, Origin, Plan, Shape, Step};
 use crate::program::{Instruction, Program};
 use crate::source::reader::Reader;
+use crate::source::truncations::remaining_rows;
 use crate::value::datum::{Datum, Fault, memory_bytes};
 use crate::value::packing::{Key, Tuple, key_of, values_of};
 use crate::value::time::MILLISECOND;
@@ -87,7 +88,16 @@ impl<'a> Builder<'a> {
 
     fn start(&self, input: Input, layout: Vec<ColumnId>) -> Flow {
         let (mode, record_bytes, is_stopped) = (self.plan.mode, self.record_bytes, self.is_stopped.clone());
-        Flow { input, instructions: Vec::new(), layout, sessions_at: 0, totals: Vec::new(), mode, record_bytes, is_stopped }
+        Flow {
+            input,
+            instructions: Vec::new(),
+            layout,
+            sessions_at: 0,
+            totals: Vec::new(),
+            mode,
+            record_bytes,
+            is_stopped,
+        }
     }
 
     fn flow(&mut self, node: &Node) -> Flow {
@@ -117,9 +127,11 @@ impl<'a> Builder<'a> {
         let topic = Topic::raw(&source.topic).with_value_schemas();
         app.call_steps(&format!("`FROM {}`", source.name));
         let input = if source.is_table() {
-            Input::Table(
-                app.table_of(&self.store("table"), topic.with_key_schemas(), move |record| reader.of_table(&record)),
-            )
+            let (name, topic) = (self.store("table"), topic.with_key_schemas());
+            Input::Table(match self.plan.mode == Mode::Once && source.is_envelope == Some(true) {
+                true => remaining_rows(app, &name, topic, reader),
+                false => app.table_of(&name, topic, move |record| reader.of_table(&record)),
+            })
         } else {
             let read = || {
                 let rows = app.records(topic, move |record| reader.of_stream(&record));

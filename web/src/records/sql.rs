@@ -140,7 +140,8 @@ async fn gather(query: &Query, rows: &mut Rows, request: &Request) -> Result<Vec
             if count == request.limit {
                 break 'rows true;
             }
-            let Some(json) = written(row, query, request, ANSWER_BYTES_MAX.saturating_sub(body.len() + END_BYTES)) else {
+            let Some(json) = written(row, query, request, ANSWER_BYTES_MAX.saturating_sub(body.len() + END_BYTES))
+            else {
                 if count > 0 {
                     break 'rows true;
                 }

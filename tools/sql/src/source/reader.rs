@@ -13,6 +13,23 @@ use crate::value::types::{Column, Type};
 /// What Debezium writes for a long value that an update has not changed.
 const PLACEHOLDER: &str = "__debezium_unavailable_value";
 
+type Change = (Key, Option<Tuple>);
+
+/// The error for a record which says that its table was truncated.
+#[derive(Debug)]
+pub(super) struct Truncated;
+
+impl std::fmt::Display for Truncated {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(
+            "it says that the table was truncated, which only a query that runs once can take; trim the topic to after \
+             this record, and reset the pipe if this is one",
+        )
+    }
+}
+
+impl std::error::Error for Truncated {}
+
 pub(crate) struct Reader {
     /// The wanted fields; for an envelope, `op` and a struct of them.
     values: Decoder,
@@ -44,17 +61,26 @@ impl Reader {
         }
     }
 
-    /// Returns the row of a stream's record. A deletion is no row.
+    /// Returns the row of a stream's record. A deletion is no row, nor is a truncation.
     #[inline]
     pub(crate) fn of_stream(&self, record: &Record<'_>) -> Result<Option<Tuple>, BoxError> {
         if record.is_correction() {
             return Err("it corrects an earlier record, which a stream cannot take back; declare the topic with a `PRIMARY KEY`".into());
         }
-        Ok(self.row(record)?.map(Tuple))
+        match self.row(record) {
+            Err(error) if error.is::<Truncated>() => Ok(None),
+            row => Ok(row?.map(Tuple)),
+        }
     }
 
-    /// Returns the key of a table's record, and its row unless it deletes that.
-    pub(crate) fn of_table(&self, record: &Record<'_>) -> Result<Option<(Key, Option<Tuple>)>, BoxError> {
+    /// Returns the key of a table's record, and its row unless it deletes that. A truncation stops the query.
+    pub(crate) fn of_table(&self, record: &Record<'_>) -> Result<Option<Change>, BoxError> {
+        self.change(record)
+            .map_err(|error| if error.is::<Truncated>() { Stop(error.to_string()).into() } else { error })
+    }
+
+    /// As [`of_table`](Self::of_table), with the error [`Truncated`].
+    pub(super) fn change(&self, record: &Record<'_>) -> Result<Option<Change>, BoxError> {
         let (row, named) = (self.row(record)?, self.named_key(record));
         let Some(mut row) = row else {
             let named = named.map_err(|fault| format!("it deletes a row, and {fault}"))?;
@@ -170,11 +196,7 @@ fn opened(operation: &Datum, after: Datum) -> Result<Option<Vec<Datum>>, BoxErro
             Ok(Some(fields))
         }
         ("d", _) => Ok(None),
-        ("t", _) => Err(Box::new(Stop(
-            "it says that the table was truncated, which a query cannot follow; trim the topic to after this record, \
-             and reset the pipe if this is one"
-                .to_owned(),
-        ))),
+        ("t", _) => Err(Box::new(Truncated)),
         _ => Err("it is no envelope of Debezium, with `op` and `after`".into()),
     }
 }

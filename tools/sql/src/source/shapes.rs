@@ -149,7 +149,8 @@ impl Decoder {
         {
             add_names(&mut written.named, &later);
             let own = schema.record_type(payload)?;
-            let is_same_type = !own.has_others || latest.record_type(Payload::new(&[0])).is_ok_and(|it| it.name == own.name);
+            let is_same_type =
+                !own.has_others || latest.record_type(Payload::new(&[0])).is_ok_and(|it| it.name == own.name);
             // In a JSON Schema, a default is only a remark.
             let has_defaults = !is_json && latest.format() == schema.format() && is_same_type;
             written.lacks_default = has_defaults && lacks_default(&written.named, &later, &wanted);

@@ -35,7 +35,7 @@ pub(crate) struct Source {
     pub(crate) columns: Vec<Column>,
     /// The positions of the primary key. A stream has none.
     pub(super) key: Vec<usize>,
-    pub(super) is_envelope: Option<bool>,
+    pub(crate) is_envelope: Option<bool>,
     /// The latest schema of the values. It tells the earlier names of fields, and their defaults.
     pub(super) latest: Option<Schema>,
     /// Whether the text itself has the columns.

@@ -151,7 +151,9 @@ async fn earlier_records_get_the_defaults_of_later_fields() {
 
     let proto = |more: &str| format!(r#"syntax = "proto3"; message M {{ string a = 1; {more} }}"#);
     cluster.send_in("proto", Format::Protobuf, &proto(""), r#"{"a": "x"}"#).await;
-    cluster.register("proto", Format::Protobuf, &proto("int32 b = 2; repeated int32 c = 3; optional int32 d = 4;")).await;
+    cluster
+        .register("proto", Format::Protobuf, &proto("int32 b = 2; repeated int32 c = 3; optional int32 d = 4;"))
+        .await;
     assert_eq!(cluster.answer("SELECT * FROM proto").await, r#"{"a":"x","b":0,"c":[],"d":null}"#);
     assert_eq!(cluster.answer("SELECT c FROM proto").await, r#"{"c":[]}"#);
 }

@@ -1,6 +1,6 @@
 //! How records become rows, and rows become JSON.
 
-use super::{answer, sent};
+use super::{Sent, answer, sent};
 use crate::Type;
 use crate::json::infer::Inference;
 
@@ -108,9 +108,30 @@ fn envelopes_are_a_table_or_a_stream_of_changes() {
 
     assert_has(&answer("CREATE TABLE c (v TEXT); SELECT v FROM c", &changes), "format = 'debezium'");
     assert_has(&answer(table, &[sent("c", "1", r#"{"id": 1}"#)]), "no envelope");
-    assert_has(&answer(table, &[sent("c", "{}", r#"{"op":"t"}"#)]), "truncated");
     let unchanged = r#"{"after":{"id":1,"v":"__debezium_unavailable_value"},"op":"u"}"#;
     assert_has(&answer(table, &[sent("c", "1", unchanged)]), "placeholder");
+}
+
+#[test]
+fn truncation_removes_the_earlier_rows_of_its_partition() {
+    let row = |id: i32| format!(r#"{{"after":{{"id":{id},"v":{}}},"op":"c"}}"#, id % 2);
+    let (rows, truncation) = ([0, 1, 2, 3].map(row), sent("c", "{}", r#"{"op":"t"}"#));
+    let [a, b, c, d] = [0, 1, 2, 3].map(|id| sent("c", "", &rows[id]));
+    let second = |record| Sent { partition: 1, ..record };
+    let changes = [a, b, truncation, b, second(c), second(truncation), second(d)];
+    let run = |query: &str| {
+        let debezium = "WITH (topic = 'c', format = 'debezium')";
+        let tables =
+            format!("CREATE TABLE c (id INT PRIMARY KEY, v INT) {debezium}; CREATE TABLE s (id INT) {debezium};");
+        answer(&format!("{tables} {query}"), &changes)
+    };
+    assert_eq!(run("SELECT id FROM c ORDER BY id"), "{\"id\":1}\n{\"id\":3}");
+    assert_eq!(run("SELECT v, count(*) AS n FROM c GROUP BY v"), r#"{"v":1,"n":2}"#);
+    assert_eq!(run("SELECT count(*) AS n FROM c x JOIN c y ON x.v = y.id"), r#"{"n":2}"#);
+    assert_eq!(
+        run("SELECT count(*) AS n, count(v) AS found FROM s LEFT JOIN c ON s.id = c.id"),
+        r#"{"n":5,"found":3}"#
+    );
 }
 
 #[test]

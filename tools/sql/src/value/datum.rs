@@ -78,7 +78,11 @@ impl Parts {
     #[inline]
     pub(crate) fn add(&mut self, count: usize) -> Result<(), Fault> {
         self.0 += count;
-        if self.0 > Self::MAX { Err(format!("its lists and structs have more than {} values", Self::MAX)) } else { Ok(()) }
+        if self.0 > Self::MAX {
+            Err(format!("its lists and structs have more than {} values", Self::MAX))
+        } else {
+            Ok(())
+        }
     }
 }
 
