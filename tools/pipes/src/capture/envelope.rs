@@ -250,7 +250,7 @@ impl Envelopes {
             push(&field.label, out);
             match *cell {
                 Cell::Text { start, end } => self.text(field, &row.bytes[start..end], out)?,
-                Cell::Null if is_partial && field.has_zero => self.text(field, field.kind.zero().as_bytes(), out)?,
+                Cell::Null if is_partial && field.has_zero => field.kind.write_zero(out),
                 Cell::Null => push("null", out),
                 Cell::Unchanged if layout.allows_placeholder => field.kind.write_placeholder(layout.types, out),
                 Cell::Unchanged => return Err(Unwritable::Unchanged(field.name.clone())),

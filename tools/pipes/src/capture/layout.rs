@@ -42,7 +42,7 @@ pub(super) struct Field {
     /// The name in JSON, with its colon.
     pub(super) label: String,
     pub(super) kind: Kind,
-    /// Whether a deletion that has only the key gets [`Kind::zero`] here, instead of null.
+    /// Whether a deletion that has only the key gets [`Kind::write_zero`] here, instead of null.
     pub(super) has_zero: bool,
 }
 

@@ -32,7 +32,7 @@ pub(super) fn key<'a>(topic: &str, columns: impl Iterator<Item = (&'a str, &'a K
         Kind::Enum(_) => (name, scalar("string").named("io.debezium.data.Enum")),
         _ => (name, of_kind(kind)),
     });
-    structure(&format!("{}.Key", namespace(topic)), fields)
+    structure(&format!("{topic}.Key"), fields)
 }
 
 /// Returns the schema of a topic's values. Every column is optional, since a deletion may have only the key.
@@ -40,7 +40,7 @@ pub(super) fn envelope<'a>(topic: &str, columns: impl Iterator<Item = (&'a str, 
     let (text, long) = (scalar("string"), scalar("int64"));
     let (any_text, any_long) = (text.clone().optional(), long.clone().optional());
     let fields = columns.map(|(name, kind)| (name, of_kind(kind).optional()));
-    let row = structure(&format!("{}.Value", namespace(topic)), fields).optional();
+    let row = structure(&format!("{topic}.Value"), fields).optional();
     let source = [
         ("version", &text),
         ("connector", &text),
@@ -71,7 +71,7 @@ pub(super) fn envelope<'a>(topic: &str, columns: impl Iterator<Item = (&'a str, 
         ("ts_us", any_long.clone()),
         ("ts_ns", any_long),
     ];
-    structure(&format!("{}.Envelope", namespace(topic)), fields)
+    structure(&format!("{topic}.Envelope"), fields)
 }
 
 /// Returns whether Avro allows a field with this name.
@@ -131,18 +131,19 @@ impl Schema {
 
     /// `defined` has the names of the records so far, which Avro allows to be defined only once.
     pub(super) fn to_avro(&self, defined: &mut BTreeSet<String>) -> Value {
+        let record_name = avro_name(self.name.as_deref().unwrap_or_default());
         let mut json = match &self.body {
             Body::Scalar("int16" | "int32") => json!({ "type": "int" }),
             Body::Scalar("int64") => json!({ "type": "long" }),
             Body::Scalar(name) => json!({ "type": name }),
             Body::Array(items) => json!({ "type": "array", "items": items.to_avro(defined) }),
-            Body::Struct(_) if !defined.insert(self.name.clone().unwrap_or_default()) => json!(self.name),
+            Body::Struct(_) if !defined.insert(record_name.clone()) => json!(record_name),
             Body::Struct(fields) => {
                 let field = |(name, schema): &(String, Self)| match schema.to_avro(defined) {
                     union if schema.is_optional => json!({ "name": name, "type": union, "default": null }),
                     other => json!({ "name": name, "type": other }),
                 };
-                json!({ "type": "record", "name": self.name, "fields": Vec::from_iter(fields.iter().map(field)) })
+                json!({ "type": "record", "name": record_name, "fields": Vec::from_iter(fields.iter().map(field)) })
             }
         };
         if json.is_object() {
@@ -238,11 +239,11 @@ fn structure<'a>(name: &str, fields: impl IntoIterator<Item = (&'a str, Schema)>
     unnamed(Body::Struct(fields.into_iter().map(|(name, schema)| (name.to_owned(), schema)).collect())).named(name)
 }
 
-/// Turns a topic's name into one that Avro allows.
-fn namespace(topic: &str) -> String {
+/// Turns a name that begins with a topic's into one that Avro allows.
+fn avro_name(name: &str) -> String {
     let part = |part: &str| match part.replace('-', "_") {
         part if is_avro_name(&part) => part,
         part => format!("_{part}"),
     };
-    Vec::from_iter(topic.split('.').map(part)).join(".")
+    Vec::from_iter(name.split('.').map(part)).join(".")
 }

@@ -57,7 +57,7 @@ pub(super) fn write_zoned_time(text: &str, keeps_offset: bool, out: &mut Vec<u8>
     }
     let utc = local - ahead * if offset.starts_with('-') { -1_000_000 } else { 1_000_000 };
     // Only PostgreSQL has the time 24:00.
-    let utc = if keeps_offset { utc } else { utc.rem_euclid(DAY_US) };
+    let utc = if ahead == 0 { utc } else { utc.rem_euclid(DAY_US) };
     let (seconds, fraction) = (utc / 1_000_000, format!(".{:06}", utc % 1_000_000));
     let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
     write!(out, "\"{:02}:{:02}:{:02}{fraction}Z\"", seconds / 3600, seconds / 60 % 60, seconds % 60).ok()

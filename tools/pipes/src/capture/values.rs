@@ -164,21 +164,22 @@ impl Kind {
         }
     }
 
-    /// Returns the text of the value that Debezium invents for a column that cannot be null, if it knows only the key.
-    pub(super) fn zero(&self) -> &'static str {
-        match self {
+    /// Appends the value that Debezium invents for a column that cannot be null, if it knows only the key.
+    pub(super) fn write_zero(&self, out: &mut Vec<u8>) {
+        let text = match self {
             Self::Text { .. } | Self::Enum(_) | Self::Bits { .. } => "",
             Self::Bytes => "\\x",
             Self::Date => "1970-01-01",
             Self::Time { .. } => "00:00:00",
             Self::Timestamp { .. } => "1970-01-01 00:00:00",
-            Self::ZonedTimestamp { .. } => "1970-01-01 00:00:00+00",
+            Self::ZonedTimestamp { .. } => return push_string("1970-01-01T00:00:00Z", out),
             Self::ZonedTime { .. } => "00:00:00+00",
             Self::Microseconds => "PT0S",
             Self::Point => "(0,0)",
             Self::Array { .. } => "{}",
             _ => "0",
-        }
+        };
+        self.write(text, out).expect("each kind reads its zero");
     }
 }
 

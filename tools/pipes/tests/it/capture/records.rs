@@ -56,22 +56,24 @@ async fn records_equal_those_of_debezium() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn placeholders_of_arrays_have_their_elements_type() {
-    let sql = "create table t (id int primary key, n int, numbers int[], ids uuid[]);
+async fn stand_ins_for_missing_values_are_those_of_debezium() {
+    let sql = "create table t (id int primary key, n int, numbers int[], ids uuid[], at timestamptz not null);
         alter table t alter numbers set storage external, alter ids set storage external;
-        insert into t select 1, 1, array_agg(g), array_agg(md5(g::text)::uuid) from generate_series(1, 1000) g";
+        insert into t select 1, 1, array_agg(g), array_agg(md5(g::text)::uuid), 'infinity' from generate_series(1, 1000) g";
     let Some(shop) = Shop::new(sql, "tables = ['t']\ntypes = 'debezium'\nunchanged = 'placeholder'").await else {
         return;
     };
     let _running = shop.run().await;
-    shop.sql("update t set n = 2");
+    shop.sql("update t set n = 2; delete from t");
     let ids = ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"];
-    let wanted = json!({ "id": 1, "n": 2, "numbers": PLACEHOLDER.as_bytes(), "ids": ids });
-    assert_eq!(shop.changes("t", 2).await[1].value["after"], wanted);
+    let wanted = json!({ "id": 1, "n": 2, "numbers": PLACEHOLDER.as_bytes(), "ids": ids, "at": "infinity" });
+    let changes = shop.changes("t", 3).await;
+    assert_eq!(changes[1].value["after"], wanted);
+    assert_eq!(changes[2].value["before"]["at"], "1970-01-01T00:00:00Z");
 }
 
 /// A type, a value in SQL, its JSON by default, and its JSON with `types = "debezium"` if that differs.
-const VALUES: [(&str, &str, &str, &str); 48] = [
+const VALUES: [(&str, &str, &str, &str); 49] = [
     ("bool", "true", "true", ""),
     ("smallint", "-32768", "-32768", ""),
     ("bigint", "9223372036854775807", "9223372036854775807", ""),
@@ -116,6 +118,7 @@ const VALUES: [(&str, &str, &str, &str); 48] = [
     ("numeric", "'NaN'", r#""NaN""#, "null"),
     ("timestamp(3)", "'infinity'", "9223372036825200000", ""),
     ("bit(10)", "b'0000000001'", r#""0000000001""#, r#""AQ==""#),
+    ("timetz", "'24:00+00'", r#""24:00:00Z""#, ""),
     ("bit(2)", "b'00'", r#""00""#, r#""""#),
     // A JSON Schema has no place for these three.
     ("int[]", "'{{1,2},{3,4}}'", "[[1,2],[3,4]]", ""),
