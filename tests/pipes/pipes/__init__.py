@@ -1,0 +1,1 @@
+"""Pipes under kills, and their speed."""
