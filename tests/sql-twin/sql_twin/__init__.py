@@ -1,0 +1,1 @@
+"""Compares Flowstone's SQL with other engines: its results, and its speed."""
