@@ -143,6 +143,11 @@ impl Catalog {
     pub(super) fn shows(&self, xid: u32) -> bool {
         xid.wrapping_sub(self.next_xid).cast_signed() < 0 && !self.running.contains(&xid)
     }
+
+    /// Returns whether the transaction `xid`, or a later one, has changed a column of the table.
+    pub(super) fn is_altered_since(&self, facts: &Facts, xid: u32) -> bool {
+        facts.columns.iter().any(|column| column.version.wrapping_sub(xid) < self.next_xid.wrapping_sub(xid))
+    }
 }
 
 impl Facts {
@@ -162,6 +167,16 @@ impl Facts {
     /// Returns the columns that records have.
     pub(super) fn captured_columns(&self) -> impl Iterator<Item = &Column> {
         self.columns.iter().filter(|column| column.is_captured())
+    }
+
+    /// Returns the names and types of the columns that records have.
+    pub(super) fn attributes(&self) -> Vec<Attribute> {
+        self.captured_columns().map(|column| column.attribute.clone()).collect()
+    }
+
+    /// Returns the column that has this name now.
+    pub(super) fn column(&self, name: &str) -> Option<&Column> {
+        self.columns.iter().find(|column| !column.is_dropped && column.attribute.name == name)
     }
 
     pub(super) fn rows_estimated(&self) -> Option<u64> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use flowstone_client::OffsetSpec;
 use flowstone_postgres::{Connection, quote_name};
 
-use super::catalog::{Catalog, joined};
+use super::catalog::{Catalog, Facts, joined};
 use super::keys;
 use super::layout::Draft;
 use super::publication;
@@ -14,6 +14,7 @@ use super::settings::{Settings, topic_of};
 use super::slot::{self, Identity, Slot};
 use super::state::{Choices, State};
 use super::topics::{self, Topic};
+use super::types::Resolver;
 use crate::error::{Error, Result};
 use crate::finding::{Finding, Level};
 use crate::own_topic;
@@ -301,26 +302,37 @@ async fn of_topics(
     catalog: &Catalog,
     connection: &mut Connection,
 ) -> Result<Vec<Finding>> {
-    let mut findings = Vec::new();
-    for (table, facts) in &catalog.tables {
-        let name = topic_of(&pipe.name, table);
-        match Topic::find(&pipe.client, &name).await? {
-            None => findings.extend(own_topic::check_creation(&pipe.client, topics::definition(&name)).await?),
-            Some(topic) if topic.is_frozen => findings.push(Finding::refused(format!("the topic {name} is frozen"))),
-            Some(topic) if topic.is_compacted && facts.key.is_empty() => findings.push(Finding::refused(format!(
-                "the topic {name} is compacted, and {table} has no key; add a primary key, or change `cleanup.policy`"
-            ))),
-            Some(_) => {}
-        }
-        let draft = Draft::of_catalog(pipe, settings, connection, facts).await?;
-        let mut checked = draft.check(&pipe.client, settings.format).await;
-        if let Some(state) = state.filter(|_| checked.is_ok()) {
-            checked = keys::inherit(pipe, settings, state, facts, connection).await.map(drop);
-        }
-        match checked {
-            Err(Error::Stop(text)) => findings.push(Finding::refused(text)),
-            checked => checked?,
-        }
+    let resolver = Resolver::of_catalog(connection, settings, catalog).await?;
+    let checks = Vec::from_iter(catalog.tables.values().map(|facts| of_topic(pipe, settings, state, facts, &resolver)));
+    let findings = topics::concurrently(checks).await?;
+    Ok(findings.into_iter().flatten().collect())
+}
+
+async fn of_topic(
+    pipe: &Pipe,
+    settings: &Settings,
+    state: Option<&State>,
+    facts: &Facts,
+    resolver: &Resolver<'_>,
+) -> Result<Vec<Finding>> {
+    let (table, mut findings) = (&facts.root.name, Vec::new());
+    let name = topic_of(&pipe.name, table);
+    match Topic::find(&pipe.client, &name).await? {
+        None => findings.extend(own_topic::check_creation(&pipe.client, topics::definition(&name)).await?),
+        Some(topic) if topic.is_frozen => findings.push(Finding::refused(format!("the topic {name} is frozen"))),
+        Some(topic) if topic.is_compacted && facts.key.is_empty() => findings.push(Finding::refused(format!(
+            "the topic {name} is compacted, and {table} has no key; add a primary key, or change `cleanup.policy`"
+        ))),
+        Some(_) => {}
+    }
+    let draft = Draft::of_catalog(pipe, resolver, facts);
+    let mut checked = draft.check(&pipe.client, settings.format).await;
+    if let Some(state) = state.filter(|_| checked.is_ok()) {
+        checked = keys::inherit(pipe, settings, state, facts, resolver).await.map(drop);
+    }
+    match checked {
+        Err(Error::Stop(text)) => findings.push(Finding::refused(text)),
+        checked => checked?,
     }
     Ok(findings)
 }

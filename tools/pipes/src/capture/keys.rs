@@ -2,7 +2,6 @@
 //! by them.
 
 use flowstone_client::Client;
-use flowstone_postgres::Connection;
 use flowstone_registry::Part;
 use flowstone_schemas::wire;
 use serde_json::{Map, Value};
@@ -12,6 +11,7 @@ use super::layout::Draft;
 use super::settings::{Format, Settings, Types, topic_of};
 use super::state::State;
 use super::topics::{self, Topic};
+use super::types::Resolver;
 use crate::error::{Error, Result};
 use crate::pipe::Pipe;
 
@@ -25,7 +25,7 @@ pub(super) async fn inherit(
     settings: &Settings,
     state: &State,
     facts: &Facts,
-    catalog: &mut Connection,
+    resolver: &Resolver<'_>,
 ) -> Result<Option<String>> {
     let (client, table) = (&pipe.client, &facts.root.name);
     let is_reset = state.position.as_ref().is_some_and(|position| position.is_reset);
@@ -35,7 +35,7 @@ pub(super) async fn inherit(
     let name = topic_of(&pipe.name, table);
     let Some(topic) = Topic::find(client, &name).await? else { return Ok(None) };
     let Some(key) = topics::newest_key(client, &name).await? else { return Ok(None) };
-    let draft = Draft::of_catalog(pipe, settings, catalog, facts).await?;
+    let draft = Draft::of_catalog(pipe, resolver, facts);
     let schema = schema_in(&key).filter(|schema| settings.format == Format::Connect && draft.key_fits(schema));
     let is_move = settings.adopts_slot() && state.tables.is_empty();
     let remedy = if is_move && settings.types != Types::Debezium {

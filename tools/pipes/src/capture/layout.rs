@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use flowstone_client::schemas::{self as registry, RegisterSchema, Source};
 use flowstone_client::{Client, ErrorCode};
-use flowstone_postgres::{Connection, TableName};
+use flowstone_postgres::TableName;
 use flowstone_registry::{Encoder, Part, Registry, SchemaId};
 use flowstone_schemas::wire;
 use serde_json::json;
@@ -15,7 +15,7 @@ use super::chunk::Route;
 use super::pgoutput::Attribute;
 use super::schemas::{self, Schema};
 use super::settings::{Format, Settings, Types, topic_of};
-use super::types;
+use super::types::Resolver;
 use super::values::Kind;
 use crate::error::{Error, Result};
 use crate::pipe::Pipe;
@@ -71,37 +71,30 @@ pub(super) struct Draft {
 
 impl Draft {
     /// Describes a table as the catalog has it.
-    pub(super) async fn of_catalog(
-        pipe: &Pipe,
-        settings: &Settings,
-        catalog: &mut Connection,
-        facts: &Facts,
-    ) -> Result<Self> {
-        let columns = Vec::from_iter(facts.captured_columns().map(|column| column.attribute.clone()));
+    pub(super) fn of_catalog(pipe: &Pipe, resolver: &Resolver<'_>, facts: &Facts) -> Self {
         let key = Vec::from_iter(facts.key_columns().map(|column| column.attribute.name.clone()));
-        Self::new(pipe, settings, catalog, &facts.root.name, &columns, &key).await
+        Self::new(pipe, resolver, &facts.root.name, &facts.attributes(), &key)
     }
 
-    pub(super) async fn new(
+    pub(super) fn new(
         pipe: &Pipe,
-        settings: &Settings,
-        catalog: &mut Connection,
+        resolver: &Resolver<'_>,
         table: &TableName,
         columns: &[Attribute],
         key: &[String],
-    ) -> Result<Self> {
-        let field = |(column, kind): (&Attribute, Kind)| Field {
+    ) -> Self {
+        let field = |column: &Attribute| Field {
             name: column.name.clone(),
             label: format!("{}:", json!(column.name)),
-            kind,
+            kind: resolver.kind(column.type_oid, column.modifier),
             has_zero: false,
         };
-        Ok(Self {
+        Self {
             table: table.clone(),
             topic: topic_of(&pipe.name, table),
-            fields: columns.iter().zip(types::kinds(catalog, settings, columns).await?).map(field).collect(),
+            fields: columns.iter().map(field).collect(),
             key: key.iter().filter_map(|name| columns.iter().position(|column| column.name == *name)).collect(),
-        })
+        }
     }
 
     /// Fails where [`Self::register`] would, and changes nothing.

@@ -19,6 +19,7 @@ use super::state::{Choices, Committer, Copying, Known, Position, State};
 use super::stream::{self, Started, Stream};
 use super::table::Table;
 use super::topics::{self, Topic};
+use super::types::Resolver;
 use crate::error::{Error, Result};
 use crate::finding::Finding;
 use crate::pipe::Pipe;
@@ -105,10 +106,14 @@ async fn start(pipe: &Pipe, settings: &Settings) -> Result<Option<Started>> {
     };
 
     let catalog = Catalog::now(&mut connection, &position.choices.publication, &settings.tables).await?;
-    let mut tables = Vec::new();
-    for name in &settings.tables {
-        tables.push(admit(pipe, settings, name, &catalog, &state, is_reset, &mut connection).await?);
-    }
+    let resolver = Resolver::of_catalog(&mut connection, settings, &catalog).await?;
+    let admissions = Vec::from_iter(
+        settings
+            .tables
+            .iter()
+            .map(|name| admit(pipe, settings, name, &catalog, &state, survey.slot.as_ref(), &resolver)),
+    );
+    let tables = topics::concurrently(admissions).await?;
     let publication = quote_text(&quote_name(&position.choices.publication));
     let options = format!("proto_version '1', publication_names {publication}");
     replication.start_copy(&format!("START_REPLICATION SLOT {} LOGICAL {lsn} ({options})", quote_name(slot))).await?;
@@ -152,21 +157,25 @@ async fn publish(
     Ok(())
 }
 
-/// Makes the table's topic if it is missing, and decides whether the table is copied.
+/// Makes the table's topic if it is missing, decides whether the table is copied, and prepares its records.
+///
+/// `slot` is `None` if this start has made it.
 async fn admit(
     pipe: &Pipe,
     settings: &Settings,
     name: &TableName,
     catalog: &Catalog,
     state: &State,
-    is_reset: bool,
-    connection: &mut Connection,
+    slot: Option<&Slot>,
+    resolver: &Resolver<'_>,
 ) -> Result<Table> {
+    let is_reset = state.position.as_ref().is_some_and(|position| position.is_reset);
     let facts = catalog.tables.get(name).ok_or_else(|| Error::passing(format!("{name} has gone during the start")))?;
     let topic_name = topic_of(&pipe.name, name);
     let found = Topic::find(&pipe.client, &topic_name).await?;
     let first_copy = |empties| Some(Copying { is_first: true, empties, ..Copying::default() });
-    let known = match state.tables.get(&name.to_string()) {
+    let stored = state.tables.get(&name.to_string());
+    let known = match stored {
         Some(known) if known.awaits_first_copy() => Known { shape: Shape::of(facts), ..known.clone() },
         Some(known) if found.is_none() => {
             pipe.warn(&format!("the topic {topic_name} is gone, so {name} is copied again"));
@@ -182,7 +191,7 @@ async fn admit(
                 (false, true) => first_copy(found.is_some() && topics::has_records(&pipe.client, &topic_name).await?),
                 (false, false) => None,
             };
-            let key_schema = keys::inherit(pipe, settings, state, facts, connection).await?;
+            let key_schema = keys::inherit(pipe, settings, state, facts, resolver).await?;
             Known { shape: Shape::of(facts), copy, truncated_by: None, key_schema }
         }
     };
@@ -190,5 +199,14 @@ async fn admit(
         Some(topic) => topic,
         None => Topic::create(&pipe.client, &topic_name).await?,
     };
-    Ok(Table::new(name.clone(), known, topic))
+    // A subject must get its versions in the stream's order, because readers take the last one for the present.
+    let is_catalog_ahead = match (stored, &known.copy) {
+        (None, None) => slot.and_then(|slot| slot.oldest_xid).is_some_and(|xid| catalog.is_altered_since(facts, xid)),
+        _ => known.shape.followed_by(facts) != known.shape,
+    };
+    let mut table = Table::new(name.clone(), known, topic);
+    if !is_catalog_ahead {
+        table.foresee(pipe, settings, resolver, facts).await?;
+    }
+    Ok(table)
 }

@@ -17,6 +17,8 @@ pub(super) struct Slot {
     pub(super) lacks_failover: bool,
     /// Size of the WAL that it holds, for people.
     pub(super) held: Option<String>,
+    /// The slot sends no transaction that is older than this one.
+    pub(super) oldest_xid: Option<u32>,
 }
 
 /// Which server this is, and how it came about.
@@ -35,7 +37,7 @@ impl Slot {
             "select plugin = 'pgoutput' and database = current_database() and not temporary
                     and to_jsonb(s)->>'two_phase' is distinct from 'true',
                 active, confirmed_flush_lsn, wal_status = 'lost' or to_jsonb(s)->>'invalidation_reason' is not null,
-                to_jsonb(s)->>'failover' = 'false', pg_size_pretty(pg_current_wal_lsn() - restart_lsn)
+                to_jsonb(s)->>'failover' = 'false', pg_size_pretty(pg_current_wal_lsn() - restart_lsn), catalog_xmin
             from pg_replication_slots s where slot_name = {}",
             quote_text(name)
         );
@@ -46,6 +48,7 @@ impl Slot {
             is_invalid: row.flag(3),
             lacks_failover: row.flag(4),
             held: row.get(5).map(str::to_owned),
+            oldest_xid: row.parse(6).ok(),
         }))
     }
 }
@@ -134,6 +137,7 @@ mod tests {
                 is_invalid: false,
                 lacks_failover: false,
                 held: None,
+                oldest_xid: None,
             };
             let gap = identity.gap(&position, Lsn(100), Some(&slot));
             assert_eq!(gap.is_some(), wanted.is_some(), "{gap:?}");

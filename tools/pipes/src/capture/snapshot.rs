@@ -7,6 +7,7 @@
 //! So no snapshot is held for long, and a crash only ends a round.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_postgres::{Connection, Lsn, quote_name, quote_text};
@@ -20,6 +21,7 @@ use super::outbox::COMMIT_BYTES;
 use super::state::Copying;
 use super::stream::Stream;
 use super::tuple::CopiedRow;
+use super::types::Resolver;
 use crate::error::{Error, Result};
 use crate::status::{Snapshot, State};
 
@@ -121,16 +123,22 @@ impl Round<'_, '_> {
         self.report(at, catalog, self.stream.tables[at].known.copy.as_ref().map_or(0, |copy| copy.rows));
         self.copier.execute("savepoint unlocked").await?;
         if self.lock(facts).await? {
-            let (pipe, settings) = (self.stream.pipe, self.stream.settings);
-            let draft = Draft::of_catalog(pipe, settings, &mut self.stream.connection, facts).await?;
-            let key_schema = self.stream.tables[at].known.key_schema.clone();
-            let layout = draft.register(&pipe.client, settings, key_schema.as_deref()).await?;
+            let layout = self.layout(at, facts).await?;
             if !self.copy_rows(at, &layout, catalog).await? {
                 return Ok(());
             }
         }
         self.copier.execute("rollback to unlocked; release unlocked").await?;
         Ok(())
+    }
+
+    async fn layout(&mut self, at: usize, facts: &Facts) -> Result<Arc<Layout>> {
+        let (pipe, settings, table) = (self.stream.pipe, self.stream.settings, &self.stream.tables[at]);
+        if let Some(foreseen) = &table.foreseen {
+            return Ok(Arc::clone(&foreseen.layout));
+        }
+        let resolver = Resolver::read(&mut self.stream.connection, settings, &facts.attributes()).await?;
+        table.register(pipe, settings, Draft::of_catalog(pipe, &resolver, facts), Some(facts)).await
     }
 
     /// Locks the table against `ALTER TABLE`. Returns `false` if one is at work, or has come after the snapshot. A
@@ -213,10 +221,11 @@ impl Round<'_, '_> {
         }
         self.mark(at, None);
         (self.tally.tables_done, self.tally.rows) = (self.tally.tables_done + 1, self.tally.rows + rows);
-        if self.stream.outbox.is_ready() || self.stream.outbox.chunk.bytes.len() >= COMMIT_BYTES {
+        self.stream.poll().await?;
+        // Such a commit stores the state of all tables, so small tables share one.
+        if self.stream.is_commit_wanted || self.stream.outbox.chunk.bytes.len() >= COMMIT_BYTES {
             self.stream.commit().await?;
         }
-        self.stream.poll().await?;
         Ok(true)
     }
 

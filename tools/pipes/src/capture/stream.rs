@@ -69,7 +69,7 @@ pub(super) struct Stream<'a> {
     wal_end: Lsn,
     next_poll: Instant,
     /// Whether the last poll has asked for a commit.
-    is_commit_wanted: bool,
+    pub(super) is_commit_wanted: bool,
     /// When and at which position the last commit was handed over.
     last_commit: (Instant, Lsn),
     commits_without_tables: u32,
@@ -303,9 +303,11 @@ impl<'a> Stream<'a> {
         let Some(at) = self.by_oid.get(&oid).copied().filter(|at| !self.tables[*at].known.awaits_first_copy()) else {
             return Ok(None);
         };
-        if self.tables[at].decoding.is_none() {
-            self.is_changed = true;
-            Box::pin(self.tables[at].prepare(self.pipe, self.settings, &mut self.connection)).await?;
+        let table = &mut self.tables[at];
+        if table.decoding.is_none() {
+            let before = table.known.copy.clone();
+            Box::pin(table.prepare(self.pipe, self.settings, &mut self.connection)).await?;
+            self.is_changed |= table.known.copy != before;
         }
         Ok(Some(at))
     }

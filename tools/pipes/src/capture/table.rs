@@ -1,5 +1,7 @@
 //! One table of a running pipe: what is stored about it, and how its next change is written.
 
+use std::sync::Arc;
+
 use flowstone_postgres::{Connection, Lsn, TableName};
 
 use super::catalog::{self, Catalog, Facts};
@@ -12,6 +14,7 @@ use super::rules::reset_advice;
 use super::settings::{Settings, Types};
 use super::state::Known;
 use super::topics::Topic;
+use super::types::Resolver;
 use crate::error::{Error, Result};
 use crate::pipe::Pipe;
 
@@ -26,18 +29,43 @@ pub(super) struct Table {
     relation: Option<Relation>,
     /// `None` until a change needs it.
     pub(super) decoding: Option<Decoding>,
+    /// `None` once the table is seen to have changed since the start.
+    pub(super) foreseen: Option<Foreseen>,
+}
+
+/// The layout for the columns that a table had at the start. With it, the first change waits for no server.
+pub(super) struct Foreseen {
+    columns: Vec<Attribute>,
+    pub(super) layout: Arc<Layout>,
 }
 
 pub(super) enum Decoding {
     /// `generated` has the indexes of the cells that records leave out, the highest first.
-    As { layout: Box<Layout>, generated: Vec<usize> },
+    As { layout: Arc<Layout>, generated: Vec<usize> },
     /// The changes have no key that the catalog still knows. A copy takes their place.
     Dropped,
 }
 
 impl Table {
     pub(super) fn new(name: TableName, known: Known, topic: Topic) -> Self {
-        Self { name, known, topic, relation: None, decoding: None }
+        Self { name, known, topic, relation: None, decoding: None, foreseen: None }
+    }
+
+    /// Prepares for changes that have the columns of `facts`, which must have the stored shape.
+    pub(super) async fn foresee(
+        &mut self,
+        pipe: &Pipe,
+        settings: &Settings,
+        resolver: &Resolver<'_>,
+        facts: &Facts,
+    ) -> Result<()> {
+        let draft = Draft::of_catalog(pipe, resolver, facts);
+        match self.register(pipe, settings, draft, Some(facts)).await {
+            // The first record that needs the schema stops the pipe, after those before it.
+            Err(Error::Stop(_)) => {}
+            layout => self.foreseen = Some(Foreseen { columns: facts.attributes(), layout: layout? }),
+        }
+        Ok(())
     }
 
     /// Takes the columns of the next changes. PostgreSQL also sends them again unchanged.
@@ -56,22 +84,27 @@ impl Table {
     ) -> Result<()> {
         let unannounced = || Error::stop(format!("PostgreSQL has sent a change of {} without its columns", self.name));
         let relation = self.relation.clone().ok_or_else(unannounced)?;
+        self.foreseen
+            .take_if(|it| it.columns != relation.columns || !fits(&self.known.shape.key, &relation, &it.columns));
+        if let Some(Foreseen { layout, .. }) = &self.foreseen {
+            self.decoding = Some(Decoding::As { layout: Arc::clone(layout), generated: Vec::new() });
+            return Ok(());
+        }
         let catalog =
             Catalog::now(connection, &settings.publication(&pipe.name), std::slice::from_ref(&self.name)).await?;
         // The catalog may be far ahead of the stream. So only names are taken from it, and only if the change has them.
         let facts = catalog.tables.get(&self.name).filter(|facts| facts.root.oid == relation.oid);
-        let present = |name: &str| facts?.columns.iter().find(|it| !it.is_dropped && it.attribute.name == name);
-        let is_generated = |column: &Attribute| present(&column.name).is_some_and(|it| it.generated.is_some());
+        let is_generated =
+            |column: &Attribute| facts.and_then(|it| it.column(&column.name)).is_some_and(|it| it.generated.is_some());
         let columns = Vec::from_iter(relation.columns.iter().filter(|column| !is_generated(column)).cloned());
         let generated = (0..relation.columns.len()).rev().filter(|at| is_generated(&relation.columns[*at])).collect();
 
         let present_key = facts.map(|facts| Vec::from_iter(facts.key_columns().map(|it| it.attribute.name.clone())));
-        let fits = |key: &Vec<String>| match relation.identity.len() {
-            0 => key.iter().all(|name| columns.iter().any(|column| column.name == *name)),
-            count => key.len() == count && key.iter().all(|name| relation.identity.contains(name)),
-        };
         let announced_key = Some(relation.identity.clone()).filter(|key| !key.is_empty());
-        let key = [Some(self.known.shape.key.clone()), present_key, announced_key].into_iter().flatten().find(fits);
+        let key = [Some(self.known.shape.key.clone()), present_key, announced_key]
+            .into_iter()
+            .flatten()
+            .find(|key| fits(key, &relation, &columns));
         if key.as_ref() != Some(&self.known.shape.key) {
             self.copy_again(pipe, "its key has changed", true);
         }
@@ -83,13 +116,26 @@ impl Table {
             self.decoding = Some(Decoding::Dropped);
             return Ok(());
         };
-        let mut draft = Draft::new(pipe, settings, connection, &self.name, &columns, &key).await?;
-        for field in &mut draft.fields {
-            field.has_zero = settings.types == Types::Debezium && present(&field.name).is_some_and(|it| it.is_required);
-        }
-        let layout = draft.register(&pipe.client, settings, self.known.key_schema.as_deref()).await?;
-        self.decoding = Some(Decoding::As { layout: Box::new(layout), generated });
+        let resolver = Resolver::read(connection, settings, &columns).await?;
+        let draft = Draft::new(pipe, &resolver, &self.name, &columns, &key);
+        let layout = self.register(pipe, settings, draft, facts).await?;
+        self.decoding = Some(Decoding::As { layout, generated });
         Ok(())
+    }
+
+    /// Completes a draft of this table, and registers its schemas.
+    pub(super) async fn register(
+        &self,
+        pipe: &Pipe,
+        settings: &Settings,
+        mut draft: Draft,
+        facts: Option<&Facts>,
+    ) -> Result<Arc<Layout>> {
+        for field in &mut draft.fields {
+            let is_required = facts.and_then(|it| it.column(&field.name)).is_some_and(|it| it.is_required);
+            field.has_zero = settings.types == Types::Debezium && is_required;
+        }
+        draft.register(&pipe.client, settings, self.known.key_schema.as_deref()).await.map(Arc::new)
     }
 
     /// Compares the table with `facts`, which the stream has reached, and has it copied again if need be.
@@ -119,6 +165,9 @@ impl Table {
             return Err(Error::stop(format!("{} {why}; {}", self.name, reset_advice(&self.name))));
         }
         let next = shape.followed_by(facts);
+        if next != *shape {
+            self.foreseen = None;
+        }
         if next.key != shape.key {
             self.decoding = None;
         }
@@ -173,5 +222,13 @@ impl Table {
         if self.known.copy != before {
             pipe.note(&format!("{} is copied again, because {why}", self.name));
         }
+    }
+}
+
+/// Returns whether `key` can be the key of changes with this `relation`, whose records have `columns`.
+fn fits(key: &[String], relation: &Relation, columns: &[Attribute]) -> bool {
+    match relation.identity.len() {
+        0 => key.iter().all(|name| columns.iter().any(|column| column.name == *name)),
+        count => key.len() == count && key.iter().all(|name| relation.identity.contains(name)),
     }
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use flowstone_client::{Client, NewTopic, StartAt, StopAt, TopicDescription};
+use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::error::Result;
 
@@ -11,6 +12,8 @@ const RECORD_BYTES_MAX: usize = 15 << 20;
 pub(super) const TRUNCATION_KEYS: [&str; 2] = ["{}", r#"{"schema":null,"payload":{}}"#];
 /// How far before its end a search begins in a partition. It goes further if it has found only aborted records.
 const TAILS: [u64; 3] = [16, 16 << 10, 16 << 30];
+/// Number of tables for which the cluster is asked at the same time.
+const TABLES_AT_ONCE: usize = 16;
 
 /// What the pipe must know about a topic.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +52,11 @@ impl Topic {
             record_bytes_max: setting("max.message.bytes").and_then(|bytes| bytes.parse().ok()).unwrap_or(usize::MAX),
         }
     }
+}
+
+/// Runs the work of several tables at a time, and returns the results in order.
+pub(super) async fn concurrently<T>(work: Vec<impl Future<Output = Result<T>>>) -> Result<Vec<T>> {
+    stream::iter(work).buffered(TABLES_AT_ONCE).try_collect().await
 }
 
 /// One partition keeps all changes of a table in order, also those of a changed key and a truncation.

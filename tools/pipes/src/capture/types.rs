@@ -1,9 +1,10 @@
 //! Finds the [`Kind`] of a column from its type in the catalog.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_postgres::Connection;
 
+use super::catalog::{Catalog, Facts, joined};
 use super::pgoutput::Attribute;
 use super::settings::{Format, Settings, Types};
 use super::values::{Kind, UUID_NAME};
@@ -42,43 +43,58 @@ enum Derived {
     Enum(String),
 }
 
-struct Resolver<'a> {
+/// Knows the types of some columns.
+pub(super) struct Resolver<'a> {
     settings: &'a Settings,
     derived: BTreeMap<u32, Derived>,
     money_scale: usize,
 }
 
-/// Returns the kind of each column. A type that the catalog no longer has stays text.
-pub(super) async fn kinds(catalog: &mut Connection, settings: &Settings, columns: &[Attribute]) -> Result<Vec<Kind>> {
-    let oids = Vec::from_iter(columns.iter().map(|column| column.type_oid.to_string())).join(",");
-    let sql = format!(
-        "select scale(1::money::numeric);
-        with recursive used(oid) as (
-            select unnest('{{{oids}}}'::oid[])
-            union select case typtype when 'd' then typbasetype else typelem end from used join pg_type using (oid))
-        select oid, typtype, typbasetype, typtypmod, typelem, typdelim,
-            (select string_agg(enumlabel, ',' order by enumsortorder) from pg_enum where enumtypid = t.oid)
-        from used join pg_type t using (oid) where typtype in ('d', 'e') or typoutput = 'array_out'::regproc"
-    );
-    let rows = catalog.query(&sql).await?;
-    let mut resolver = Resolver { settings, derived: BTreeMap::new(), money_scale: 0 };
-    for (at, row) in rows.iter().enumerate() {
-        let derived = match row.text(1) {
-            _ if at == 0 => {
-                resolver.money_scale = row.parse(0)?;
-                continue;
-            }
-            "d" => Derived::Domain { base: row.parse(2)?, modifier: row.parse(3)? },
-            "e" => Derived::Enum(row.text(6).to_owned()),
-            _ => Derived::Array { element: row.parse(4)?, delimiter: row.text(5).bytes().next().unwrap_or(b',') },
-        };
-        resolver.derived.insert(row.parse(0)?, derived);
+impl<'a> Resolver<'a> {
+    /// Reads the types of all tables in `catalog`.
+    pub(super) async fn of_catalog(
+        connection: &mut Connection,
+        settings: &'a Settings,
+        catalog: &Catalog,
+    ) -> Result<Self> {
+        let columns = Vec::from_iter(catalog.tables.values().flat_map(Facts::attributes));
+        Self::read(connection, settings, &columns).await
     }
-    Ok(columns.iter().map(|column| resolver.kind(column.type_oid, column.modifier)).collect())
-}
 
-impl Resolver<'_> {
-    fn kind(&self, oid: u32, modifier: i32) -> Kind {
+    pub(super) async fn read(
+        connection: &mut Connection,
+        settings: &'a Settings,
+        columns: &[Attribute],
+    ) -> Result<Self> {
+        let oids = joined(BTreeSet::from_iter(columns.iter().map(|column| column.type_oid)));
+        let sql = format!(
+            "select scale(1::money::numeric);
+            with recursive used(oid) as (
+                select unnest('{{{oids}}}'::oid[])
+                union select case typtype when 'd' then typbasetype else typelem end from used join pg_type using (oid))
+            select oid, typtype, typbasetype, typtypmod, typelem, typdelim,
+                (select string_agg(enumlabel, ',' order by enumsortorder) from pg_enum where enumtypid = t.oid)
+            from used join pg_type t using (oid) where typtype in ('d', 'e') or typoutput = 'array_out'::regproc"
+        );
+        let rows = connection.query(&sql).await?;
+        let mut resolver = Self { settings, derived: BTreeMap::new(), money_scale: 0 };
+        for (at, row) in rows.iter().enumerate() {
+            let derived = match row.text(1) {
+                _ if at == 0 => {
+                    resolver.money_scale = row.parse(0)?;
+                    continue;
+                }
+                "d" => Derived::Domain { base: row.parse(2)?, modifier: row.parse(3)? },
+                "e" => Derived::Enum(row.text(6).to_owned()),
+                _ => Derived::Array { element: row.parse(4)?, delimiter: row.text(5).bytes().next().unwrap_or(b',') },
+            };
+            resolver.derived.insert(row.parse(0)?, derived);
+        }
+        Ok(resolver)
+    }
+
+    /// A type that the catalog no longer has stays text.
+    pub(super) fn kind(&self, oid: u32, modifier: i32) -> Kind {
         match self.derived.get(&oid) {
             Some(Derived::Domain { base, modifier }) => self.kind(*base, *modifier),
             Some(Derived::Array { element, delimiter }) => {

@@ -7,3 +7,4 @@ mod continuing;
 mod moving;
 mod records;
 mod shop;
+mod starting;
