@@ -2,10 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::time::Duration;
 
 use flowstone_postgres::{Connection, Error, Lsn, Row, TableName, quote_text};
 
 use super::pgoutput::Attribute;
+
+/// How often, and with which pauses, the catalog is read until it shows a commit. There is a limit, because a commit
+/// may wait for a standby, and the pipe may count as one.
+const SHOWING_LOOKS: usize = 50;
+const SHOWING_PAUSE: Duration = Duration::from_millis(20);
 
 /// The catalog at one moment.
 #[derive(Debug)]
@@ -101,6 +107,23 @@ impl Catalog {
         let catalog = Self::in_snapshot(connection, publication, names).await?;
         connection.execute("commit").await?;
         Ok(catalog)
+    }
+
+    /// Reads the catalog as soon as it [shows](Self::shows) the committed transaction `xid`.
+    pub(super) async fn showing(
+        connection: &mut Connection,
+        publication: &str,
+        names: &[TableName],
+        xid: u32,
+    ) -> Result<Self, Error> {
+        for _ in 1..SHOWING_LOOKS {
+            let catalog = Self::now(connection, publication, names).await?;
+            if catalog.shows(xid) {
+                return Ok(catalog);
+            }
+            tokio::time::sleep(SHOWING_PAUSE).await;
+        }
+        Self::now(connection, publication, names).await
     }
 
     /// Reads the catalog in the connection's open transaction.

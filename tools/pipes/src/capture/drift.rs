@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Column, Facts};
+use super::pgoutput::Attribute;
 use super::types::{TIME, TIMESTAMP, TIMESTAMPTZ};
 
 /// What is remembered of a table's definition.
@@ -88,7 +89,8 @@ impl Shape {
     }
 
     /// Judges the way from this shape to `facts`. `was_truncated` says whether the stream had a truncation meanwhile.
-    pub(super) fn compare(&self, facts: &Facts, was_truncated: bool) -> Verdict {
+    /// If `facts` is ahead of the stream, `announced` has the stream's columns, and later ones do not count.
+    pub(super) fn compare(&self, facts: &Facts, was_truncated: bool, announced: Option<&[Attribute]>) -> Verdict {
         if let Some(why) = self.loss(facts) {
             return Verdict::Lost(why);
         }
@@ -109,14 +111,20 @@ impl Shape {
         if now.key != self.key || now.key_times != self.key_times || is_key_rewritten || is_key_relabeled {
             return Verdict::CopyAgain { why: "its key has changed", empties: true };
         }
+        let has_come = |name: &str| announced.is_none_or(|columns| columns.iter().any(|it| it.name == name));
         let changed = facts.columns.iter().enumerate().filter(|(_, column)| column.is_captured());
         let mut changed = changed.filter(|(at, column)| self.columns.get(*at) != Some(&column.attribute.name));
         let column_cause = changed.find_map(|(at, column)| match self.columns.get(at) {
             _ if self.columns.contains(&column.attribute.name) => Some("a column has taken the name of another"),
-            None if column.has_missing_value => Some("it has a new column with a default"),
+            None if column.has_missing_value && has_come(&column.attribute.name) => {
+                Some("it has a new column with a default")
+            }
             Some(before) if before.is_empty() => Some("a column is no longer generated"),
             _ => None,
         });
+        let is_unknown = |it: &Attribute| !self.columns.contains(&it.name) && facts.column(&it.name).is_none();
+        let has_unknown = announced.is_some_and(|columns| columns.iter().any(is_unknown));
+        let column_cause = column_cause.or(has_unknown.then_some("a column that is gone may have had a default"));
         let label_cause = (!relabeled.is_empty()).then_some("a label of an enum was renamed");
         match column_cause.or(is_rewritten.then_some("ALTER TABLE has rewritten its rows")).or(label_cause) {
             Some(why) => Verdict::CopyAgain { why, empties: false },

@@ -125,6 +125,12 @@ impl Known {
         self.copy.as_ref().is_some_and(|copy| copy.is_first)
     }
 
+    /// Returns whether the table has no key, and waits for a copy. Readers find such a row by all its values, and so
+    /// could not apply a change of a row that they have in an older form.
+    pub(super) fn awaits_keyless_copy(&self) -> bool {
+        self.copy.is_some() && self.shape.key.is_empty()
+    }
+
     /// Has the table copied from its first row. Without a key, no row can replace an older one, so it is emptied.
     pub(super) fn copy_again(&mut self, empties: bool) {
         let before = self.copy.take().unwrap_or_default();

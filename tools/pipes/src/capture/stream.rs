@@ -285,7 +285,12 @@ impl<'a> Stream<'a> {
             }
             Message::Change { table, operation } => {
                 if let Some(at) = self.decodable(table).await? {
-                    self.change(at, lsn, operation, bytes)?;
+                    if self.tables[at].is_in_doubt && operation != Operation::Insert {
+                        Box::pin(self.look_ahead(at)).await?;
+                    }
+                    if !self.tables[at].known.awaits_keyless_copy() {
+                        self.change(at, lsn, operation, bytes)?;
+                    }
                 }
             }
             Message::Truncate(tables) => {
@@ -310,6 +315,24 @@ impl<'a> Stream<'a> {
             self.is_changed |= table.known.copy != before;
         }
         Ok(Some(at))
+    }
+
+    /// Compares a table with a catalog that shows the arriving transaction. In a backlog, one serves all tables.
+    async fn look_ahead(&mut self, at: usize) -> Result<()> {
+        let (table, publication) = (&mut self.tables[at], &self.position.choices.publication);
+        let Some(xid) = self.xid.filter(|_| table.known.copy.is_none()) else { return Ok(()) };
+        let present;
+        let catalog = match &self.looks.waiting {
+            Some(catalog) if catalog.shows(xid) => catalog,
+            _ => {
+                let names = std::slice::from_ref(&table.name);
+                present = Catalog::showing(&mut self.connection, publication, names, xid).await?;
+                &present
+            }
+        };
+        table.look_ahead(self.pipe, &mut self.connection, catalog).await?;
+        self.is_changed |= table.known.copy.is_some();
+        Ok(())
     }
 
     fn change(&mut self, at: usize, lsn: Lsn, operation: Operation, message: &[u8]) -> Result<()> {

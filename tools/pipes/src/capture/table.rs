@@ -27,6 +27,8 @@ pub(super) struct Table {
     pub(super) topic: Topic,
     /// The columns of its next change.
     relation: Option<Relation>,
+    /// Whether the table has no key, and was announced since the last [`Self::look_ahead`].
+    pub(super) is_in_doubt: bool,
     /// `None` until a change needs it.
     pub(super) decoding: Option<Decoding>,
     /// `None` once the table is seen to have changed since the start.
@@ -48,7 +50,7 @@ pub(super) enum Decoding {
 
 impl Table {
     pub(super) fn new(name: TableName, known: Known, topic: Topic) -> Self {
-        Self { name, known, topic, relation: None, decoding: None, foreseen: None }
+        Self { name, known, topic, relation: None, is_in_doubt: false, decoding: None, foreseen: None }
     }
 
     /// Prepares for changes that have the columns of `facts`, which must have the stored shape.
@@ -70,6 +72,7 @@ impl Table {
 
     /// Takes the columns of the next changes. PostgreSQL also sends them again unchanged.
     pub(super) fn announce(&mut self, relation: Relation) {
+        self.is_in_doubt = self.known.shape.key.is_empty();
         if self.relation.as_ref() != Some(&relation) {
             (self.relation, self.decoding) = (Some(relation), None);
         }
@@ -147,20 +150,13 @@ impl Table {
         facts: &Facts,
     ) -> Result<()> {
         let shape = &self.known.shape;
-        let mut verdict = shape.compare(facts, self.known.truncated_by.is_some());
-        if self.known.awaits_first_copy() {
-            if shape.loss(facts).is_some() {
-                return Err(Error::passing(format!("{} has changed before its copy", self.name)));
-            }
-            verdict = Verdict::Same;
-        } else if verdict == Verdict::Same {
-            for part in shape.new_parts(facts) {
-                if catalog::was_attached_with_rows(connection, facts, part).await? {
-                    verdict = Verdict::CopyAgain { why: "a partition with rows was attached", empties: false };
-                    break;
-                }
-            }
-        }
+        let mut verdict = if !self.known.awaits_first_copy() {
+            self.judge(connection, facts, self.known.truncated_by.is_some(), None).await?
+        } else if shape.loss(facts).is_some() {
+            return Err(Error::passing(format!("{} has changed before its copy", self.name)));
+        } else {
+            Verdict::Same
+        };
         if let Verdict::Lost(why) = verdict {
             return Err(Error::stop(format!("{} {why}; {}", self.name, reset_advice(&self.name))));
         }
@@ -181,6 +177,24 @@ impl Table {
         if let Verdict::CopyAgain { why, empties } = verdict {
             self.copy_again(pipe, why, empties);
         }
+        Ok(())
+    }
+
+    /// Has the table copied again if its rows may have changed unseen before the next change, which `catalog` shows.
+    pub(super) async fn look_ahead(
+        &mut self,
+        pipe: &Pipe,
+        connection: &mut Connection,
+        catalog: &Catalog,
+    ) -> Result<()> {
+        if let Some((facts, relation)) = catalog.tables.get(&self.name).zip(self.relation.as_ref()) {
+            // A truncation may be on its way. Whether rows are lost is decided once the stream has reached the catalog.
+            let verdict = self.judge(connection, facts, true, Some(relation.columns.as_slice())).await?;
+            if let Verdict::CopyAgain { why, empties } = verdict {
+                self.copy_again(pipe, why, empties);
+            }
+        }
+        self.is_in_doubt = false;
         Ok(())
     }
 
@@ -214,6 +228,25 @@ impl Table {
                 )
             }
         })
+    }
+
+    /// Compares the stored shape with `facts`, and looks into new partitions.
+    async fn judge(
+        &self,
+        connection: &mut Connection,
+        facts: &Facts,
+        was_truncated: bool,
+        announced: Option<&[Attribute]>,
+    ) -> Result<Verdict> {
+        let verdict = self.known.shape.compare(facts, was_truncated, announced);
+        if verdict == Verdict::Same {
+            for part in self.known.shape.new_parts(facts) {
+                if catalog::was_attached_with_rows(connection, facts, part).await? {
+                    return Ok(Verdict::CopyAgain { why: "a partition with rows was attached", empties: false });
+                }
+            }
+        }
+        Ok(verdict)
     }
 
     fn copy_again(&mut self, pipe: &Pipe, why: &str, empties: bool) {

@@ -38,6 +38,31 @@ async fn table_is_copied_again_only_if_its_rows_have_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn table_without_a_key_gets_no_change_of_a_row_that_its_topic_has_in_an_older_form() {
+    let sql = "create table h (a int); alter table h replica identity full; insert into h select generate_series(1, 3)";
+    let Some(shop) = Shop::new(sql, "tables = ['h']").await else { return };
+    shop.run().await.stop().await;
+    shop.sql("delete from h where a = 3");
+    shop.sql("alter table h add c int default 7; delete from h where a = 1");
+    let _running = shop.run().await;
+    let mut seen = "rrrdtr".len();
+    assert_eq!(operations(&shop.changes("h", seen).await), "rrrdtr");
+
+    for (sql, wanted) in [
+        ("alter table h add d int; update h set d = 1", "u"),
+        ("alter table h add e int default 8; update h set d = 2", "tr"),
+        ("alter table h alter a type int using a + 1; update h set d = 3", "tr"),
+        ("alter table h add f int default 9; update h set d = 4; alter table h drop f", "tr"),
+        ("update h set d = 5", "u"),
+    ] {
+        shop.sql(&format!("begin; {sql}; commit"));
+        seen += wanted.len();
+        assert_eq!(operations(&shop.changes("h", seen).await[seen - wanted.len()..]), wanted, "{sql}");
+        shop.until_equal("h").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn renamed_label_of_an_enum_has_the_table_copied_again() {
     let sql = "create type k as enum ('a'); create type v as enum ('x'); create table t (id k primary key, tags v[]);
         alter table t replica identity full; insert into t values ('a', '{x}')";
