@@ -49,6 +49,7 @@ mod sql;
 pub(crate) mod state;
 mod tasks;
 mod topic;
+mod versions;
 mod webhook;
 mod windows;
 

@@ -15,9 +15,10 @@ use super::merge::{Merge, with_margin};
 use super::range::{Covered, LeftOut, Span};
 use super::request::{Order, Output, ReadRequest};
 use super::scan::{Scanned, Scanner, Tally};
-use super::shelf::{self, PageStart, Version};
+use super::shelf::{PageStart, Version};
 use super::slots::Slot;
 use super::topic::Topic;
+use super::versions::versions;
 use super::windows;
 use crate::failure::Failure;
 
@@ -103,7 +104,7 @@ impl Reading {
         // A mark of a transaction that was undecided may be outdated by the next page.
         let shares = matches!(output, Output::Page { .. }) && !scanner.has_marks && indexed.is_none() && filled > 0;
         let versions = match erasures {
-            Some(erasures) if shares => shelf::versions(&feed.topic, &spans, erasures).await,
+            Some(erasures) if shares => versions(&feed.topic, &spans, erasures).await,
             _ => None,
         };
         let is_backwards = order == Order::Newest;

@@ -9,14 +9,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use super::kept::{self, Kept};
 use super::lane::Past;
-use super::range::Span;
 use super::slots::{Slot, Slots};
 use super::tasks::Task;
-use super::topic::Topic;
 use crate::failure::Failure;
 use crate::visitor::{Sharing, Visitor};
 
@@ -27,8 +25,6 @@ const ENTRIES_MAX: usize = 256;
 /// Maximum number of pieces that wait; a page leaves half at most. However small a piece is, it may keep a connection's
 /// buffer of about 2 MiB allocated, which its size does not show.
 const PIECES_MAX: usize = 128;
-/// Longest time for which a page waits to learn the versions of its partitions.
-const VERSIONS_WAIT: Duration = Duration::from_secs(2);
 
 /// What pages on one broker have left.
 #[derive(Clone)]
@@ -58,23 +54,10 @@ pub(super) struct PageStart {
 /// Changes whenever a partition may have erased or lost records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Version {
-    erasures: u64,
+    pub(super) erasures: u64,
     /// A recovery begins a new epoch, but may store its loss only later.
-    leader_epoch: i32,
-    last_loss_ms: Option<i64>,
-}
-
-/// Returns the versions of the partitions of `spans`, given those of their `erasures`; `None` if one cannot be told.
-pub(super) async fn versions(topic: &Topic, spans: &[Span], erasures: Vec<u64>) -> Option<Vec<Version>> {
-    let (admin, name) = (topic.client.admin(), topic.name.clone());
-    let lookup = topic.at_home(async move { admin.describe_topic(&name).await.map_err(Failure::from) });
-    let described = timeout(VERSIONS_WAIT, lookup).await.ok()?.ok()?;
-    let version = |(span, erasures): (&Span, u64)| {
-        let partition = described.partitions.get(span.partition as usize).filter(|it| it.error.is_none())?;
-        let last_loss_ms = partition.lost.iter().map(|lost| lost.at_ms).max();
-        Some(Version { erasures, leader_epoch: partition.leader_epoch, last_loss_ms })
-    };
-    spans.iter().zip(erasures).map(version).collect()
+    pub(super) leader_epoch: i32,
+    pub(super) last_loss_ms: Option<i64>,
 }
 
 /// What a page leaves to the next.
