@@ -54,6 +54,7 @@ pub(super) enum Kind {
     Point,
     Time,
     Timestamp,
+    VaryingBits,
     Other,
 }
 
@@ -112,7 +113,8 @@ impl Table {
 impl Column {
     fn of(row: &Row) -> Result<Self> {
         let kind = match row.text(2) {
-            "bit" | "varbit" => Kind::Bits,
+            "bit" => Kind::Bits,
+            "varbit" => Kind::VaryingBits,
             "box" => Kind::Box,
             "bytea" => Kind::Bytes,
             "date" => Kind::Date,

@@ -79,8 +79,12 @@ fn scalar<'a>(json: &'a str, column: &Column, form: Form<'_>) -> Result<Cow<'a, 
         // An envelope has a document as a string. A plain row has it as it is.
         (Kind::Json, _) if !form.is_envelope => return Ok(json.into()),
         (Kind::Bytes, b'"') => hex(&base64(json)?),
-        (Kind::Bits, b't' | b'f') => u8::from(json == "true").to_string(),
-        (Kind::Bits, b'"') if form.is_envelope && !is_bit_string(json) => bits(&base64(json)?, column.modifier),
+        (Kind::Bits | Kind::VaryingBits, b't' | b'f') => u8::from(json == "true").to_string(),
+        // Debezium has no bytes for bits that are all 0. Only a `varbit` can be empty.
+        (Kind::Bits, b'"') if form.is_envelope && json == r#""""# => bits(&[], column.modifier),
+        (Kind::Bits | Kind::VaryingBits, b'"') if form.is_envelope && !is_bit_string(json) => {
+            bits(&base64(json)?, column.modifier)
+        }
         (Kind::Numeric | Kind::Other, b'"') if let Some(Unit::Scaled(scale)) = unit() => {
             decimal(&base64(json)?, scale)?
         }

@@ -145,6 +145,8 @@ async fn values_in_every_form_become_those_of_their_columns() {
         ("jsonb", r#""{\"a\": [1]}""#, r#"{"a": [1]}"#),
         ("bit", "true", "1"),
         ("bit(10)", r#""AQI=""#, "1000000001"),
+        ("bit(10)", r#""""#, "0000000000"),
+        ("varbit(10)", r#""""#, ""),
         ("point", r#"{"x":1.5,"y":2,"wkb":null}"#, "(1.5,2)"),
         ("text[]", r#"[["a\"b",null],["NULL","\\"]]"#, r#"{{"a\"b",NULL},{"NULL","\\"}}"#),
         ("days", "[0]", "{1970-01-01}"),
