@@ -191,9 +191,12 @@ fn time(number: i128, kind: Kind, unit: Unit) -> Result<String, String> {
     };
     let (day, rest) = (micros.div_euclid(DAY_MICROS) + EPOCH_DAY, micros.rem_euclid(DAY_MICROS));
     match (kind, unit, number) {
-        // Debezium's timestamps for these are the same in every unit.
-        (_, Unit::Days, 2_147_483_647) | (_, _, 9_223_372_036_825_200_000) => Ok("infinity".to_owned()),
-        (_, Unit::Days, -2_147_483_648) | (_, _, -9_223_372_036_832_400_000) => Ok("-infinity".to_owned()),
+        // The first of each pair is Debezium's date, and the second a pipe's.
+        (_, Unit::Days, 2_146_033_979 | 2_147_483_647) => Ok("infinity".to_owned()),
+        (_, Unit::Days, -2_147_472_691 | -2_147_483_648) => Ok("-infinity".to_owned()),
+        // The second is the limit of 64 bits, which Debezium's microseconds and a pipe's intervals have.
+        (_, _, 9_223_372_036_825_200_000 | 9_223_372_036_854_775_807) => Ok("infinity".to_owned()),
+        (_, _, -9_223_372_036_832_400_000 | -9_223_372_036_854_775_808) => Ok("-infinity".to_owned()),
         (Kind::Date, ..) if rest != 0 => Err("a date has no time of day".to_owned()),
         (Kind::Date, ..) if day >= 0 => Ok(format!("J{day}")),
         (Kind::Interval, ..) => Ok(format!("{micros} microseconds")),
