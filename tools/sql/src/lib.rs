@@ -35,5 +35,6 @@ pub use error::{Error, ErrorKind, Place};
 pub use plan::Mode;
 pub use query::{Query, compile, compile_pipe, compile_with};
 pub use rows::{GRACE, Limits, Row, Rows};
+pub use source::placeholders::is_placeholder;
 pub use syntax::TEXT_BYTES_MAX;
 pub use value::types::{Column, Type};

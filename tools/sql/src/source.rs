@@ -2,6 +2,7 @@
 
 pub(crate) mod catalog;
 mod fitting;
+pub(crate) mod placeholders;
 pub(crate) mod reader;
 pub(crate) mod shapes;
 pub(crate) mod topic;

@@ -4,6 +4,8 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
+use flowstone_sql::is_placeholder;
+
 use super::json::{self, Fields};
 use super::ledger::Habits;
 use super::table::{self, Table};
@@ -249,7 +251,7 @@ impl Translator {
         let (mut cells, unknown) = self.cells(row);
         self.take_from_key(key, &mut cells)?;
         let mut is_partial = false;
-        for cell in cells.iter_mut().filter(|cell| !is_copied && cell.is_some_and(values::is_placeholder)) {
+        for cell in cells.iter_mut().filter(|cell| !is_copied && cell.is_some_and(is_placeholder)) {
             (*cell, is_partial) = (None, true);
         }
 

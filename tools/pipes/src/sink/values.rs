@@ -30,25 +30,6 @@ pub(super) struct Form<'a> {
     pub(super) units: &'a Units,
 }
 
-/// Returns whether `json` stands for a large value that has not changed. Debezium gives that the column's type.
-#[inline]
-pub(super) fn is_placeholder(json: &str) -> bool {
-    const TEXT: &str = "__debezium_unavailable_value";
-    let is_single = |json: &str| {
-        matches!(
-            json,
-            r#""__debezium_unavailable_value""#
-                | r#""X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==""#
-                | r#"{"__debezium_unavailable_value":"__debezium_unavailable_value"}"#
-                | r#""{\"__debezium_unavailable_value\":\"__debezium_unavailable_value\"}""#
-        )
-    };
-    let Some(items) = json.strip_prefix('[').and_then(|json| json.strip_suffix(']')) else { return is_single(json) };
-    // An array of numbers has the bytes of the text, and one of UUIDs has the UUID that is made from its MD5.
-    let numbers = items.split(',').map(|item| item.trim().trim_end_matches(".0").parse::<u8>().ok());
-    is_single(items) || items == r#""b68a35a7-17ad-35b3-af2a-ae46edb4545a""# || numbers.eq(TEXT.bytes().map(Some))
-}
-
 /// Appends the value as a cell of `COPY`.
 #[inline]
 pub(super) fn push(out: &mut Vec<u8>, json: &str, column: &Column, form: Form<'_>) -> Result<(), String> {

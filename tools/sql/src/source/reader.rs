@@ -2,6 +2,7 @@
 
 use flowstone_streams::{BoxError, Record, Stop};
 
+use super::placeholders::was_placeholder;
 use super::shapes::Decoder;
 use super::topic::{Fixed, Source};
 use crate::json::read;
@@ -9,9 +10,6 @@ use crate::value::datum::{Datum, Fault, shortened};
 use crate::value::packing::{Key, Tuple, key_of};
 use crate::value::time;
 use crate::value::types::{Column, Type};
-
-/// What Debezium writes for a long value that an update has not changed.
-const PLACEHOLDER: &str = "__debezium_unavailable_value";
 
 type Change = (Key, Option<Tuple>);
 
@@ -188,7 +186,7 @@ fn opened(operation: &Datum, after: Datum) -> Result<Option<Vec<Datum>>, BoxErro
     let operation = if let Datum::Text(operation) = operation { operation.as_str() } else { "" };
     match (operation, after) {
         ("c" | "r" | "u", Datum::List(fields)) => {
-            if fields.iter().any(|field| matches!(field, Datum::Text(text) if text == PLACEHOLDER)) {
+            if fields.iter().any(was_placeholder) {
                 return Err(
                     "a column has a placeholder for its unchanged value; give the table `REPLICA IDENTITY FULL`".into(),
                 );

@@ -110,6 +110,26 @@ fn envelopes_are_a_table_or_a_stream_of_changes() {
     assert_has(&answer(table, &[sent("c", "1", r#"{"id": 1}"#)]), "no envelope");
     let unchanged = r#"{"after":{"id":1,"v":"__debezium_unavailable_value"},"op":"u"}"#;
     assert_has(&answer(table, &[sent("c", "1", unchanged)]), "placeholder");
+
+    let updated = |kind: &str, json: &str| {
+        let table = format!("CREATE TABLE c (v {kind}) WITH (format = 'debezium'); SELECT v FROM c");
+        answer(&table, &[sent("c", "1", &format!(r#"{{"after":{{"v":{json}}},"op":"u"}}"#))])
+    };
+    let numbers = format!("{:?}", b"__debezium_unavailable_value");
+    for kind in ["INT[]", "DOUBLE[]", "DECIMAL(5,2)[]", "TIMESTAMP[]", "JSON"] {
+        assert_has(&updated(kind, &numbers), "placeholder");
+    }
+    let texts = [
+        ("TEXT", r#""X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==""#),
+        ("TEXT[]", r#"["__debezium_unavailable_value"]"#),
+        ("TEXT[]", r#"["b68a35a7-17ad-35b3-af2a-ae46edb4545a"]"#),
+        ("JSON", r#""__debezium_unavailable_value""#),
+    ];
+    for (kind, json) in texts {
+        assert_has(&updated(kind, json), "placeholder");
+    }
+    assert_eq!(updated("INT[]", "[95,95,100]"), r#"{"v":[95,95,100]}"#);
+    assert_eq!(updated("INT[]", "[]"), r#"{"v":[]}"#);
 }
 
 #[test]
