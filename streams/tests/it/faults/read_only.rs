@@ -100,7 +100,8 @@ async fn app_waits_for_its_reader_and_can_be_stopped_halfway() {
 async fn large_results_come_in_small_batches_from_records_tables_and_lookups() {
     let scene = Scene::new(1).await;
     scene.send(numbered_words(100)).await;
-    let steps: [fn(&App) -> Stream<String, ()>; 3] = [
+    type Steps = fn(&App) -> Stream<String, ()>;
+    let steps: [Steps; 3] = [
         |app| app.stream(WORDS).map(drop),
         |app| app.stream(WORDS).count("counts").at_end().map(drop),
         |app| {

@@ -129,8 +129,9 @@ impl Change {
 fn replayed(changes: &[Change]) -> Vec<String> {
     let mut rows: Vec<(&Value, &Value)> = Vec::new();
     for Change { key, value, .. } in changes {
-        let is_replaced =
-            |(other, row): &(&Value, &Value)| if key.is_null() { **row == value["before"] } else { *other == key };
+        let is_replaced = |(other, row): &(&Value, &Value)| {
+            if key.is_null() { is_before(row, &value["before"]) } else { *other == key }
+        };
         if let Some(at) = rows.iter().position(is_replaced) {
             rows.swap_remove(at);
         }
@@ -143,6 +144,11 @@ fn replayed(changes: &[Change]) -> Vec<String> {
     let mut rows = Vec::from_iter(rows.iter().map(|(_, row)| sorted(row)));
     rows.sort();
     rows
+}
+
+/// A column that was added after `row` was written is null in it, as in a database.
+fn is_before(row: &Value, before: &Value) -> bool {
+    before.as_object().is_some_and(|columns| columns.iter().all(|(name, value)| row[name] == *value))
 }
 
 fn sorted(row: &Value) -> String {
