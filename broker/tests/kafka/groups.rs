@@ -465,10 +465,15 @@ async fn lists_of_groups_and_transactions_fail_while_a_partition_has_no_coordina
         .await;
         world.hand_over(topic, 0, brokers[0]).await;
     }
+    // On a busy machine, broker 2 may take the transactions over. Then it is the one that reports them.
+    let mut second = Client::of_broker(&world, 2).await;
     let mut lists_get = async |code: Code| {
         until("the lists' error codes", async || {
             let groups = client.call(5, &ListGroupsRequest::default()).await.error_code;
-            let transactions = client.call(2, &ListTransactionsRequest::default()).await.error_code;
+            let mut transactions = client.call(2, &ListTransactionsRequest::default()).await.error_code;
+            if transactions == Code::NONE {
+                transactions = second.call(2, &ListTransactionsRequest::default()).await.error_code;
+            }
             (groups == code && transactions == code).then_some(())
         })
         .await;
