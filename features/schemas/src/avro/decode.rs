@@ -154,7 +154,6 @@ fn integer(out: &mut String, value: i64, time: Option<Time>) {
     }
 }
 
-/// `shortest` is the value in its own width, whose `Debug` is the shortest number that is read as it.
 fn fixed(out: &mut String, cursor: &mut Cursor<'_>, of: &Fixed) -> Result<(), Fault> {
     match of.meaning {
         Meaning::Bytes => base64(out, cursor.take(of.size)?),
