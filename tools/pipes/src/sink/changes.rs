@@ -8,8 +8,9 @@ use flowstone_sql::is_placeholder;
 
 use super::json::{self, Fields};
 use super::ledger::Habits;
-use super::table::{self, Table};
-use super::units::{self, Units};
+use super::settings::Settings;
+use super::table::{self, Kind, Table};
+use super::units::{self, Stated, Units};
 use super::values::{self, Form};
 use crate::finding::Finding;
 
@@ -71,7 +72,7 @@ impl From<&str> for Fault {
 enum Key<'a> {
     Absent,
     Object(Fields<'a>),
-    /// Any other text, as a JSON string.
+    /// Any other text, as a JSON string; or as it is, if it is a number for a column of numbers.
     Plain(Cow<'a, str>),
     Binary,
 }
@@ -92,33 +93,29 @@ type Cells<'a> = Vec<Option<&'a str>>;
 pub(super) struct Translator {
     pub(super) table: Arc<Table>,
     pub(super) habits: Habits,
-    /// The units of the last schema that a value has named or carried.
-    pub(super) units: Arc<Units>,
-    /// Whether the present value names or carries a schema.
-    pub(super) has_schema: bool,
+    /// The units of the last value's schema, if that has named or carried one. A tombstone goes by them too.
+    pub(super) units: Option<Arc<Units>>,
+    stated: Stated,
     /// The column that the pipe's file names for plain keys.
     key_column: Option<usize>,
     is_alone: bool,
-    /// Whether the present record has no value.
-    is_tombstone: bool,
     /// The last shape, and the last schema that a value has carried. Most records repeat them.
     shape: Arc<[usize]>,
-    carried: String,
+    carried: (String, Arc<Units>),
 }
 
 impl Translator {
-    pub(super) fn new(table: Arc<Table>, key_column: Option<&str>, is_alone: bool, habits: Habits) -> Self {
-        let key_column = key_column.and_then(|name| table.place(name, 0));
+    pub(super) fn new(table: Arc<Table>, settings: &Settings, is_alone: bool, habits: Habits) -> Self {
+        let key_column = settings.key.as_deref().and_then(|name| table.place(name, 0));
         Self {
+            stated: settings.stated.of_table(&table.name),
             table,
             habits,
-            units: Arc::default(),
-            has_schema: false,
+            units: None,
             key_column,
             is_alone,
-            is_tombstone: false,
             shape: Arc::default(),
-            carried: String::new(),
+            carried: Default::default(),
         }
     }
 
@@ -129,18 +126,14 @@ impl Translator {
         value: Option<&[u8]>,
         out: &mut Vec<u8>,
     ) -> Result<Change, Fault> {
-        let key = self.key(key);
-        self.is_tombstone = value.is_none();
-        let Some(value) = value else { return self.delete(&key, out) };
+        let (key, key_schema) = self.key(key);
+        let Some(value) = value else { return self.bury(&key, key_schema, out) };
         let value = std::str::from_utf8(flowstone_basics::text::without_mark(value)).map_err(|_| "it is not JSON")?;
         let mut fields = Fields::parse(value)?;
         if let Some((schema, payload)) = self.wrapped(&fields) {
-            self.has_schema |= schema != "null";
-            if self.carried != schema {
-                (self.carried, self.units) = (schema.to_owned(), Arc::new(units::of(schema)));
-            }
+            self.carry(schema);
             if payload == "null" {
-                return self.delete(&key, out);
+                return self.bury(&key, key_schema, out);
             }
             fields = Fields::parse(payload)?;
         }
@@ -178,16 +171,45 @@ impl Translator {
         }
     }
 
-    fn key<'a>(&self, bytes: Option<&'a [u8]>) -> Key<'a> {
-        let Some(bytes) = bytes else { return Key::Absent };
+    /// Takes the units of a schema that a record carries.
+    fn carry(&mut self, schema: &str) {
+        if schema == "null" {
+            return;
+        }
+        if self.carried.0 != schema {
+            self.carried = (schema.to_owned(), Arc::new(units::of(schema)));
+        }
+        self.units = Some(Arc::clone(&self.carried.1));
+    }
+
+    /// Translates a tombstone. If no value has told the units, the schema that its key carries does.
+    fn bury(&mut self, key: &Key<'_>, key_schema: &str, out: &mut Vec<u8>) -> Result<Change, Fault> {
+        if self.units.is_none() {
+            self.carry(key_schema);
+        }
+        self.delete(key, out)
+    }
+
+    /// Also returns the schema that the key carries, or else `null`.
+    fn key<'a>(&self, bytes: Option<&'a [u8]>) -> (Key<'a>, &'a str) {
+        let Some(bytes) = bytes else { return (Key::Absent, "null") };
         let Some(text) = std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0')) else {
-            return Key::Binary;
+            return (Key::Binary, "null");
         };
-        let Ok(fields) = Fields::parse(text) else { return Key::plain(text) };
+        let Ok(fields) = Fields::parse(text) else { return (self.plain_key(text), "null") };
         match self.wrapped(&fields) {
-            None => Key::Object(fields),
-            Some((_, "null")) => Key::Absent,
-            Some((_, payload)) => Fields::parse(payload).map_or_else(|_| Key::plain(payload), Key::Object),
+            None => (Key::Object(fields), "null"),
+            Some((schema, "null")) => (Key::Absent, schema),
+            Some((schema, payload)) => (Fields::parse(payload).map_or_else(|_| self.plain_key(payload), Key::Object), schema),
+        }
+    }
+
+    /// A number without quotes is never base64.
+    fn plain_key<'a>(&self, text: &'a str) -> Key<'a> {
+        let kind = self.column_of_plain_key().map(|at| self.table.columns[at].kind);
+        match (kind, text.as_bytes().first()) {
+            (Some(Kind::Number | Kind::Numeric), Some(b'-' | b'0'..=b'9')) => Key::Plain(text.into()),
+            _ => Key::plain(text),
         }
     }
 
@@ -290,8 +312,8 @@ impl Translator {
             }
             (Key::Plain(json), Some(at)) => {
                 let own = *cells[at].get_or_insert(json);
-                let own = if own.starts_with('"') { json::string(own)? } else { own.into() };
-                self.habits.has_other_keys |= own != json::string(json)?;
+                let text = |json: &'a str| if json.starts_with('"') { json::string(json) } else { Ok(json.into()) };
+                self.habits.has_other_keys |= text(own)? != text(json)?;
             }
             (Key::Binary, _) => self.habits.has_other_keys = true,
             (Key::Absent | Key::Plain(_), _) => {}
@@ -352,12 +374,7 @@ impl Translator {
     }
 
     fn write(&self, places: &[usize], cells: &Cells<'_>, out: &mut Vec<u8>) -> Result<Range<usize>, Fault> {
-        let form = Form {
-            is_envelope: self.habits.has_envelopes,
-            is_tombstone: self.is_tombstone,
-            has_schema: self.has_schema,
-            units: &self.units,
-        };
+        let form = Form { is_envelope: self.habits.has_envelopes, units: self.units.as_deref(), stated: &self.stated };
         let start = out.len();
         for (count, at) in (1..).zip(places) {
             values::push(out, cells[*at].unwrap_or("null"), &self.table.columns[*at], form)?;

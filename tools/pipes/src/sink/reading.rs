@@ -45,6 +45,8 @@ pub(super) struct Reading {
 struct Topic {
     id: String,
     translator: Translator,
+    /// Whether no record has been read yet.
+    is_unread: bool,
     /// For each partition: the next offset, and [`Position::swept_to`].
     partitions: Vec<(i64, i64)>,
 }
@@ -70,8 +72,8 @@ impl Reading {
                 reader.add(&input.name, partition, stored.next).await.map_err(inputs::explain)?;
                 partitions.push((stored.next.offset, stored.swept_to));
             }
-            let translator = Translator::new(Arc::clone(table), settings.key.as_deref(), *is_alone, habits);
-            topics.insert(input.name.clone(), Topic { id: input.id.clone(), translator, partitions });
+            let translator = Translator::new(Arc::clone(table), settings, *is_alone, habits);
+            topics.insert(input.name.clone(), Topic { id: input.id.clone(), translator, is_unread: true, partitions });
         }
         let (schemas, is_one_waiting) = (Schemas::new(&pipe.client), topics.len() < routes.len());
         let (pipe, on_bad) = (pipe.clone(), settings.on_bad);
@@ -131,6 +133,11 @@ impl Reading {
         }
         *offset = next.offset;
         self.schemas.load(&records).await?;
+        let begins_with_tombstone = records.iter().next().map(|first| first.value_bytes().is_none());
+        if begins_with_tombstone.is_some_and(|it| std::mem::take(&mut topic.is_unread) && it) {
+            // The value that has told the units of its key is before the pipe's position.
+            topic.translator.units = self.schemas.latest_units(records.topic()).await?;
+        }
 
         let (Batch { text, entries, fetches, .. }, translator) = (&mut self.batch, &mut topic.translator);
         let (fetch, mut ended) = (fetches.len(), Ok(None));
@@ -171,9 +178,8 @@ fn translate(
     text: &mut Vec<u8>,
 ) -> Result<Change, Fault> {
     let plain = schemas.read(record)?;
-    translator.has_schema = plain.units.is_some();
-    if let Some(units) = plain.units.filter(|units| !Arc::ptr_eq(units, &translator.units)) {
-        translator.units = Arc::clone(units);
+    if plain.value.is_some() && plain.units.map(Arc::as_ptr) != translator.units.as_ref().map(Arc::as_ptr) {
+        translator.units = plain.units.cloned();
     }
     translator.translate(plain.key.as_deref(), plain.value.as_deref(), text)
 }

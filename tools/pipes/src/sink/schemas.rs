@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use flowstone_client::{Client, RecordBatch, RecordRef};
-use flowstone_registry::{Decoder, Format, Part, Registry, SchemaId};
+use flowstone_registry::{Decoder, Format, Part, Registry, SchemaId, Version};
 use flowstone_schemas::typed::{Member, Shape};
 use flowstone_schemas::wire::Payload;
 use flowstone_schemas::{Form, Schema, wire};
@@ -81,6 +81,15 @@ impl Schemas {
             }
         }
         Ok(self.decoder.load().await?)
+    }
+
+    /// Returns the units in the latest schema of a topic's values, if there is one that the user may read.
+    pub(super) async fn latest_units(&self, topic: &str) -> Result<Option<Arc<Units>>> {
+        match self.registry.load_version(&Part::Value.subject(topic), Version::Latest).await {
+            Ok(loaded) => Ok(Some(Arc::new(units::of(&loaded.schema.text(Form::Canonical))))),
+            Err(error) if error.is_outage() => Err(error.into()),
+            Err(_) => Ok(None),
+        }
     }
 
     /// `record` is one of the batch that was loaded last. An error says why it is bad.

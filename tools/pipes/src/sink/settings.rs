@@ -6,10 +6,11 @@ use flowstone_postgres::{TableName, Target, quote_name};
 use flowstone_tool_file::Table;
 use flowstone_tool_file::names::Names;
 
+use super::units::{Stated, Types, Unit};
 use crate::bad_records::OnBad;
 use crate::database;
 
-const KEYS: &[&str] = &["postgres", "password_file", "ca", "table", "tables", "key"];
+const KEYS: &[&str] = &["postgres", "password_file", "ca", "table", "tables", "key", "types", "units"];
 
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
@@ -18,6 +19,7 @@ pub(crate) struct Settings {
     pub(super) on_bad: OnBad,
     /// The column that a record's key stands for, unless the key is a JSON object.
     pub(super) key: Option<String>,
+    pub(super) stated: Stated,
     /// The table of every topic that is not in `tables`, quoted.
     table: Option<String>,
     /// Quoted tables by their topics.
@@ -32,10 +34,16 @@ impl Settings {
         let table = to.text("table", |text| quoted("", text));
         let tables = to.table("tables").map(|tables| tables.settings(quoted)).unwrap_or_default();
         let key = to.text("key", |column| Ok(column.to_owned()));
+        let checked = |_: &str, text: &str| Unit::parse(text).map(|_| text.to_owned());
+        let units = to.table("units").map(|units| units.settings(checked)).unwrap_or_default();
+        let stated = Stated {
+            units: units.into_iter().filter_map(|(column, unit)| Some((column, Unit::parse(&unit).ok()?))).collect(),
+            types: to.choice("types", &[("exact", Types::Exact), ("debezium", Types::Debezium)]),
+        };
         for topic in tables.keys().filter(|topic| topics.as_ref().is_some_and(|topics| !topics.matches(topic))) {
             to.note("tables", format!("the pipe does not read `{topic}`; write \"TOPIC\" = \"SCHEMA.TABLE\""));
         }
-        Some(Self { target: database::target(to)?, topics: topics?, on_bad, key, table, tables })
+        Some(Self { target: database::target(to)?, topics: topics?, on_bad, key, stated, table, tables })
     }
 
     /// Returns whether the file says which table `topic` goes to.

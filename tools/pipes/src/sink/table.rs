@@ -50,6 +50,8 @@ pub(super) enum Kind {
     Hstore,
     Interval,
     Json,
+    /// An integer or a float.
+    Number,
     Numeric,
     Point,
     Time,
@@ -121,6 +123,7 @@ impl Column {
             "hstore" => Kind::Hstore,
             "interval" => Kind::Interval,
             "json" | "jsonb" => Kind::Json,
+            "int2" | "int4" | "int8" | "float4" | "float8" => Kind::Number,
             "money" | "numeric" => Kind::Numeric,
             "point" => Kind::Point,
             "time" | "timetz" => Kind::Time,

@@ -10,7 +10,7 @@ use flowstone_postgres::push_copy_text;
 
 use super::json::{self, Fields};
 use super::table::{Column, Kind};
-use super::units::{Unit, Units};
+use super::units::{Stated, Types, Unit, Units};
 
 const DIMENSIONS_MAX: usize = 6;
 const DAY_MICROS: i128 = 86_400_000_000;
@@ -18,6 +18,8 @@ const DAY_MICROS: i128 = 86_400_000_000;
 const EPOCH_DAY: i128 = 2_440_588;
 /// The years 1990 to 2099. No number is in them with two different units.
 const RECENT_MICROS: Range<i128> = 631_152_000_000_000..4_102_444_800_000_000;
+/// The years 1 to 9999, in days.
+const USUAL_DAYS: Range<i128> = -719_162..2_932_897;
 /// Bounds the work on a number in base64, which is quadratic.
 const DECIMAL_BYTES_MAX: usize = 8192;
 
@@ -25,9 +27,9 @@ const DECIMAL_BYTES_MAX: usize = 8192;
 #[derive(Clone, Copy)]
 pub(super) struct Form<'a> {
     pub(super) is_envelope: bool,
-    pub(super) is_tombstone: bool,
-    pub(super) has_schema: bool,
-    pub(super) units: &'a Units,
+    /// `None` without a schema.
+    pub(super) units: Option<&'a Units>,
+    pub(super) stated: &'a Stated,
 }
 
 /// Appends the value as a cell of `COPY`.
@@ -55,7 +57,6 @@ pub(super) fn push_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
 }
 
 fn scalar<'a>(json: &'a str, column: &Column, form: Form<'_>) -> Result<Cow<'a, str>, String> {
-    let unit = || form.units.get(&column.name).copied();
     Ok(Cow::Owned(match (column.kind, json.as_bytes()[0]) {
         // An envelope has a document as a string. A plain row has it as it is.
         (Kind::Json, _) if !form.is_envelope => return Ok(json.into()),
@@ -66,11 +67,8 @@ fn scalar<'a>(json: &'a str, column: &Column, form: Form<'_>) -> Result<Cow<'a, 
         (Kind::Bits | Kind::VaryingBits, b'"') if form.is_envelope && !is_bit_string(json) => {
             bits(&base64(json)?, column.modifier)
         }
-        (Kind::Numeric | Kind::Other, b'"') if let Some(Unit::Scaled(scale)) = unit() => {
+        (Kind::Number | Kind::Numeric | Kind::Other, b'"') if let Some(scale) = scale_of(json, column, form)? => {
             decimal(&base64(json)?, scale)?
-        }
-        (Kind::Numeric, b'"') if form.is_envelope && !form.is_tombstone && !form.has_schema && may_be_base64(json) => {
-            return Err("the number may be base64, and no schema tells".to_owned());
         }
         (Kind::Numeric, b'{') => {
             let [value, scale] = members(json, ["value", "scale"])?;
@@ -82,10 +80,17 @@ fn scalar<'a>(json: &'a str, column: &Column, form: Form<'_>) -> Result<Cow<'a, 
         }
         (Kind::Hstore, b'{') => hstore(json)?,
         (Kind::Hstore, b'"') if json.starts_with("\"{") => hstore(&json::string(json)?)?,
-        (Kind::Date | Kind::Interval | Kind::Time | Kind::Timestamp, b'-' | b'0'..=b'9') => {
+        // Protobuf has its long numbers as strings.
+        (Kind::Date | Kind::Interval | Kind::Time | Kind::Timestamp, first @ (b'"' | b'-' | b'0'..=b'9'))
+            if first != b'"' || is_digits(json) =>
+        {
+            let digits = json.trim_matches('"');
             // The microseconds of PostgreSQL's last years do not fit into 64 bits.
-            let number: i128 = json.parse().map_err(|_| "a time is a text, or a whole number")?;
-            time(number, column.kind, unit().map_or_else(|| assumed_unit(number, column, form), Ok)?)?
+            let number: i128 = digits.parse().map_err(|_| "a time is a text, or a whole number")?;
+            match unit_of(number, column, form)? {
+                Unit::Text => return Ok(digits.into()),
+                unit => time(number, column.kind, unit)?,
+            }
         }
         (Kind::Date | Kind::Timestamp, b'"') => return json::string(json).map(with_era),
         (_, b'"') => return json::string(json),
@@ -130,27 +135,52 @@ fn members<'a>(json: &'a str, names: [&str; 2]) -> Result<[&'a str; 2], String> 
     Ok([first?, second?])
 }
 
-/// Returns the unit of a time that no schema describes. Fails if it may well have another.
-fn assumed_unit(number: i128, column: &Column, form: Form<'_>) -> Result<Unit, String> {
-    // Debezium chooses the unit by the precision of the source's column, which a copy has too.
-    let is_fine = form.is_envelope && (column.kind == Kind::Interval || !(0..=3).contains(&column.modifier));
-    let (assumed, name, others): (_, _, &[Unit]) = match column.kind {
-        Kind::Date => return Ok(Unit::Days),
-        Kind::Interval | Kind::Time if !form.is_envelope && number != 0 => {
-            return Err("no schema names the unit of the number; write the time as text".to_owned());
+/// Returns the scale of a string that is a decimal in base64. Fails if it may be one, as `"1234"` may, and nothing tells.
+fn scale_of(json: &str, column: &Column, form: Form<'_>) -> Result<Option<i32>, String> {
+    match (form.units.unwrap_or(&form.stated.units).get(&column.name), form.stated.types) {
+        (Some(Unit::Scaled(scale)), _) => Ok(Some(*scale)),
+        (Some(_), _) | (_, Some(Types::Exact)) => Ok(None),
+        _ if form.units.is_some() || column.kind == Kind::Other => Ok(None),
+        // Rows of other programs have long integers as strings.
+        _ if column.kind == Kind::Number && !form.is_envelope => Ok(None),
+        // The lowest 11 bits have the scale, with its sign.
+        (_, Some(Types::Debezium)) if column.modifier >= 4 => Ok(Some(((column.modifier - 4) << 21) >> 21)),
+        _ if json.len() % 4 != 2 || json == r#""Infinity""# || base64(json).is_err() => Ok(None),
+        _ => Err(format!(
+            "no schema tells digits from base64; in `[to]`, set `types = \"exact\"` for digits, `types = \"debezium\"` for \
+             base64 with the scale that the column declares, or as in `units = {{ {:?} = \"base64 with scale 2\" }}`",
+            column.name
+        )),
+    }
+}
+
+/// Returns the unit of a time that is a number. Fails if nothing tells it, or if the column's type tells an unlikely one.
+fn unit_of(number: i128, column: &Column, form: Form<'_>) -> Result<Unit, String> {
+    let named = form.units.and_then(|units| units.get(&column.name)).or_else(|| form.stated.units.get(&column.name));
+    let units = || format!("the unit that it has, as in `units = {{ {:?} = \"milliseconds\" }}`", column.name);
+    // Debezium chooses the unit by the precision of the source's column.
+    let (assumed, others): (_, &[Unit]) = match (named, column.kind) {
+        (Some(unit), _) => return Ok(*unit),
+        (_, kind) if number == 0 || kind == Kind::Date && USUAL_DAYS.contains(&number) => return Ok(Unit::Days),
+        _ if form.stated.types.is_none() => {
+            return Err(format!(
+                "no schema names the unit of the number; in `[to]`, set {}, or `types = \"debezium\"` if Debezium has \
+                 written it and the table has the types of its source",
+                units()
+            ));
         }
-        Kind::Time if is_fine && !form.is_tombstone && (1..=DAY_MICROS / 1000).contains(&number) => {
-            return Err("the time may be in milliseconds, and no schema names its unit".to_owned());
-        }
-        _ if is_fine => (Unit::Micros, "microseconds", &[Unit::Millis, Unit::Nanos]),
-        _ => (Unit::Millis, "milliseconds", &[Unit::Seconds, Unit::Micros, Unit::Nanos]),
+        (_, Kind::Date) => return Ok(Unit::Days),
+        (_, Kind::Interval) => return Ok(Unit::Micros),
+        _ if (0..=3).contains(&column.modifier) => (Unit::Millis, &[Unit::Seconds, Unit::Micros, Unit::Nanos]),
+        _ => (Unit::Micros, &[Unit::Millis, Unit::Nanos]),
     };
-    let likely = others.iter().find(|unit| RECENT_MICROS.contains(&in_micros(number, **unit)));
-    match likely.filter(|_| column.kind == Kind::Timestamp) {
-        None => Ok(assumed),
-        // The schema that told the unit of its row may be before the pipe's position.
-        Some(unit) if form.is_tombstone => Ok(*unit),
-        Some(_) => Err(format!("the time does not look like {name}, and no schema names its unit")),
+    let is_doubtful = match column.kind {
+        Kind::Time => assumed == Unit::Micros && number <= DAY_MICROS / 1000,
+        _ => others.iter().any(|unit| RECENT_MICROS.contains(&in_micros(number, *unit))),
+    };
+    match is_doubtful {
+        true => Err(format!("the source's column may have another precision than this one; in `[to]`, set {}", units())),
+        false => Ok(assumed),
     }
 }
 
@@ -160,7 +190,7 @@ fn in_micros(number: i128, unit: Unit) -> i128 {
         Unit::Seconds => number.saturating_mul(1_000_000),
         Unit::Millis => number.saturating_mul(1000),
         Unit::Nanos => number.div_euclid(1000),
-        Unit::Micros | Unit::Scaled(_) => number,
+        Unit::Micros | Unit::Scaled(_) | Unit::Text => number,
     }
 }
 
@@ -205,9 +235,10 @@ fn base64(json: &str) -> Result<Vec<u8>, String> {
     BASE64.decode(text.as_bytes()).map_err(|_| "it is not base64".to_owned())
 }
 
-/// Returns whether a string that begins like a number, such as `"1234"`, is also base64.
-fn may_be_base64(json: &str) -> bool {
-    matches!(json.as_bytes()[1], b'+' | b'0'..=b'9') && base64(json).is_ok()
+/// Returns whether a string has only a whole number.
+fn is_digits(json: &str) -> bool {
+    let digits = json[1..json.len() - 1].trim_start_matches('-');
+    !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 pub(super) fn hex(bytes: &[u8]) -> String {

@@ -190,7 +190,12 @@ async fn values_in_every_form_become_those_of_their_columns() {
     let encoded = [register("s.public.odd-value", Format::Avro, avro).await, vec![8]].concat();
     it.world.producer.send(Record::to("s.public.odd").value(encoded)).await.unwrap();
 
-    let pipe = it.start("", r#"tables = { "s.public.odd" = '"odd ""one"' }"#);
+    let pipe = it.start(
+        "",
+        r#"tables = { "s.public.odd" = '"odd ""one"' }
+           types = "debezium"
+           units = { "a; b" = "milliseconds" }"#,
+    );
     done(&pipe, 5).await;
     let shown = it.db.sql(&format!(
         "set timezone = 'UTC'; select json_build_array({}) from t",
@@ -361,19 +366,18 @@ async fn envelope_deletes_one_row_of_those_that_share_a_plain_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn timestamp_has_the_unit_of_its_schema_and_is_bad_if_it_looks_like_another() {
-    let Some(it) = Setup::new("create table t (id int primary key, at timestamp)", &["t"]).await else { return };
-    let schema = json!({"fields": [{"field": "at", "name": "io.debezium.time.Date"}]});
-    let values = [
-        json!({"id": 1, "at": 1_767_323_045}).to_string(),
-        json!({"id": 2, "at": 1_767_323_045_000_000_i64}).to_string(),
-        envelope("c", Value::Null, json!({"id": 3, "at": 1_767_323_045_000_i64})),
-        json!({"id": 4, "at": 1_767_323_045_000_i64}).to_string(),
-        json!({"schema": schema, "payload": {"id": 5, "at": 2}}).to_string(),
-    ];
-    it.send("t", &values.map(|value| ("", value))).await;
-    done(&it.start(KEEP, ""), 5).await;
-    assert_eq!(it.rows("table t order by id"), ["4|2026-01-02 03:04:05", "5|1970-01-03 00:00:00"]);
+async fn tombstone_after_a_start_has_the_units_of_its_key_or_of_the_latest_schema() {
+    let tables = "create table a (at timestamp primary key); create table b (like a including all);
+                  insert into a values ('1970-01-01 00:00:01'), ('1970-01-01 00:00:00.001'); insert into b table a";
+    let Some(it) = Setup::new(tables, &["a", "b"]).await else { return };
+    let schema = json!({"properties": {"at": {"type": "integer", "title": "io.debezium.time.Timestamp"}}});
+    let request = RegisterSchema::new("s.public.a-value", Source::new(Format::Json, schema.to_string()));
+    it.world.client.schemas().register(request).await.unwrap();
+    it.send("a", &[(r#"{"at":1000}"#, "")]).await;
+    let schema = json!({"fields": [{"field": "at", "name": "io.debezium.time.MicroTimestamp"}]});
+    it.send("b", &[(json!({"schema": schema, "payload": {"at": 1000}}).to_string(), "")]).await;
+    done(&it.start("", ""), 2).await;
+    assert_eq!(it.rows("table a; table b"), ["1970-01-01 00:00:00.001", "1970-01-01 00:00:01"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -420,20 +424,44 @@ async fn changes_keep_their_order_if_they_spell_one_key_differently() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn value_with_two_readings_is_bad_without_a_schema() {
-    let table = "create table t (id int primary key, n numeric, at time, span interval)";
+async fn value_with_two_readings_is_bad_until_a_schema_or_the_file_tells_one() {
+    let table = "create table t (id numeric primary key, n numeric(9, 2), big bigint, at timestamp, t time, span interval)";
     let Some(it) = Setup::new(table, &["t"]).await else { return };
-    let values = [
-        envelope("c", Value::Null, json!({"id": 1, "n": "1234"})),
-        envelope("c", Value::Null, json!({"id": 2, "at": 3_600_000})),
-        json!({"id": 3, "at": 3600}).to_string(),
-        json!({"id": 4, "span": 3600}).to_string(),
-        envelope("c", Value::Null, json!({"id": 5, "n": "12.5", "at": 3_600_000_000_i64, "span": 1_000_000})),
-        json!({"schema": {}, "payload": {"op": "c", "after": {"id": 6, "n": "1234"}}}).to_string(),
+    let days = json!({"fields": [{"field": "at", "name": "io.debezium.time.Date"}]});
+    let records = [
+        ("1", envelope("c", Value::Null, json!({"n": "1234"}))),
+        ("2", json!({"n": "1234"}).to_string()),
+        ("3", envelope("c", Value::Null, json!({"big": "1234"}))),
+        ("4", json!({"schema": days, "payload": {"at": 2, "n": "1234"}}).to_string()),
+        ("5", envelope("c", Value::Null, json!({"at": 157_766_400_000_i64}))),
+        ("6", envelope("c", Value::Null, json!({"at": 1_767_323_045_000_i64}))),
+        ("7", envelope("c", Value::Null, json!({"t": 3_600_000}))),
+        ("8", json!({"span": "1000000"}).to_string()),
+        ("1234", json!({"n": 12.5, "big": "1234"}).to_string()),
     ];
-    it.send("t", &values.map(|value| ("", value))).await;
-    done(&it.start(KEEP, ""), 6).await;
-    assert_eq!(it.rows("table t order by id"), ["5|12.5|01:00:00|00:00:01", "6|1234||"]);
+    it.send("t", &records).await;
+    let error = it.start("", "").ended().await.to_string();
+    assert!(error.contains("offset 0 of partition 0") && error.contains(r#"set `types = "exact"`"#), "{error}");
+
+    let units = "types = 'exact'\nunits = { at = 'milliseconds', 'public.t.t' = 'milliseconds', big = 'base64 with scale 0' }";
+    for (to, expected) in [
+        ("", "4 1234.00 1970-01-03 00:00:00, 1234 12.50 1234"),
+        (
+            "types = 'debezium'",
+            "1 -26588.24, 2 -26588.24, 4 1234.00 1970-01-03 00:00:00, 5 1970-01-02 19:49:26.4, 8 00:00:01, 1234 12.50 1234",
+        ),
+        (
+            units,
+            "1 1234.00, 2 1234.00, 3 -2658824, 4 1234.00 1970-01-03 00:00:00, 5 1975-01-01 00:00:00, \
+             6 2026-01-02 03:04:05, 7 01:00:00, 8 00:00:01, 1234 12.50 -2658824",
+        ),
+    ] {
+        it.db.sql("delete from t; delete from flowstone_positions");
+        let pipe = it.start(KEEP, to);
+        done(&pipe, records.len()).await;
+        pipe.stop().await;
+        assert_eq!(it.rows("select concat_ws(' ', id, n, big, at, t, span) from t order by id").join(", "), expected);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
