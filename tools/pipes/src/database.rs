@@ -13,6 +13,16 @@ const LOCK_EVERY: Duration = Duration::from_millis(200);
 /// Number of tries of a reset. The server ends the session of a runner a moment after the runner.
 const RESET_TRIES: usize = 10;
 
+/// After this time without a sign of life, PostgreSQL ends a [watched] session.
+const SILENCE_MAX: &str = "60s";
+
+/// Returns the target for a session that holds locks, so that a runner which is frozen loses them.
+pub(crate) fn watched(target: Target) -> Target {
+    // The last one is for a server that waits to send. No timeout of a statement interrupts that.
+    let names = ["idle_session_timeout", "idle_in_transaction_session_timeout", "tcp_user_timeout"];
+    names.into_iter().fold(target, |target, name| target.setting(name, SILENCE_MAX))
+}
+
 /// Reads the keys `postgres`, `password_file` and `ca`.
 pub(crate) fn target(side: &Table<'_>) -> Option<Target> {
     let [password, ca] = ["password_file", "ca"].map(|key| side.text(key, |path| paths::existing(side.folder(), path)));

@@ -112,7 +112,7 @@ pub(crate) async fn check_layout(settings: &Settings, topic: &str, layout: &Layo
 }
 
 pub(crate) async fn run(pipe: &Pipe, settings: &Settings) -> Result<()> {
-    let mut connection = Connection::open(&settings.target).await?;
+    let mut connection = Connection::open(&database::watched(settings.target.clone())).await?;
     if !database::lock(pipe, &mut connection).await? {
         return Ok(());
     }

@@ -40,8 +40,9 @@ impl Error {
     pub fn is_retriable(&self) -> bool {
         // Connections, deadlocks, resources, and shutdowns.
         const CLASSES: [&str; 4] = ["08", "40", "53", "57"];
-        // A standby after a failover, an object in use, and a lock that was not granted in time.
-        const CODES: [&str; 3] = ["25006", "55006", "55P03"];
+        // A standby after a failover, a session that was idle in its transaction, an object in use, and a lock that was
+        // not granted in time.
+        const CODES: [&str; 4] = ["25006", "25P03", "55006", "55P03"];
         match self {
             Self::Unreachable(_) => true,
             Self::Server(error) => {

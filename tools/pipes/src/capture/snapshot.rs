@@ -18,10 +18,12 @@ use super::drift::Shape;
 use super::feed::now;
 use super::layout::{Draft, Layout};
 use super::outbox::COMMIT_BYTES;
+use super::slot::Identity;
 use super::state::Copying;
 use super::stream::Stream;
 use super::tuple::CopiedRow;
 use super::types::Resolver;
+use crate::database;
 use crate::error::{Error, Result};
 use crate::status::{Snapshot, State};
 
@@ -29,6 +31,8 @@ use crate::status::{Snapshot, State};
 const ROUND: Duration = Duration::from_secs(60);
 /// Time between two looks at what a new slot waits for.
 const BLOCKED_LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Time between two signs of life in the copier's session, while the stream goes on to its snapshot.
+const PING_EVERY: Duration = Duration::from_secs(5);
 const BLOCKED_NOTE_AFTER: Duration = Duration::from_secs(5);
 const BLOCKED: &str = "the copy";
 /// The id of the copier's process follows it.
@@ -58,15 +62,26 @@ pub(super) async fn round(stream: &mut Stream<'_>, tally: &mut Tally) -> Result<
     stream.pipe.update(|status| status.state = State::Snapshot);
     // A sort would read the whole table in each round.
     let target = stream.settings.sessions().setting("enable_sort", "off").setting("row_security", "off");
-    let mut copier = Connection::open_replication(&target).await?;
+    let mut copier = Connection::open_replication(&database::watched(target)).await?;
+    let Identity { system, timeline, .. } = Identity::read(&mut copier).await?;
+    if (&system, timeline) != (&stream.position.system, stream.position.timeline) {
+        return Err(Error::passing("the copy has reached another PostgreSQL than the stream, as after a failover"));
+    }
     let pid: u32 = copier.query_one("select pg_backend_pid()").await?.parse(0)?;
     let at = take_snapshot(stream, &mut copier, pid).await?;
-    // The transaction keeps the snapshot. The slot would hold WAL for as long as a frozen runner keeps this session.
+    // The transaction keeps the snapshot. The slot would only hold WAL.
     copier.execute(&format!("select pg_drop_replication_slot('{SLOT_PREFIX}{pid}')")).await?;
     if stream.lsn > at {
         return Ok(());
     }
-    stream.advance_to(at).await?;
+    let mut pinged = Instant::now();
+    while !stream.has_reached(at) {
+        stream.step(at).await?;
+        if pinged.elapsed() >= PING_EVERY {
+            copier.execute("select").await?;
+            pinged = Instant::now();
+        }
+    }
     assert_eq!(stream.lsn, at, "the stream has passed the snapshot");
     let catalog =
         Catalog::in_snapshot(&mut copier, &stream.settings.publication(&stream.pipe.name), &stream.settings.tables)

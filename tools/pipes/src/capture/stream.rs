@@ -57,7 +57,7 @@ pub(super) struct Stream<'a> {
     pub(super) lsn: Lsn,
     /// Whether `tables` has changed since the last commit.
     pub(super) is_changed: bool,
-    position: Position,
+    pub(super) position: Position,
     by_oid: HashMap<u32, usize>,
     feed: Feed,
     progress: Arc<Progress>,
@@ -237,7 +237,7 @@ impl<'a> Stream<'a> {
         Ok(())
     }
 
-    fn has_reached(&self, lsn: Lsn) -> bool {
+    pub(super) fn has_reached(&self, lsn: Lsn) -> bool {
         self.is_between_transactions() && self.lsn >= lsn
     }
 

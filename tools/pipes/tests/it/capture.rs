@@ -4,6 +4,7 @@ mod altering;
 mod checking;
 mod connecting;
 mod continuing;
+mod failing_over;
 mod moving;
 mod records;
 mod shop;

@@ -1,10 +1,12 @@
 //! Restarts, takeovers and failovers: the pipe goes on without a gap or a repetition, or it stops.
 
+use std::time::Duration;
+
 use flowstone_client::{AlterTopic, Client, NewTopic};
 use flowstone_pipes::State;
 use flowstone_postgres::{Connection, Target};
 use flowstone_test_support::postgres::{Database, Postgres};
-use flowstone_test_support::until;
+use flowstone_test_support::{until, until_within};
 use flowstone_test_worlds::single;
 
 use super::shop::{Shop, changes, operations};
@@ -188,4 +190,29 @@ async fn pipe_outlives_a_crash_and_a_promotion_but_not_an_invalidated_slot() {
         "insert into t values (5); select pg_switch_wal(); delete from t; select pg_switch_wal(); checkpoint",
     );
     assert!(Running::start(&world.client, &text).ended().await.to_string().contains("has invalidated the slot"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: PostgreSQL waits a minute for the runner"]
+async fn runner_that_freezes_in_a_copy_loses_its_lock_and_goes_on_later() {
+    let sql = "create table t (id int primary key, body text); alter table t replica identity full;
+        insert into t select g, repeat('x', 500000) from generate_series(1, 150) g";
+    let Some(shop) = Shop::new(sql, "tables = ['t']").await else { return };
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let running = {
+        let _entered = runtime.enter();
+        shop.start()
+    };
+    running.until("the first rows", |status| status.snapshot.as_ref().is_some_and(|it| it.rows > 0)).await;
+    let (thaw, frozen) = std::sync::mpsc::channel::<()>();
+    runtime.spawn(async move { frozen.recv() });
+
+    let alter = || shop.database.try_sql("set lock_timeout = '1s'; alter table t add note text");
+    assert!(alter().is_err());
+    until_within(Duration::from_secs(120), "the end of the runner's session", async || alter()).await;
+    drop(thaw);
+    running.until("the end of the copy", |status| status.state == State::Running).await;
+    assert_eq!(operations(&shop.changes("t", 150).await), "r".repeat(150));
+    running.stop().await;
+    runtime.shutdown_background();
 }
