@@ -69,8 +69,8 @@ mod topic;
 mod windowed;
 
 pub use api::{
-    Aggregate, App, Everywhere, Groups, InWindow, Number, Pattern, Record, RecordInfo, Results, Row, Sink, Stream,
-    Table, Window, Within,
+    Aggregate, App, Change, Everywhere, Groups, InWindow, Number, Pattern, Record, RecordInfo, Results, Row, Sink,
+    Stream, Table, Window, Within,
 };
 pub use counters::Counts;
 pub use error::{BoxError, Error, ErrorKind, Stop};

@@ -57,6 +57,8 @@ pub(crate) struct Plan {
     pub(crate) catalog: Catalog,
     /// Whether a step makes async calls.
     pub(crate) has_calls: bool,
+    /// Whether a step keeps copies of a table's rows, and so must tell erasures from other changes.
+    pub(crate) follows_erasures: bool,
     /// What is wrong with the program. It is reported at the start, so that no step has to return an error.
     pub(crate) mistakes: Vec<String>,
 }

@@ -60,7 +60,8 @@ impl<K: Key, V: Value> Stream<K, V> {
 
     /// Gives each record the newest value that its key has in a table. A record waits until the app has read what had been
     /// written to the table, whatever their timestamps are. A change of the table corrects nothing, so a replay may find
-    /// other values. If the stream withdraws a record, the result that it gave is withdrawn.
+    /// other values. If the stream withdraws a record, the result that it gave is withdrawn. After an
+    /// [erasure](crate::RecordInfo::is_erasure) of the row, that result stays, and its correction counts as late.
     ///
     /// If the stream and the table come from one topic without a shuffle, the order of its records decides.
     #[track_caller]
@@ -83,6 +84,17 @@ impl<K: Key, V: Value> Stream<K, V> {
         let id = placed.pass_to_operator(&name, step, (&mut next, steps), Wanted::Newest);
         if !is_in_order {
             next.await_table(id, table);
+        }
+        if placed.lineage.is_correctable {
+            self.lineage.plan().follows_erasures = true;
+            for (_, touched) in &table.stores {
+                touched.add(move |scope, key, ()| {
+                    if scope.passes_erasure() {
+                        scope.with(id, |lookup: &mut Lookup<K, V, T, U>, _| lookup.erase(&key));
+                    }
+                    Ok(())
+                });
+            }
         }
         if self.lineage.is_moved {
             self.lineage.plan().inputs[placed.lineage.feeds[0]].waits_for = Some(id);

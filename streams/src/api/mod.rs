@@ -32,5 +32,5 @@ pub use results::Results;
 pub use sink::{Row, Sink};
 pub use stream::Stream;
 pub use sums::{Aggregate, Number};
-pub use table::{Groups, Table};
+pub use table::{Change, Groups, Table};
 pub use window::{InWindow, Window};

@@ -34,6 +34,12 @@ impl<'a> Record<'a> {
     pub fn is_correction(&self) -> bool {
         self.scope.reads_correction()
     }
+
+    /// Returns whether the record is the tombstone of an [erasure](crate::RecordInfo::is_erasure).
+    #[inline]
+    pub fn is_erasure(&self) -> bool {
+        self.value.is_none() && self.scope.origin.as_ref().is_some_and(|it| it.records.is_erasure(it.index))
+    }
 }
 
 /// The schema that a key or value names, with its id and the bytes that it describes.

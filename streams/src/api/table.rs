@@ -2,6 +2,7 @@
 
 mod foreign_key;
 mod groups;
+mod of_changes;
 mod of_records;
 mod shuffle;
 mod to_table;
@@ -24,6 +25,7 @@ use crate::plan::{OperatorId, Query, StepId};
 use crate::topic::{Codec, Data, Topic, Value, message_pack};
 
 pub use groups::Groups;
+pub use of_changes::Change;
 
 /// A new value, or a deletion. The tuple tells that from a value which is itself encoded as nil.
 type Row<V> = Option<(V,)>;

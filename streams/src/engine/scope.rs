@@ -10,6 +10,7 @@ use serde_bytes::ByteBuf;
 
 use super::fetch::{ERASED, Records};
 use super::notices::Notices;
+use super::shuffle::ERASURE;
 use super::{AsOf, CORRECTION, Header, Moment, Notice, Operator, Outbox, OwnedRecord, Standing, Timeline, Times};
 use crate::error::{BoxError, Error, ErrorKind, Result, Stop};
 use crate::layout::Layout;
@@ -217,7 +218,7 @@ impl Scope {
             return headers.to_vec();
         }
         let mut headers = self.origin.as_ref().map(|origin| origin.records.headers(origin.index)).unwrap_or_default();
-        headers.retain(|(name, _)| name != CORRECTION && name != ERASED);
+        headers.retain(|(name, _)| name != CORRECTION && name != ERASED && name != ERASURE);
         headers
     }
 
@@ -236,6 +237,18 @@ impl Scope {
     pub(crate) fn reads_correction(&self) -> bool {
         self.origin.as_ref().is_some_and(|it| !self.layout.plan.inputs[it.input].is_shuffle())
             && self.header(CORRECTION).is_some()
+    }
+
+    /// Returns whether the current value comes from the tombstone of an erasure, if a step of the app needs to know.
+    #[inline]
+    pub(crate) fn passes_erasure(&self) -> bool {
+        let plan = &self.layout.plan;
+        self.origin.as_ref().filter(|_| plan.follows_erasures).is_some_and(|it| {
+            match plan.inputs[it.input].is_shuffle() {
+                true => it.records.header(it.index, ERASURE).is_some(),
+                false => it.records.is_erasure(it.index),
+            }
+        })
     }
 
     /// Returns the current moment, and the number for a change that goes into a journal.

@@ -18,6 +18,9 @@ use crate::store::KEY_BYTES_MAX;
 use crate::timestamp::NO_TIME;
 use crate::topic::{Data, short_name};
 
+/// The header of a value that comes from the tombstone of an erasure. Only brokers may write that one's own.
+pub(super) const ERASURE: &[u8] = b"flowstone.erasure";
+
 const VALUE: u8 = 0;
 const MARK: u8 = 1;
 const TENTATIVE: u8 = 2;
@@ -54,7 +57,24 @@ pub(super) fn time(raw: Raw<'_>) -> i64 {
 
 /// Sends a value to the partition of its key.
 pub(crate) fn write<K: Key, V: Data>(scope: &mut Scope, topic: InputId, key: &K, value: &V) -> Result<()> {
-    let headers = scope.headers();
+    write_to(scope, (topic, None), key, value)
+}
+
+/// Sends a value to each partition.
+pub(crate) fn write_to_all<K: Key, V: Data>(scope: &mut Scope, topic: InputId, key: &K, value: &V) -> Result<()> {
+    (0..scope.layout.partitions[topic]).try_for_each(|partition| write_to(scope, (topic, Some(partition)), key, value))
+}
+
+fn write_to<K: Key, V: Data>(
+    scope: &mut Scope,
+    (topic, partition): (InputId, Option<i32>),
+    key: &K,
+    value: &V,
+) -> Result<()> {
+    let mut headers = scope.headers();
+    if scope.passes_erasure() {
+        headers.push((ERASURE.to_vec(), None));
+    }
     let (Moment { time, seen, standing }, buffer) = (scope.moment, &mut scope.buffer);
     buffer.clear();
     key.encode(buffer);
@@ -73,7 +93,8 @@ pub(crate) fn write<K: Key, V: Data>(scope: &mut Scope, topic: InputId, key: &K,
         let reason = format!("key {} has {bytes} bytes, and a shuffle takes {RECORD_BYTES_MAX}", key::shown(key));
         return scope.reject(reason);
     }
-    let to = Destination::Shuffle { topic, partition: scope.layout.partition_for(topic, key) };
+    let to =
+        Destination::Shuffle { topic, partition: partition.unwrap_or_else(|| scope.layout.partition_for(topic, key)) };
     scope.outbox.push_as(standing, to, (key, Some(value)), headers, |more| bytes + more <= RECORD_BYTES_MAX);
     Ok(())
 }

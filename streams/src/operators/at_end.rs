@@ -11,7 +11,7 @@ use crate::key::Key;
 use crate::topic::Value;
 
 /// A size of changes at which any shell commits.
-const COMMIT_NOW: usize = 1 << 40;
+pub(super) const COMMIT_NOW: usize = 1 << 40;
 
 pub(crate) struct AtEnd<K, V> {
     /// One for each store of the table.

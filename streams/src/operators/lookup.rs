@@ -177,8 +177,13 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
         // A value that cannot be encoded is found by its id.
         let mut bytes = Vec::new();
         let _ = (message_pack().encode)(&value, &mut bytes);
-        let (name, is_withdrawal) =
-            (findings::name(moment, &key::bytes_of(&key), &bytes), moment.standing.is_withdrawal());
+        let (own_key, is_withdrawal) = (key::bytes_of(&key), moment.standing.is_withdrawal());
+        let name = findings::name(moment, &own_key, &bytes);
+        if moment.standing.corrects() && self.findings.is_erased(&mut self.state, &name)? {
+            scope.late += u64::from(is_withdrawal);
+            scope.note(Notice::Uncorrected, |_| "a result is not corrected, because its row was erased".to_owned());
+            return Ok(());
+        }
         let earlier = if is_withdrawal { findings::take(&mut self.state, &name)? } else { None };
         if is_withdrawal && earlier.is_none() {
             scope.miss_withdrawal();
@@ -188,7 +193,7 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
         let found = scope.found.take().unwrap_or_default();
         scope.step = step;
         if !is_withdrawal {
-            self.findings.keep(&mut self.state, name, &found)?;
+            self.findings.keep(&mut self.state, name, &own_key, found)?;
         }
         self.steps.pass_on(scope, key, value, row?)
     }
@@ -205,6 +210,11 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
             None => {}
         }
         Ok(())
+    }
+
+    /// Notes that an erasure has changed a key of the table. What was found for it goes with the next commit.
+    pub(crate) fn erase(&mut self, key: &K) {
+        self.findings.note_erasure(&key::bytes_of(key), self.state.next_id());
     }
 
     /// Notes that a key has just changed in a store of the table.
@@ -389,6 +399,7 @@ impl<K: Key, V: Data, T: Value, U: Value> Operator for Lookup<K, V, T, U> {
     }
 
     fn seal(&mut self) -> Result<Option<&mut State>> {
+        self.findings.apply_erasures(&mut self.state)?;
         self.store_open()?;
         Ok(Some(&mut self.state))
     }

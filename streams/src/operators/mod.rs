@@ -19,4 +19,5 @@ pub(crate) mod sessions;
 pub(crate) mod shape;
 pub(crate) mod slices;
 pub(crate) mod table;
+pub(crate) mod truncations;
 pub(crate) mod writer;

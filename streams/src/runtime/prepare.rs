@@ -20,6 +20,8 @@ use crate::plan::{Plan, manifest_topic};
 
 pub(super) use upgrade::is_outdated;
 
+/// Milliseconds after which an internal topic's segment is closed and cleaned, so that erased values do not stay in it.
+const CLEANED_WITHIN: &str = "86400000";
 const ATTEMPTS: usize = 10;
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -228,6 +230,9 @@ fn new_topic(name: &str, purpose: Purpose, partitioner: KeyPartitioner) -> NewTo
     topic
         .config("cleanup.policy", policy)
         .config("segment.bytes", segment_bytes.to_string())
+        .config("segment.ms", CLEANED_WITHIN)
+        .config("min.compaction.lag.ms", "0")
+        .config("max.compaction.lag.ms", CLEANED_WITHIN)
         .config("flowstone.flush", "quorum")
         .config("retention.ms", "-1")
         .config("retention.bytes", "-1")

@@ -2,8 +2,9 @@
 
 use flowstone_basics::text::printable;
 use flowstone_client::{NewTopic, RecordRef};
+use flowstone_erasure::{Eraser, Key, Request};
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::pipe::Pipe;
 
 /// Number of bad records of a runner that its terminal names. After that it names every power of ten.
@@ -50,5 +51,19 @@ pub(crate) fn count(pipe: &Pipe, record: RecordRef<'_>, reason: &str, store: &st
     });
     if count <= NAMED_MAX || count == 10_u64.pow(count.ilog10()) {
         pipe.warn(&format!("{} is kept in {store} ({count} so far): {}", place(record), tidy(reason)));
+    }
+}
+
+/// Repeats an erasure in the pipe's dead letters, if it has ever had any.
+pub(crate) async fn erase(pipe: &Pipe, key: &[u8]) -> Result<()> {
+    let topic = topic(&pipe.name);
+    if !pipe.client.admin().list_topics().await?.iter().any(|found| found.name == topic) {
+        return Ok(());
+    }
+    let report = Eraser::open(&pipe.client, Request::new([&topic], [Key::bytes(key)])).await?.erase().await;
+    match report.topics.into_iter().find_map(|topic| topic.error) {
+        None => Ok(()),
+        Some(error) if error.is_retriable() => Err(error.into()),
+        Some(error) => Err(Error::stop(format!("an erased key cannot be erased from {topic} too: {error}"))),
     }
 }

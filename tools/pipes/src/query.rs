@@ -1,5 +1,7 @@
 //! A continuous query, as a stream app with the pipe's name. Its results go to a topic, and from there maybe to PostgreSQL.
 
+mod erasures;
+
 use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -68,11 +70,17 @@ impl Settings {
 
     /// Returns the topics that the pipe writes, as they are created.
     fn outputs(&self, pipe: &Pipe, query: &Query) -> Vec<(String, NewTopic)> {
-        let policy = if query.has_key() { "compact" } else { "delete" };
+        let results = match query.has_key() {
+            // So the rows that an erasure has withdrawn are gone within a day.
+            true => NewTopic::new(&self.topic)
+                .config("cleanup.policy", "compact")
+                .config("min.compaction.lag.ms", "0")
+                .config("max.compaction.lag.ms", "86400000"),
+            false => NewTopic::new(&self.topic).config("cleanup.policy", "delete"),
+        };
         let letters =
             (self.on_bad == OnBad::Keep).then(|| (bad_records::topic(&pipe.name), bad_records::definition(&pipe.name)));
-        let results = (self.topic.clone(), NewTopic::new(&self.topic).config("cleanup.policy", policy));
-        std::iter::once(results).chain(letters).collect()
+        std::iter::once((self.topic.clone(), results)).chain(letters).collect()
     }
 }
 
@@ -192,6 +200,7 @@ async fn start(pipe: &Pipe, settings: &Settings) -> Result<Running> {
         app = app.state_dir(folder);
     }
     query.add_to(&app, &pipe.client, &settings.topic, settings.grace).await?;
+    erasures::follow(&app, pipe, settings, &query);
     app.start(&pipe.client).await.map_err(|error| explain(&error))
 }
 

@@ -137,6 +137,11 @@ impl Query {
         topics.into_iter().collect()
     }
 
+    /// Returns whether the query reads a topic as a stream, whose rows no tombstone takes back.
+    pub fn reads_as_stream(&self, topic: &str) -> bool {
+        self.plan.sources.iter().any(|source| source.topic == topic && !source.is_table())
+    }
+
     /// Returns one line for each step, in their order.
     pub fn plan(&self) -> Vec<String> {
         self.plan.lines()

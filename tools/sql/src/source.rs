@@ -6,4 +6,3 @@ pub(crate) mod placeholders;
 pub(crate) mod reader;
 pub(crate) mod shapes;
 pub(crate) mod topic;
-pub(crate) mod truncations;

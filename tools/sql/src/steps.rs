@@ -15,7 +15,6 @@ use crate::expr::tree::{ColumnId, Expr, MADE_BYTES_MAX, Made};
 use crate::plan::{Group, Join, JoinKind, Mode, Node, Origin, Plan, Shape, Step};
 use crate::program::{Instruction, Program};
 use crate::source::reader::Reader;
-use crate::source::truncations::remaining_rows;
 use crate::value::datum::{Datum, Fault, memory_bytes};
 use crate::value::packing::{Key, Tuple, key_of, values_of};
 use crate::value::time::MILLISECOND;
@@ -128,9 +127,9 @@ impl<'a> Builder<'a> {
         app.call_steps(&format!("`FROM {}`", source.name));
         let input = if source.is_table() {
             let (name, topic) = (self.store("table"), topic.with_key_schemas());
-            Input::Table(match self.plan.mode == Mode::Once && source.is_envelope == Some(true) {
-                true => remaining_rows(app, &name, topic, reader),
-                false => app.table_of(&name, topic, move |record| reader.of_table(&record)),
+            Input::Table(match source.is_envelope == Some(true) {
+                true => app.table_of_changes(&name, topic, move |record| reader.of_envelopes(&record)),
+                false => app.table_of(&name, topic, move |record| reader.of_table(&record).map(Some)),
             })
         } else {
             let read = || {

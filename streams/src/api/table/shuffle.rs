@@ -124,10 +124,17 @@ impl<K: Key, V: Data> Stream<K, V> {
             let partition = scope.number;
             out.push(scope, key, (partition, change))
         });
-        let (behind, name) = (sent.shuffled(name, step), format!("{name}.order"));
+        sent.shuffled(name, step).ranked(name, step)
+    }
+}
+
+impl<K: Key, V: Value> Stream<K, (i32, V)> {
+    /// Takes changes behind their shuffle, each with its source's partition. Returns those that count.
+    pub(super) fn ranked(&self, name: &str, step: StepId) -> Stream<K, V> {
+        let name = format!("{name}.order");
         let store = NewStore { name: &name, kind: ranks::KIND.to_owned(), step, time: TimeUse::Forgets, query: None };
-        let id = behind.lineage.store::<K, _>(store, |state, _: &Layout, _| Ranks::<K>::open(state));
-        behind.then(step, move |scope, key, (partition, change), out| {
+        let id = self.lineage.store::<K, _>(store, |state, _: &Layout, _| Ranks::<K>::open(state));
+        self.then(step, move |scope, key, (partition, change), out| {
             let counts = scope.with(id, |ranks: &mut Ranks<K>, scope| ranks.admits(scope, &key, partition))?;
             if counts { out.push(scope, key, change) } else { Ok(()) }
         })

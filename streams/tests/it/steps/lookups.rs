@@ -126,3 +126,20 @@ fn withdrawal_gets_the_newest_value_that_its_record_got() {
         assert_eq!(results(&mut test, "3500000 b x, 7000000 b x, 7000001 b x").matches("a ").count(), 0);
     }
 }
+
+#[test]
+fn erasure_removes_what_was_found_and_a_plain_deletion_does_not() {
+    for is_shuffled in [false, true] {
+        let app = app().quiet_after(Some(ms(100)));
+        let table = if is_shuffled { app.table(OTHER).shuffle() } else { app.table(OTHER) };
+        let counts = app.stream(IN).window(Window::tumbling(ms(10))).count("counts").map(|it| it.value.to_string());
+        counts.lookup_newest(&table, with_found).to(OUT);
+        let mut test = app.test();
+        assert_eq!(results(&mut test, ">1 a p, >1 b q, 1 a x, 1 b x, +200"), "a 1p, b 1q");
+        test.erase(OTHER, Timestamp(2), "a".to_owned());
+        assert_eq!(results(&mut test, ">2 b -"), "");
+        test.crash();
+        assert_eq!(results(&mut test, "2 a x, 2 b x, +200"), "b 2! (1q)");
+        assert_eq!(test.late_records(), 1);
+    }
+}

@@ -200,7 +200,9 @@ impl Translator {
         match self.wrapped(&fields) {
             None => (Key::Object(fields), "null"),
             Some((schema, "null")) => (Key::Absent, schema),
-            Some((schema, payload)) => (Fields::parse(payload).map_or_else(|_| self.plain_key(payload), Key::Object), schema),
+            Some((schema, payload)) => {
+                (Fields::parse(payload).map_or_else(|_| self.plain_key(payload), Key::Object), schema)
+            }
         }
     }
 

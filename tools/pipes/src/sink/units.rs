@@ -61,7 +61,8 @@ impl Unit {
 impl Stated {
     /// Returns what holds for one table, by the bare names of its columns.
     pub(super) fn of_table(&self, table: &str) -> Self {
-        let own = self.units.iter().filter_map(|(name, unit)| Some((name.strip_prefix(table)?.strip_prefix('.')?, *unit)));
+        let own =
+            self.units.iter().filter_map(|(name, unit)| Some((name.strip_prefix(table)?.strip_prefix('.')?, *unit)));
         let mut units = self.units.clone();
         units.extend(own.map(|(column, unit)| (column.to_owned(), unit)));
         Self { units, types: self.types }

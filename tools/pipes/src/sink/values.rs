@@ -179,7 +179,9 @@ fn unit_of(number: i128, column: &Column, form: Form<'_>) -> Result<Unit, String
         _ => others.iter().any(|unit| RECENT_MICROS.contains(&in_micros(number, *unit))),
     };
     match is_doubtful {
-        true => Err(format!("the source's column may have another precision than this one; in `[to]`, set {}", units())),
+        true => {
+            Err(format!("the source's column may have another precision than this one; in `[to]`, set {}", units()))
+        }
         false => Ok(assumed),
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::endpoint::{Answer, Endpoint, Poster};
-use super::letters::{self, Letters};
+use super::letters::Letters;
 use crate::bad_records::{self, OnBad};
 use crate::error::{Error, Result};
 use crate::inputs::Progress;
@@ -82,7 +82,7 @@ impl Courier {
     /// Returns `false` if the deliveries end before the record is taken or set aside.
     async fn deliver_one(&self, mark: &mut Mark<'_>, record: RecordRef<'_>, id: &str, body: &Bytes) -> Result<bool> {
         if let Some(key) = record.key_bytes().filter(|_| record.is_erasure()) {
-            letters::erase(&self.pipe, key).await?;
+            bad_records::erase(&self.pipe, key).await?;
         }
         let part = format!("partition {} of {}", record.partition(), record.topic());
         let mut backoff = Backoff::default();

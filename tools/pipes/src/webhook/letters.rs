@@ -1,9 +1,8 @@
 //! The dead letters of a webhook, in the topic `NAME.rejected`.
 
 use flowstone_client::{Producer, Record, RecordRef};
-use flowstone_erasure::{Eraser, Key, Request};
 
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::finding::Finding;
 use crate::pipe::Pipe;
 use crate::{bad_records, own_topic};
@@ -43,19 +42,5 @@ impl Letters {
         self.producer.send(letter).await?.await?;
         bad_records::count(&self.pipe, record, reason, &self.topic);
         Ok(())
-    }
-}
-
-/// Repeats an erasure in the pipe's dead letters, if it has ever had any.
-pub(super) async fn erase(pipe: &Pipe, key: &[u8]) -> Result<()> {
-    let topic = bad_records::topic(&pipe.name);
-    if !pipe.client.admin().list_topics().await?.iter().any(|found| found.name == topic) {
-        return Ok(());
-    }
-    let report = Eraser::open(&pipe.client, Request::new([&topic], [Key::bytes(key)])).await?.erase().await;
-    match report.topics.into_iter().find_map(|topic| topic.error) {
-        None => Ok(()),
-        Some(error) if error.is_retriable() => Err(error.into()),
-        Some(error) => Err(Error::stop(format!("an erased key cannot be erased from {topic} too: {error}"))),
     }
 }

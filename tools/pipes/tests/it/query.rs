@@ -46,9 +46,30 @@ async fn query_goes_on_after_a_stop_keeps_bad_records_and_refuses_a_change() {
     let error = Running::start(&world.client, &text(&TOTALS.replace("sum(", "count("))).ended().await.to_string();
     assert!(error.contains("flowstone pipe reset"), "{error}");
     world.send("orders", &[order(3, "ada", 2)]).await;
-    let _pipe = Running::start(&world.client, &text(TOTALS));
+    let pipe = Running::start(&world.client, &text(TOTALS));
     has(r#"{"customer":"ada","cents":7}"#).await;
     assert_eq!(world.records("totals.rejected").await.len(), 1);
+
+    erase(&world.client, "orders", r#"{"id":2}"#).await;
+    until("no letter", async || world.records("totals.rejected").await.iter().all(|it| it.value.is_none())).await;
+    assert!(!pipe.warnings().concat().contains("was erased"));
+    for topic in ["sums", "totals.table-1.changelog"] {
+        let configs = world.client.admin().describe_topic(topic).await.unwrap().configs;
+        assert!(configs.iter().any(|it| it.key == "max.compaction.lag.ms" && it.value == "86400000"), "{topic}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn erasure_in_a_stream_gives_a_warning() {
+    let (world, folder) = (World::new().await, tempfile::tempdir().unwrap());
+    world.create("orders", 1).await;
+    world.send("orders", &[order(1, "ada", 5)]).await;
+    let (sql, state) = ("CREATE TABLE orders (customer TEXT); SELECT customer FROM orders", folder.path().display());
+    let pipe =
+        Running::start(&world.client, &format!("name = 'a'\nsql = '{sql}'\nstate_dir = '{state}'\nto.topic = 'b'"));
+    pipe.until("the result", |it| it.records == 1).await;
+    erase(&world.client, "orders", r#"{"id":1}"#).await;
+    until("the warning", async || pipe.warnings().concat().contains("a key was erased from orders")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -425,7 +425,8 @@ async fn changes_keep_their_order_if_they_spell_one_key_differently() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn value_with_two_readings_is_bad_until_a_schema_or_the_file_tells_one() {
-    let table = "create table t (id numeric primary key, n numeric(9, 2), big bigint, at timestamp, t time, span interval)";
+    let table =
+        "create table t (id numeric primary key, n numeric(9, 2), big bigint, at timestamp, t time, span interval)";
     let Some(it) = Setup::new(table, &["t"]).await else { return };
     let days = json!({"fields": [{"field": "at", "name": "io.debezium.time.Date"}]});
     let records = [
@@ -443,7 +444,8 @@ async fn value_with_two_readings_is_bad_until_a_schema_or_the_file_tells_one() {
     let error = it.start("", "").ended().await.to_string();
     assert!(error.contains("offset 0 of partition 0") && error.contains(r#"set `types = "exact"`"#), "{error}");
 
-    let units = "types = 'exact'\nunits = { at = 'milliseconds', 'public.t.t' = 'milliseconds', big = 'base64 with scale 0' }";
+    let units =
+        "types = 'exact'\nunits = { at = 'milliseconds', 'public.t.t' = 'milliseconds', big = 'base64 with scale 0' }";
     for (to, expected) in [
         ("", "4 1234.00 1970-01-03 00:00:00, 1234 12.50 1234"),
         (

@@ -1,6 +1,6 @@
 //! Turns the records of a topic into rows, with only the columns that the query reads.
 
-use flowstone_streams::{BoxError, Record, Stop};
+use flowstone_streams::{BoxError, Change, Record};
 
 use super::placeholders::was_placeholder;
 use super::shapes::Decoder;
@@ -11,18 +11,13 @@ use crate::value::packing::{Key, Tuple, key_of};
 use crate::value::time;
 use crate::value::types::{Column, Type};
 
-type Change = (Key, Option<Tuple>);
-
 /// The error for a record which says that its table was truncated.
 #[derive(Debug)]
-pub(super) struct Truncated;
+struct Truncated;
 
 impl std::fmt::Display for Truncated {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(
-            "it says that the table was truncated, which only a query that runs once can take; trim the topic to after \
-             this record, and reset the pipe if this is one",
-        )
+        f.write_str("it says that the table was truncated")
     }
 }
 
@@ -71,18 +66,20 @@ impl Reader {
         }
     }
 
-    /// Returns the key of a table's record, and its row unless it deletes that. A truncation stops the query.
-    pub(crate) fn of_table(&self, record: &Record<'_>) -> Result<Option<Change>, BoxError> {
-        self.change(record)
-            .map_err(|error| if error.is::<Truncated>() { Stop(error.to_string()).into() } else { error })
+    /// Returns what an envelope does to its table.
+    pub(crate) fn of_envelopes(&self, record: &Record<'_>) -> Result<Change<Key, Tuple>, BoxError> {
+        match self.of_table(record) {
+            Err(error) if error.is::<Truncated>() => Ok(Change::Truncation),
+            change => change.map(|(key, row)| Change::Row(key, row)),
+        }
     }
 
-    /// As [`of_table`](Self::of_table), with the error [`Truncated`].
-    pub(super) fn change(&self, record: &Record<'_>) -> Result<Option<Change>, BoxError> {
+    /// Returns the key of a table's record, and its row unless it deletes that.
+    pub(crate) fn of_table(&self, record: &Record<'_>) -> Result<(Key, Option<Tuple>), BoxError> {
         let (row, named) = (self.row(record)?, self.named_key(record));
         let Some(mut row) = row else {
             let named = named.map_err(|fault| format!("it deletes a row, and {fault}"))?;
-            return Ok(Some((key_of(&named), None)));
+            return Ok((key_of(&named), None));
         };
         // A value may leave out what its record's key has.
         for (at, value) in self.key.iter().zip(named.iter().flatten()) {
@@ -99,7 +96,7 @@ impl Reader {
         if named.is_ok_and(|named| key_of(&named) != key) {
             return Err("its key differs from the primary key in its value; declare `PRIMARY KEY (_key)`".into());
         }
-        Ok(Some((key, Some(Tuple(row)))))
+        Ok((key, Some(Tuple(row))))
     }
 
     #[inline]

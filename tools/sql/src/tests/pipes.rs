@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flowstone_streams::App;
 
-use super::{Pipe, START, declared, sent};
+use super::{Pipe, START, Sent, declared, sent};
 use crate::expr::tree::Expr;
 use crate::value::datum::Datum;
 use crate::value::packing::key_of;
@@ -77,10 +77,23 @@ fn sum_of_floats_keeps_nothing_of_rows_that_have_left() {
 }
 
 #[test]
-fn truncation_stops_a_pipe_that_has_dead_letters() {
-    let mut pipe = pipe("CREATE TABLE e (id INT PRIMARY KEY) WITH (format = 'debezium'); SELECT id FROM e");
-    pipe.send(sent("e", "{}", r#"{"op":"t"}"#));
-    assert!(pipe.test.failure().is_some_and(|error| error.to_string().contains("truncated")));
+fn truncation_withdraws_the_earlier_rows_of_its_partition() {
+    let table = "CREATE TABLE e (id INT PRIMARY KEY) WITH (format = 'debezium');";
+    let (mut pipe, mut last) = (pipe(&format!("{table} SELECT count(*) AS n, sum(id) AS sum FROM e")), Vec::new());
+    // Some rows are enough for a pass of several pieces.
+    let steps = [(0, 1..1001), (1, 2000..2002), (0, 0..0), (0, 7..8), (1, 0..0)];
+    for (partition, ids) in steps {
+        if ids.is_empty() {
+            pipe.send(Sent { partition, ..sent("e", "{}", r#"{"op":"t"}"#) });
+            pipe.test.crash();
+        }
+        for id in ids {
+            pipe.send(Sent { partition, ..sent("e", "", &format!(r#"{{"after":{{"id":{id}}},"op":"c"}}"#)) });
+        }
+        last.extend(pipe.rows());
+    }
+    let expected = [(1000, 500_500), (1002, 504_501), (2, 4001), (3, 4008), (1, 7)];
+    assert_eq!(last, expected.map(|(n, sum)| format!(r#"{{"n":{n},"sum":{sum}}}"#)));
 }
 
 #[test]
