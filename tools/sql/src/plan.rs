@@ -171,9 +171,8 @@ impl Node {
 
     /// Removes the steps that compute a window's columns, because a group will. Returns whether nothing else reads them.
     pub(crate) fn release(&mut self, window: Window) -> bool {
-        let is_bound = |id: &ColumnId| [window.start, window.end].contains(id);
-        let is_free = |expr: &Expr| !expr.columns().iter().any(is_bound);
-        self.steps.retain(|step| !matches!(step, Step::Compute(id, _) | Step::Unnest(id, _) if is_bound(id)));
+        let is_free = |expr: &Expr| !expr.columns().into_iter().any(|id| window.has_bound(id));
+        self.steps.retain(|step| !matches!(step, Step::Compute(id, _) | Step::Unnest(id, _) if window.has_bound(*id)));
         self.steps.iter().filter_map(Step::expr).all(is_free)
             && match &mut self.origin {
                 Origin::Join(join) => {
@@ -195,6 +194,12 @@ impl Node {
     /// Returns this node and all below it, the inputs of each before itself.
     fn all(&self) -> Vec<&Self> {
         self.inputs().into_iter().flat_map(Self::all).chain([self]).collect()
+    }
+}
+
+impl Window {
+    pub(crate) fn has_bound(self, column: ColumnId) -> bool {
+        column == self.start || column == self.end
     }
 }
 

@@ -2,7 +2,10 @@
 //!
 //! The function gives all of a row's results or a fault, so a bad record leaves no part of itself behind.
 
-use crate::expr::tree::{Expr, Made, Op};
+use smallvec::SmallVec;
+
+use crate::expr::eval::Made;
+use crate::expr::tree::{Expr, Op};
 use crate::value::datum::{Datum, Fault, memory_bytes};
 use crate::value::packing::Tuple;
 
@@ -25,21 +28,7 @@ pub(crate) struct Program {
 }
 
 /// The results of one row. There is seldom more than one, which then needs no list.
-#[derive(Clone, Default)]
-pub(crate) struct Results {
-    first: Option<Tuple>,
-    more: Vec<Tuple>,
-    bytes: usize,
-}
-
-impl IntoIterator for Results {
-    type Item = Tuple;
-    type IntoIter = std::iter::Chain<std::option::IntoIter<Tuple>, std::vec::IntoIter<Tuple>>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.first.into_iter().chain(self.more)
-    }
-}
+pub(crate) type Results = SmallVec<[Tuple; 1]>;
 
 impl Program {
     pub(crate) fn new(instructions: Vec<Instruction>, outputs: Vec<Expr>, made_bytes_max: usize) -> Self {
@@ -74,20 +63,28 @@ impl Program {
 
     #[inline]
     pub(crate) fn run(&self, Tuple(mut row): Tuple) -> Result<Results, Fault> {
-        let mut results = Results::default();
-        self.run_from(0, &mut row, &mut results, &Made::up_to(self.made_bytes_max)).map(|()| results)
+        let mut results = Results::new();
+        self.run_from(0, &mut row, &mut results, &mut 0, &Made::up_to(self.made_bytes_max)).map(|()| results)
     }
 
     /// Runs a program without `unnest`.
     pub(crate) fn run_once(&self, row: Tuple) -> Result<Option<Tuple>, Fault> {
-        Ok(self.run(row)?.first)
+        Ok(self.run(row)?.pop())
     }
 
-    fn run_from(&self, start: usize, row: &mut Vec<Datum>, results: &mut Results, made: &Made) -> Result<(), Fault> {
+    /// `bytes` counts the memory that `unnest` adds to the results.
+    fn run_from(
+        &self,
+        start: usize,
+        row: &mut Vec<Datum>,
+        results: &mut Results,
+        bytes: &mut usize,
+        made: &Made,
+    ) -> Result<(), Fault> {
         for (index, instruction) in self.instructions.iter().enumerate().skip(start) {
             match instruction {
-                Instruction::Filter(condition) if !condition.eval(row, made)?.is_true() => return Ok(()),
-                Instruction::Unmatch(right, condition) if !condition.eval(row, made)?.is_true() => {
+                Instruction::Filter(condition) if !condition.holds(row, made)? => return Ok(()),
+                Instruction::Unmatch(right, condition) if !condition.holds(row, made)? => {
                     row[*right..].fill(Datum::Null)
                 }
                 Instruction::Filter(_) | Instruction::Unmatch(_, _) => {}
@@ -99,8 +96,8 @@ impl Program {
                     let Datum::List(items) = list.owned(row, made)? else { return Ok(()) };
                     let length = row.len();
                     for item in items {
-                        results.bytes += size_of::<Datum>();
-                        if results.bytes > self.made_bytes_max / 2 {
+                        *bytes += size_of::<Datum>();
+                        if *bytes > self.made_bytes_max / 2 {
                             return Err(format!(
                                 "`unnest` makes more than {} MiB of rows of it",
                                 (self.made_bytes_max / 2) >> 20
@@ -108,7 +105,7 @@ impl Program {
                         }
                         row.truncate(length);
                         row.push(item);
-                        self.run_from(index + 1, row, results, made)?;
+                        self.run_from(index + 1, row, results, bytes, made)?;
                     }
                     return Ok(());
                 }
@@ -117,18 +114,15 @@ impl Program {
 
         let mut values = Vec::with_capacity(self.outputs.len());
         for (expr, may_take) in &self.outputs {
-            values.push(match expr.op {
-                Op::Column(position) if *may_take => std::mem::take(&mut row[position]),
-                _ => expr.owned(row, made)?,
-            });
-        }
-        match results.first {
-            None => results.first = Some(Tuple(values)),
-            Some(_) => {
-                results.bytes += memory_bytes(&values);
-                results.more.push(Tuple(values));
+            match expr.op {
+                Op::Column(position) if *may_take => values.push(std::mem::take(&mut row[position])),
+                _ => expr.write(row, made, values.push_mut(Datum::Null))?,
             }
         }
+        if !results.is_empty() {
+            *bytes += memory_bytes(&values);
+        }
+        results.push(Tuple(values));
         Ok(())
     }
 }

@@ -24,6 +24,8 @@ pub const GRACE: Duration = Duration::from_secs(60);
 const BATCH_ROWS_MAX: usize = 4096;
 /// The least memory that the engine takes.
 const ENGINE_BYTES_MIN: usize = 16 << 20;
+/// The most that it gets without state. With more, it would only fetch further ahead, and hold results back for longer.
+const STATELESS_BYTES_MAX: usize = 32 << 20;
 
 /// What a query may take.
 #[derive(Clone, Copy, Debug)]
@@ -93,7 +95,7 @@ pub(crate) fn results(
     }
     let (has_key, count) = (plan.key.is_some(), plan.columns.len());
     let rows = flow.stream(&plan.outputs);
-    (rows.key_by(move |row| if has_key { key_of(&row.0[count..]) } else { Key::new() }).results(), ending)
+    (rows.key_by(move |row| if has_key { key_of(&row.0[count..]) } else { Key::default() }).results(), ending)
 }
 
 impl Ending {
@@ -118,7 +120,9 @@ impl Rows {
     ) -> Result<Self, Error> {
         let deadline = limits.time.and_then(|time| Some((Instant::now().checked_add(time)?, time)));
         let sorted_bytes = if plan.order.directions.is_empty() { 0 } else { limits.memory_bytes / 2 };
-        let mut app = App::new("query").memory(ENGINE_BYTES_MIN.max(limits.memory_bytes - sorted_bytes));
+        let useful_bytes = if plan.has_state() { usize::MAX } else { STATELESS_BYTES_MAX };
+        let mut app =
+            App::new("query").memory((limits.memory_bytes - sorted_bytes).clamp(ENGINE_BYTES_MIN, useful_bytes));
         if let Some(bytes) = limits.disk_bytes {
             app = app.spill_max(bytes);
         }
@@ -160,7 +164,9 @@ impl Rows {
                 },
             };
             if !values.is_empty() {
-                return Ok(Some(values.into_iter().map(|row| Row::new(&self.plan, Key::new(), Some(row))).collect()));
+                return Ok(Some(
+                    values.into_iter().map(|row| Row::new(&self.plan, Key::default(), Some(row))).collect(),
+                ));
             }
         }
     }

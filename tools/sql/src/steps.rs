@@ -10,19 +10,18 @@ use std::time::Duration;
 
 use flowstone_streams::{App, Stream, Table, Timestamp, Topic, Window, Within};
 
+use crate::expr::eval::{MADE_BYTES_MAX, Made};
 use crate::expr::sums::{Merge, merge};
-use crate::expr::tree::{ColumnId, Expr, MADE_BYTES_MAX, Made};
+use crate::expr::tree::{ColumnId, Expr};
 use crate::plan::{Group, Join, JoinKind, Mode, Node, Origin, Plan, Shape, Step};
 use crate::program::{Instruction, Program};
 use crate::source::reader::Reader;
 use crate::value::datum::{Datum, Fault, memory_bytes};
 use crate::value::packing::{Key, Tuple, key_of, values_of};
-use crate::value::time::MILLISECOND;
+use crate::value::time::{MILLISECOND, of_millis};
 
 /// The id of a value in a row that no expression reads.
 const UNNAMED: ColumnId = ColumnId::MAX;
-/// The key of a row that joins nothing. No values are packed like this.
-const NO_KEY: [u8; 1] = [0xff];
 
 type Rows = Stream<(), Tuple>;
 
@@ -198,9 +197,8 @@ impl<'a> Builder<'a> {
             let results = parts.window(shape.grace(self.grace)).try_reduce(&name, add).with_key().key_by(|_| ());
             layout.extend([window.start, window.end]);
             let rows = results.try_map(|(key, sums)| {
-                let bound = |time: Timestamp| crate::value::time::checked(i128::from(time.0) * i128::from(MILLISECOND));
-                let (start, end) =
-                    bound(sums.start).zip(bound(sums.end)).ok_or("the window is outside the years 1 to 9999")?;
+                let bounds = of_millis(sums.start.0).zip(of_millis(sums.end.0));
+                let (start, end) = bounds.ok_or("the window is outside the years 1 to 9999")?;
                 Ok::<_, &str>(Tuple(
                     values_of(&key).into_iter().chain(sums.value.0).chain([start, end].map(Datum::Int)).collect(),
                 ))
@@ -236,7 +234,7 @@ impl<'a> Builder<'a> {
         let key = move |row: &Tuple| Some(&row.0[..count]).filter(|key| !key.iter().any(Datum::is_null)).map(key_of);
         let keyed = |rows: Rows, keeps_all: bool| {
             let rows = rows.filter(move |row| keeps_all || !row.0[..count].iter().any(Datum::is_null));
-            rows.key_by(move |row| key(row).unwrap_or_else(|| NO_KEY.into()))
+            rows.key_by(move |row| key(row).unwrap_or_else(Key::unmatched))
         };
         let pair = move |mut row: Tuple, partner: Option<&Tuple>| {
             row.0.extend_from_slice(partner.map_or(&[], |partner| &partner.0));
@@ -267,8 +265,8 @@ impl<'a> Builder<'a> {
                     let holds = condition
                         .as_ref()
                         .filter(|_| partner.is_some())
-                        .map(|it| Ok(it.eval(&row.0, &Made::up_to(made_bytes_max))?.is_true()));
-                    holds.unwrap_or(Ok::<_, Fault>(true)).map(|holds| holds.then_some(row)).transpose()
+                        .map(|it| it.holds(&row.0, &Made::up_to(made_bytes_max)));
+                    holds.unwrap_or(Ok(true)).map(|holds| holds.then_some(row)).transpose()
                 };
                 let pairs = match is_left {
                     true => left.left_join_if(&name, &right, within, matched),
@@ -335,7 +333,7 @@ impl Flow {
             return self.stream(exprs);
         }
         let (keys, parts) = exprs.split_at(key_count);
-        let nothing = parts.iter().map(|part| Expr::literal(Datum::Null, part.kind.clone()));
+        let nothing = parts.iter().map(|part| Expr::null(part.kind.clone()));
         let marks = keys.iter().map(|key| key.placed(&self.layout)).chain(nothing).collect();
         self.stream(exprs).merge(&self.stream_of(self.program_of(before, marks)))
     }

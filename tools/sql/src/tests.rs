@@ -43,7 +43,7 @@ fn once(query: &Query, records: &[Sent<'_>]) -> Result<Vec<Row>, Error> {
     }
     let mut rows = ending.sorter.add(test.end()?.into_iter().map(|(_, row)| row).collect())?;
     rows.extend(ending.last_rows()?);
-    Ok(rows.into_iter().map(|row| Row::new(&query.plan, Key::new(), Some(row))).collect())
+    Ok(rows.into_iter().map(|row| Row::new(&query.plan, Key::default(), Some(row))).collect())
 }
 
 fn json_of(row: &Row) -> String {

@@ -12,7 +12,6 @@ use crate::expr::function::Function;
 use crate::expr::sums::Merge;
 use crate::expr::tree::{ColumnId, Comparison, Expr, Op};
 use crate::plan::{Group, Mode, Node, Origin, Shape, Step};
-use crate::value::datum::Datum;
 use crate::value::types::{DIGITS_MAX, Type};
 
 /// Any number of values with this many digits can be added in 128 bits.
@@ -48,9 +47,8 @@ impl Binder<'_> {
         let kind = value.kind.clone();
         if let Some(filter) = filter {
             // As in DuckDB, the argument is computed for the rows that the filter drops too.
-            let args = [self.condition(filter, &mut inner)?, self.argument(value, aggregates)];
-            let null = Expr::literal(Datum::Null, kind.clone());
-            value = Expr::new(Op::Case, args.into_iter().chain([null]).collect(), kind.clone());
+            let (condition, argument) = (self.condition(filter, &mut inner)?, self.argument(value, aggregates));
+            value = Expr::new(Op::Case, vec![condition, argument, Expr::null(kind.clone())], kind.clone());
         }
         let value = self.argument(value, aggregates);
 
@@ -78,8 +76,8 @@ impl Binder<'_> {
             };
         }
         // A sum stays zero when the last value has left its group, and must be null then.
-        let (null, kind) = (Expr::literal(Datum::Null, result.kind.clone()), result.kind.clone());
-        Ok(Expr::new(Op::Case, vec![is_positive(count), result, null], kind))
+        let kind = result.kind.clone();
+        Ok(Expr::new(Op::Case, vec![is_positive(count), result, Expr::null(kind.clone())], kind))
     }
 
     fn argument(&mut self, value: Expr, aggregates: &mut Aggregates) -> Expr {
@@ -163,8 +161,7 @@ impl Binder<'_> {
         let mut key = Vec::new();
         for Item { name, expr, span: _ } in keys {
             // The window itself gives its bounds.
-            let bound =
-                group.window.and_then(|window| expr.as_column().filter(|id| [window.start, window.end].contains(id)));
+            let bound = group.window.and_then(|window| expr.as_column().filter(|id| window.has_bound(*id)));
             let id = bound.unwrap_or_else(|| self.ids(1));
             key.push(Named::new(name, id, expr.kind.clone()));
             group.keys.extend(bound.is_none().then(|| (id, expr.clone())));

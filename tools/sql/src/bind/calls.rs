@@ -157,7 +157,7 @@ fn function(name: &str, mut args: Vec<Expr>) -> Result<Expr, Refusal> {
         ("nullif", 2) => {
             let (other, value) = (args.remove(1), args.remove(0));
             let (is_equal, kind) = (compared(Comparison::Equal, value.clone(), other)?, value.kind.clone());
-            Ok(Expr::new(Op::Case, vec![is_equal, Expr::literal(Datum::Null, kind.clone()), value], kind))
+            Ok(Expr::new(Op::Case, vec![is_equal, Expr::null(kind.clone()), value], kind))
         }
         ("abs" | "ceil" | "floor" | "round", 1) | ("round", 2) => of_number(name, args),
 

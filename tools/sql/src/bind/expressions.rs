@@ -199,7 +199,7 @@ impl Binder<'_> {
             });
             results.push(self.expr(result, scope)?);
         }
-        results.push(otherwise.map_or(Ok(Expr::literal(Datum::Null, Type::Null)), |sql| self.expr(sql, scope))?);
+        results.push(otherwise.map_or(Ok(Expr::null(Type::Null)), |sql| self.expr(sql, scope))?);
         let (mut results, kind) = unified(results)?;
         let last = results.pop();
         let pairs = conditions.into_iter().zip(results).flat_map(|(condition, result)| [condition, result]);
@@ -268,7 +268,7 @@ fn field(expr: Expr, name: &Ident) -> Result<Expr, Refusal> {
 
 fn literal(value: &Value) -> Result<Expr, Refusal> {
     Ok(match value {
-        Value::Null => Expr::literal(Datum::Null, Type::Null),
+        Value::Null => Expr::null(Type::Null),
         Value::Boolean(is_true) => Expr::literal(Datum::Bool(*is_true), Type::Boolean),
         Value::Number(text, false) => typing::number_literal(text)?,
         Value::SingleQuotedString(text) => Expr::literal(Datum::Text(text.clone()), Type::Text),

@@ -30,8 +30,7 @@ pub(super) fn number_literal(text: &str) -> Result<Expr, Refusal> {
         None if text == "-2147483648" => vec![Type::BigInt],
         None => vec![Type::Integer, Type::BigInt, Type::HugeInt],
     };
-    let text = Datum::Text(text);
-    let parsed = |kind: Type| Some(Expr::literal(cast::converted(&text, &Type::Text, &kind)?, kind));
+    let parsed = |kind: Type| Some(Expr::literal(cast::parsed(&text, &kind)?, kind));
     kinds.into_iter().find_map(parsed).map_or_else(|| wrong("the number is too large; write it as `1e40`"), Ok)
 }
 
@@ -39,7 +38,7 @@ pub(super) fn number_literal(text: &str) -> Result<Expr, Refusal> {
 pub(super) fn parsed(expr: Expr, kind: &Type) -> Result<Expr, Refusal> {
     if let (Some(constant @ Datum::Text(text)), Type::Text) = (expr.constant(), &expr.kind) {
         cast::cast(constant, &Type::Text, kind).or_else(wrong)?;
-        if *kind == Type::Timestamp && time::parse(text).is_some_and(|utc| Some(utc) != time::cast(text)) {
+        if *kind == Type::Timestamp && time::parse(text.as_bytes()).is_some_and(|utc| Some(utc) != time::cast(text)) {
             return wrong("DuckDB would ignore the offset of this time; write it in UTC");
         }
     }
@@ -107,12 +106,12 @@ pub(super) fn connected(op: Op, parts: impl IntoIterator<Item = Expr>) -> Expr {
 /// Returns a sum, a difference, a product, a remainder, or the quotient of `//`.
 pub(super) fn arithmetic(function: Function, left: Expr, right: Expr) -> Result<Expr, Refusal> {
     let kind = number_type(&[&left, &right])?;
+    if function == Function::Divide && !kind.is_integer() {
+        return wrong("`//` takes integers; write `floor(a / b)`");
+    }
     let (Type::Decimal { precision: _, scale: _ }, Some((a, a_scale)), Some((b, b_scale))) =
         (&kind, left.kind.digits().or(kind.digits()), right.kind.digits().or(kind.digits()))
     else {
-        if function == Function::Divide && !kind.is_integer() {
-            return wrong("`//` takes integers; write `floor(a / b)`");
-        }
         return Ok(Expr::call(function, vec![left.cast(&kind), right.cast(&kind)], kind));
     };
 
@@ -121,7 +120,6 @@ pub(super) fn arithmetic(function: Function, left: Expr, right: Expr) -> Result<
         Function::Add | Function::Subtract => (whole + scale + 1, scale),
         Function::Multiply if a_scale + b_scale <= DIGITS_MAX => (a + b, a_scale + b_scale),
         Function::Remainder if whole + scale <= DIGITS_MAX => (whole + scale, scale),
-        Function::Divide => return wrong("`//` takes integers; write `floor(a / b)`"),
         _ => return wrong("the result would have more than 38 digits; convert one side to DOUBLE with `CAST`"),
     };
     let is_narrow = function == Function::Multiply && a.max(b) <= NARROW_DIGITS_MAX && scale < NARROW_DIGITS_MAX;

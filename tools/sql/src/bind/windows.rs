@@ -110,7 +110,7 @@ impl Binder<'_> {
     ) -> Result<Option<Windows>, Refusal> {
         let Some(windows) = input.windows.take() else { return Ok(None) };
         let (window, span) = (windows.window, windows.span);
-        let is_bound = |id: usize| [window.start, window.end].contains(&id);
+        let is_bound = |id: usize| window.has_bound(id);
         let (bounds, others): (Vec<&Expr>, Vec<&Expr>) =
             keys.iter().map(|key| &key.expr).partition(|key| key.as_column().is_some_and(is_bound));
         match windows.key {

@@ -1,43 +1,12 @@
-//! The tree of an expression, and the operators that do not simply pass null on.
+//! The tree of an expression.
 
-use std::borrow::Cow;
-use std::cell::Cell;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use super::function::{Function, joined};
-use crate::value::cast;
-use crate::value::datum::{Datum, Fault, memory_bytes};
+use super::eval::{MADE_BYTES_MAX, Made};
+use super::function::Function;
+use crate::value::datum::{Datum, memory_bytes};
 use crate::value::types::Type;
-
-/// Most bytes of the texts and lists that are made of one row, unless a query has a lower limit. A limit for each value is
-/// not enough, since a short query can have thousands of them.
-pub(crate) const MADE_BYTES_MAX: usize = 128 << 20;
-
-/// The bytes of the texts and lists that have been made of one row so far.
-pub(crate) struct Made {
-    bytes: Cell<usize>,
-    max: usize,
-}
-
-impl Made {
-    #[inline]
-    pub(crate) fn up_to(max: usize) -> Self {
-        Self { bytes: Cell::new(0), max }
-    }
-
-    /// Counts a value unless it is borrowed.
-    #[inline]
-    fn count<'a>(&self, value: Cow<'a, Datum>) -> Result<Cow<'a, Datum>, Fault> {
-        if let Cow::Owned(owned @ (Datum::Text(_) | Datum::List(_))) = &value {
-            self.bytes.set(self.bytes.get() + memory_bytes(std::slice::from_ref(owned)));
-            if self.bytes.get() > self.max {
-                return Err(format!("the query makes more than {} MiB of texts and lists of it", self.max >> 20));
-            }
-        }
-        Ok(value)
-    }
-}
 
 /// Names a column in a plan. No two columns of a query have the same.
 pub(crate) type ColumnId = usize;
@@ -94,7 +63,7 @@ pub(crate) enum Comparison {
 
 impl Comparison {
     #[inline]
-    fn holds(self, order: Ordering) -> bool {
+    pub(super) fn holds(self, order: Ordering) -> bool {
         match self {
             Self::Equal => order.is_eq(),
             Self::Unequal => order.is_ne(),
@@ -130,7 +99,7 @@ impl Expr {
         let text = args.first().and_then(|first| first.text.clone()).filter(|_| matches!(op, Op::Cast));
         let expr = Self { op, args, kind, text };
         let is_constant = !expr.args.is_empty() && expr.args.iter().all(|arg| arg.constant().is_some());
-        match is_constant.then(|| expr.eval(&[], &Made::up_to(MADE_BYTES_MAX)).map(Cow::into_owned)) {
+        match is_constant.then(|| expr.owned(&[], &Made::up_to(MADE_BYTES_MAX))) {
             Some(Ok(value)) => Self { op: Op::Literal(value), args: Vec::new(), ..expr },
             _ => expr,
         }
@@ -142,6 +111,10 @@ impl Expr {
 
     pub(crate) fn literal(value: Datum, kind: Type) -> Self {
         Self::new(Op::Literal(value), Vec::new(), kind)
+    }
+
+    pub(crate) fn null(kind: Type) -> Self {
+        Self::literal(Datum::Null, kind)
     }
 
     pub(crate) fn call(function: Function, args: Vec<Self>, kind: Type) -> Self {
@@ -191,116 +164,5 @@ impl Expr {
 
     pub(crate) fn shown(&self) -> &str {
         self.text.as_deref().unwrap_or("an expression")
-    }
-
-    #[inline]
-    pub(crate) fn eval<'a>(&'a self, row: &'a [Datum], made: &Made) -> Result<Cow<'a, Datum>, Fault> {
-        match &self.op {
-            Op::Column(position) => Ok(Cow::Borrowed(&row[*position])),
-            Op::Literal(value) => Ok(Cow::Borrowed(value)),
-            _ => self.compute(row, made).and_then(|value| made.count(value)),
-        }
-    }
-
-    /// As [`eval`](Self::eval), and copies a value of the row.
-    #[inline]
-    pub(crate) fn owned(&self, row: &[Datum], made: &Made) -> Result<Datum, Fault> {
-        match self.eval(row, made)? {
-            Cow::Borrowed(value) => made.count(Cow::Owned(value.clone())).map(Cow::into_owned),
-            Cow::Owned(value) => Ok(value),
-        }
-    }
-
-    fn compute<'a>(&'a self, row: &'a [Datum], made: &Made) -> Result<Cow<'a, Datum>, Fault> {
-        let args = &self.args[..];
-        let blame = |fault: Fault| format!("`{}` fails: {fault}", self.shown());
-        Ok(Cow::Owned(match &self.op {
-            Op::Column(_) | Op::Literal(_) => return self.eval(row, made),
-            Op::And | Op::Or => {
-                let decisive = matches!(self.op, Op::Or);
-                let mut result = Datum::Bool(!decisive);
-                for arg in args {
-                    match *arg.eval(row, made)? {
-                        Datum::Bool(value) if value == decisive => return Ok(Cow::Owned(Datum::Bool(decisive))),
-                        Datum::Bool(_) => {}
-                        _ => result = Datum::Null,
-                    }
-                }
-                result
-            }
-            Op::Case => {
-                for [condition, result] in args.as_chunks().0 {
-                    if condition.eval(row, made)?.is_true() {
-                        return result.eval(row, made);
-                    }
-                }
-                return args[args.len() - 1].eval(row, made);
-            }
-            Op::Coalesce => {
-                let mut values = args.iter().map(|arg| arg.eval(row, made));
-                let first = values.find(|value| !value.as_ref().is_ok_and(|value| value.is_null()));
-                return first.unwrap_or(Ok(Cow::Owned(Datum::Null)));
-            }
-            Op::In => {
-                let (wanted, mut result) = (args[0].eval(row, made)?, Datum::Bool(false));
-                for arg in &args[1..] {
-                    let value = arg.eval(row, made)?;
-                    if wanted.is_null() || value.is_null() {
-                        result = Datum::Null;
-                    } else if wanted.compare(&value).is_eq() {
-                        return Ok(Cow::Owned(Datum::Bool(true)));
-                    }
-                }
-                result
-            }
-            Op::IsNull => Datum::Bool(args[0].eval(row, made)?.is_null()),
-            Op::IsSame => Datum::Bool(args[0].eval(row, made)?.compare(&*args[1].eval(row, made)?).is_eq()),
-            Op::Compare(comparison) => match (&*args[0].eval(row, made)?, &*args[1].eval(row, made)?) {
-                (Datum::Null, _) | (_, Datum::Null) => Datum::Null,
-                (left, right) => Datum::Bool(comparison.holds(left.compare(right))),
-            },
-            Op::Cast => cast::cast(&*args[0].eval(row, made)?, &args[0].kind, &self.kind).map_err(blame)?,
-            Op::TryCast => cast::converted(&*args[0].eval(row, made)?, &args[0].kind, &self.kind).unwrap_or_default(),
-            Op::Concat => {
-                let mut text = String::new();
-                for arg in args {
-                    if let Datum::Text(part) = &*arg.eval(row, made)? {
-                        joined(&mut text, part).map_err(blame)?;
-                    }
-                }
-                Datum::Text(text)
-            }
-            Op::Extreme(wanted) => {
-                let mut best: Cow<'_, Datum> = Cow::Owned(Datum::Null);
-                for arg in args {
-                    let value = arg.eval(row, made)?;
-                    if best.is_null() || (!value.is_null() && value.compare(&best) == *wanted) {
-                        best = value;
-                    }
-                }
-                return Ok(best);
-            }
-            Op::Field(index) => match args[0].eval(row, made)? {
-                Cow::Borrowed(Datum::List(fields)) => return Ok(Cow::Borrowed(&fields[*index])),
-                Cow::Owned(Datum::List(mut fields)) => fields.swap_remove(*index),
-                _ => Datum::Null,
-            },
-            Op::HasTime if args[0].eval(row, made)?.is_null() => {
-                let time = args[0].shown();
-                return Err(format!("`{time}` is null, so the row is in no window; filter such rows out"));
-            }
-            Op::HasTime => Datum::Bool(true),
-            Op::Call(function) => {
-                let mut values = [const { Cow::Owned(Datum::Null) }; 3];
-                for (value, arg) in values.iter_mut().zip(args) {
-                    *value = arg.eval(row, made)?;
-                }
-                let values = values.each_ref().map(|value| &**value);
-                match &values[..args.len()] {
-                    values if values.iter().any(|value| value.is_null()) => Datum::Null,
-                    values => function.apply(values, &args[0].kind, &self.kind).map_err(blame)?,
-                }
-            }
-        }))
     }
 }

@@ -1,7 +1,9 @@
 //! Finds the columns that fit samples of JSON records.
 
-use super::scanner::Scanner;
-use crate::value::datum::Fault;
+use flowstone_basics::text::without_mark;
+use flowstone_schemas::json::syntax::each_member;
+
+use super::pieces;
 use crate::value::time;
 use crate::value::types::{Column, Type};
 
@@ -28,9 +30,9 @@ impl Inference {
 
     /// Passes over what is no JSON object. The query reports such a record, with its offset.
     pub(crate) fn add(&mut self, sample: &[u8]) {
-        let mut scanner = Scanner::new(sample);
-        if scanner.peek() == b'{' {
-            let _ = widen(&mut self.kind, &mut scanner, 0, &mut self.bytes);
+        let json = without_mark(sample).trim_ascii_start();
+        if json.starts_with(b"{") {
+            widen(&mut self.kind, json, 0, &mut self.bytes);
         }
     }
 
@@ -44,58 +46,52 @@ impl Inference {
     }
 }
 
-/// Reads a value, and changes `kind` so that it also fits that.
-fn widen(kind: &mut Type, scanner: &mut Scanner<'_>, depth: usize, bytes: &mut [usize; 2]) -> Result<(), Fault> {
-    let first = scanner.peek();
-    match (first, &*kind) {
+/// Changes `kind` so that it also fits a value.
+fn widen(kind: &mut Type, json: &[u8], depth: usize, bytes: &mut [usize; 2]) {
+    match (json[0], &*kind) {
         (b'{', Type::Null) if depth < DEPTH_MAX => *kind = Type::Struct(Vec::new()),
         (b'[', Type::Null) if depth < DEPTH_MAX => *kind = Type::List(Box::new(Type::Null)),
         _ => {}
     }
-    let found = match (first, &mut *kind) {
-        (b'[', Type::List(item)) => return scanner.items(|scanner| widen(item, scanner, depth + 1, bytes)),
+    let found = match (json[0], &mut *kind) {
+        (b'[', Type::List(item)) => return pieces::items(json).for_each(|json| widen(item, json, depth + 1, bytes)),
         (b'{', Type::Struct(fields)) => {
             let mut has_all = true;
-            scanner.members(|scanner, name| {
-                let index = fields.iter().position(|field| field.name.as_bytes() == name).unwrap_or(fields.len());
+            each_member(json, |name, json| {
+                let Some(name) = pieces::name(name) else { return };
+                let index = fields.iter().position(|field| field.name.as_bytes() == &*name).unwrap_or(fields.len());
                 let (taken, size) = (&mut bytes[depth.min(1)], size_of::<Column>() + name.len());
                 if index == fields.len() && index < COLUMNS_MAX && *taken + size <= BYTES_MAX {
                     *taken += size;
-                    fields.push(Column::new(String::from_utf8_lossy(name), Type::Null));
+                    fields.push(Column::new(String::from_utf8_lossy(&name), Type::Null));
                 }
                 has_all &= index < fields.len();
-                match fields.get_mut(index) {
-                    Some(field) => widen(&mut field.kind, scanner, depth + 1, bytes),
-                    None => scanner.skip().map(drop),
+                if let Some(field) = fields.get_mut(index) {
+                    widen(&mut field.kind, json, depth + 1, bytes);
                 }
-            })?;
+            });
             if depth == 0 || (has_all && fields.len() <= FIELDS_MAX) {
-                return Ok(());
+                return;
             }
             Type::Json
         }
-        (b'"', _) => {
-            match str::from_utf8(&scanner.string()?).ok().filter(|text| text.contains(':')).and_then(time::parse) {
-                Some(_) => Type::Timestamp,
-                None => Type::Text,
-            }
+        (b'"', _) if pieces::text(json).is_some_and(|text| text.contains(&b':') && time::parse(&text).is_some()) => {
+            Type::Timestamp
         }
-        _ => match scanner.skip()? {
-            b"null" => Type::Null,
-            b"true" | b"false" => Type::Boolean,
-            [b'{' | b'[', ..] => Type::Json,
-            number => match String::from_utf8_lossy(number).parse::<i128>() {
-                Ok(integer) if i64::try_from(integer).is_ok() => Type::BigInt,
-                Ok(_) => Type::HugeInt,
-                Err(_) => Type::Double,
-            },
+        (b'"', _) => Type::Text,
+        (b'n', _) => Type::Null,
+        (b't' | b'f', _) => Type::Boolean,
+        (b'{' | b'[', _) => Type::Json,
+        _ => match String::from_utf8_lossy(json).parse::<i128>() {
+            Ok(integer) if i64::try_from(integer).is_ok() => Type::BigInt,
+            Ok(_) => Type::HugeInt,
+            Err(_) => Type::Double,
         },
     };
     *kind = match (&*kind, &found) {
         (Type::Text, Type::Timestamp) | (Type::Timestamp, Type::Text) => Type::Text,
         _ => kind.common(&found).unwrap_or(Type::Json),
     };
-    Ok(())
 }
 
 /// Replaces the types about which the samples say nothing.

@@ -1,107 +1,137 @@
 //! Reads the wanted fields of a JSON record. A value of another type is a fault, and a missing one is null.
 
-use super::scanner::Scanner;
-use crate::value::datum::{Datum, Fault, shortened};
+use flowstone_basics::text::without_mark;
+use flowstone_schemas::json::syntax::{each_member, is_valid};
+
+use super::pieces::{self, NO_UTF8};
+use crate::value::datum::{Datum, Fault, Parts, shortened};
 use crate::value::types::{Column, Type};
 use crate::value::{cast, number, time};
 
 /// Fills the start of `row` with one value for each column. The row must have nulls there.
+#[inline]
 pub(crate) fn record(bytes: &[u8], columns: &[Column], row: &mut [Datum]) -> Result<(), Fault> {
-    let mut scanner = Scanner::new(bytes);
-    if scanner.peek() != b'{' {
+    let json = without_mark(bytes);
+    if !json.trim_ascii_start().starts_with(b"{") {
         return Err(format!("`{}` is no JSON object", shortened(&String::from_utf8_lossy(bytes))));
     }
-    fields(&mut scanner, columns, row)?;
-    scanner.end()
+    fields(json, columns, row, &mut Parts::default())
 }
 
 /// Reads a whole text as one value.
 pub(crate) fn whole(bytes: &[u8], kind: &Type) -> Result<Datum, Fault> {
-    let mut scanner = Scanner::new(bytes);
-    let value = value(&mut scanner, kind)?;
-    scanner.end().map(|()| value)
+    let (json, mut whole) = (without_mark(bytes), Datum::Null);
+    if !is_valid(json) {
+        return Err(malformed(json));
+    }
+    value(json.trim_ascii(), kind, &mut whole, &mut Parts::default()).map(|()| whole)
 }
 
-fn fields(scanner: &mut Scanner<'_>, columns: &[Column], row: &mut [Datum]) -> Result<(), Fault> {
-    let read = |scanner: &mut Scanner<'_>, Column { name, kind }: &Column| {
-        value(scanner, kind).map_err(|fault| format!("field `{name}`: {fault}"))
-    };
+fn fields(object: &[u8], columns: &[Column], row: &mut [Datum], read: &mut Parts) -> Result<(), Fault> {
+    let blame = |index: usize, fault: Fault| format!("field `{}`: {fault}", columns[index].name);
     // A name in other case counts only if the exact one does not follow. So its value is read at the end.
-    let (mut others, mut nulls) = (Vec::new(), Vec::new());
-    scanner.members(|scanner, name| {
-        let mut other = None;
-        for (index, column) in columns.iter().enumerate() {
-            if column.name.as_bytes().eq_ignore_ascii_case(name) {
-                if column.name.as_bytes() == name {
-                    row[index] = read(scanner, column)?;
-                    if row[index].is_null() {
-                        nulls.push(index);
-                    }
-                    return Ok(());
+    let (mut others, mut nulls, mut next, mut first_fault) = (Vec::new(), Vec::new(), 0, None);
+    let is_object =
+        each_member(object, |name, json| match pieces::name(name).and_then(|name| column_of(&name, columns, next)) {
+            Some((index, true)) if first_fault.is_none() => {
+                next = index + 1;
+                match value(json, &columns[index].kind, &mut row[index], read) {
+                    Err(fault) => first_fault = Some(blame(index, fault)),
+                    Ok(()) if row[index].is_null() => nulls.push(index),
+                    Ok(()) => {}
                 }
-                other = Some(index);
             }
-        }
-        others.extend(other.map(|index| (index, scanner.clone())));
-        scanner.skip().map(drop)
-    })?;
-    for (index, mut earlier) in others {
+            Some((index, false)) => others.push((index, json)),
+            _ => {}
+        });
+    if let Some(fault) = first_fault {
+        return Err(fault);
+    }
+    if !is_object {
+        return Err(malformed(object));
+    }
+    for (index, json) in others {
         if row[index].is_null() && !nulls.contains(&index) {
-            earlier.read = scanner.read;
-            row[index] = read(&mut earlier, &columns[index])?;
-            scanner.read = earlier.read;
+            value(json, &columns[index].kind, &mut row[index], read).map_err(|fault| blame(index, fault))?;
         }
     }
     Ok(())
 }
 
-fn value(scanner: &mut Scanner<'_>, kind: &Type) -> Result<Datum, Fault> {
-    let first = scanner.peek();
-    let mut start = scanner.clone();
-    let value = match (first, kind) {
-        (b'n', _) => scanner.word().map(|_| Some(Datum::Null))?,
-        (_, Type::Json) => Some(Datum::Text(scanner.compact()?)),
-        (b'"', Type::Text) => {
-            let text = String::from_utf8(scanner.string()?.into_owned());
-            Some(Datum::Text(text.map_err(|_| "the text is not UTF-8")?))
-        }
-        (b'"', _) => str::from_utf8(&scanner.string()?).ok().and_then(|text| of_text(text, kind)),
-        (b't' | b'f', Type::Boolean) => scanner.word().map(|_| Some(Datum::Bool(first == b't')))?,
-        (b'-' | b'0'..=b'9', _) => of_number(scanner.word()?, kind),
-        (b'[', Type::List(item)) => {
-            let mut items = Vec::new();
-            scanner.items(|scanner| {
-                scanner.read.add(1)?;
-                value(scanner, item).map(|value| items.push(value))
-            })?;
-            Some(Datum::List(items))
-        }
-        (b'{', Type::Struct(columns)) => {
-            scanner.read.add(columns.len())?;
-            let mut values = vec![Datum::Null; columns.len()];
-            fields(scanner, columns, &mut values)?;
-            Some(Datum::List(values))
-        }
-        _ => None,
-    };
-    match value {
-        Some(value) => Ok(value),
-        None => Err(format!("`{}` does not fit {kind}", shortened(&String::from_utf8_lossy(start.skip()?)))),
+/// Returns the position of a member's column, and whether the names have the same case. Most records have their members
+/// in the order of the columns, so `next` is tried first.
+#[inline(always)]
+fn column_of(name: &[u8], columns: &[Column], next: usize) -> Option<(usize, bool)> {
+    if columns.get(next).is_some_and(|column| column.name.as_bytes() == name) {
+        return Some((next, true));
     }
+    let mut other = None;
+    for (index, column) in columns.iter().enumerate() {
+        if column.name.as_bytes().eq_ignore_ascii_case(name) {
+            if column.name.as_bytes() == name {
+                return Some((index, true));
+            }
+            other = Some((index, false));
+        }
+    }
+    other
+}
+
+/// Reads a valid value into its place. Returning it from a call would take longer than reading a number does.
+#[inline(always)]
+fn value(json: &[u8], kind: &Type, place: &mut Datum, read: &mut Parts) -> Result<(), Fault> {
+    match (json[0], kind) {
+        (_, Type::BigInt) if let Some(integer) = small_integer(json) => *place = Datum::Int(integer),
+        (b'n', _) => *place = Datum::Null,
+        (_, Type::Json) => *place = Datum::Text(pieces::compact(json)?),
+        (b'"', Type::Text) => {
+            let text = pieces::text(json).ok_or(NO_UTF8)?.into_owned();
+            *place = Datum::Text(String::from_utf8(text).map_err(|_| NO_UTF8)?);
+        }
+        (b'"', _) if let Some(value) = pieces::text(json).and_then(|text| of_text(&text, kind)) => *place = value,
+        (first @ (b't' | b'f'), Type::Boolean) => *place = Datum::Bool(first == b't'),
+        (b'-' | b'0'..=b'9', _) if let Some(value) = of_number(json, kind) => *place = value,
+        (b'[', Type::List(item)) => *place = Datum::List(items(json, item, read)?),
+        (b'{', Type::Struct(columns)) => {
+            read.add(columns.len())?;
+            let mut values = vec![Datum::Null; columns.len()];
+            fields(json, columns, &mut values, read)?;
+            *place = Datum::List(values);
+        }
+        _ => return Err(format!("`{}` does not fit {kind}", shortened(&String::from_utf8_lossy(json)))),
+    }
+    Ok(())
+}
+
+fn items(array: &[u8], kind: &Type, read: &mut Parts) -> Result<Vec<Datum>, Fault> {
+    let mut items = Vec::new();
+    for json in pieces::items(array) {
+        read.add(1)?;
+        value(json, kind, items.push_mut(Datum::Null), read)?;
+    }
+    Ok(items)
+}
+
+#[cold]
+fn malformed(json: &[u8]) -> Fault {
+    let error = serde_json::from_slice::<serde::de::IgnoredAny>(json).err();
+    let (line, column) = error.map_or((1, 1), |error| (error.line(), error.column()));
+    let lines_before = json.split_inclusive(|byte| *byte == b'\n').take(line.saturating_sub(1));
+    format!("it is not valid JSON at byte {}", lines_before.map(<[u8]>::len).sum::<usize>() + column)
 }
 
 /// Converts the strings that stand for values which JSON cannot hold.
-pub(crate) fn of_text(text: &str, kind: &Type) -> Option<Datum> {
+#[inline]
+pub(crate) fn of_text(text: &[u8], kind: &Type) -> Option<Datum> {
     match (kind, text) {
         (Type::Timestamp, _) => time::parse(text).map(Datum::Int),
-        (Type::Double, "NaN" | "Infinity" | "-Infinity") | (Type::Decimal { .. }, _) => {
-            cast::converted(&Datum::Text(text.to_owned()), &Type::Text, kind)
+        (Type::Double, b"NaN" | b"Infinity" | b"-Infinity") | (Type::Decimal { .. }, _) => {
+            cast::parsed(str::from_utf8(text).ok()?, kind)
         }
         _ => None,
     }
 }
 
-#[inline]
 fn of_number(word: &[u8], kind: &Type) -> Option<Datum> {
     let text = || str::from_utf8(word).ok();
     let integer = || match small_integer(word) {
@@ -110,16 +140,17 @@ fn of_number(word: &[u8], kind: &Type) -> Option<Datum> {
     };
     match kind {
         Type::Integer | Type::BigInt | Type::HugeInt => number::fitted(integer()?, kind),
-        Type::Timestamp => time::checked(integer()?.checked_mul(time::MILLISECOND.into())?).map(Datum::Int),
+        Type::Timestamp => time::of_millis(integer()?.try_into().ok()?).map(Datum::Int),
         Type::Double => text()?.parse().ok().filter(|number: &f64| number.is_finite()).map(Datum::Double),
         Type::Decimal { precision: _, scale } => number::fitted(number::parse_exact(text()?, *scale)?.0, kind),
         _ => None,
     }
 }
 
-/// Parses the usual integer, which has only digits and cannot overflow.
-#[inline]
+/// Parses the usual integer, which has only digits after its sign, and cannot overflow.
+#[inline(always)]
 fn small_integer(word: &[u8]) -> Option<i64> {
+    let (sign, digits) = word.strip_prefix(b"-").map_or((1, word), |digits| (-1, digits));
     let add = |number: i64, digit: &u8| digit.is_ascii_digit().then(|| number * 10 + i64::from(digit - b'0'));
-    (word.len() <= 18).then(|| word.iter().try_fold(0, add))?
+    if digits.len() <= 18 { digits.iter().try_fold(0, add).map(|number| sign * number) } else { None }
 }

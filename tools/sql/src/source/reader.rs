@@ -104,7 +104,7 @@ impl Reader {
         let Some(bytes) = record.value else { return Ok(None) };
         // Later steps add columns.
         let mut row = Vec::with_capacity(self.field_count + self.fixed.len() + 2);
-        row.resize(self.values.columns.len(), Datum::Null);
+        row.resize_with(self.values.columns.len(), Datum::default);
         if !row.is_empty() {
             match record.value_schema()? {
                 Some(written) => self.values.read(written, &mut row)?,
@@ -131,8 +131,7 @@ impl Reader {
                 Fixed::Key => record.key.map(key_text).transpose()?.unwrap_or_default(),
                 Fixed::Time if record.time.0 < 0 => Datum::Null,
                 Fixed::Time => {
-                    let micros = time::checked(i128::from(record.time.0) * i128::from(time::MILLISECOND));
-                    Datum::Int(micros.ok_or("its timestamp is after the year 9999")?)
+                    Datum::Int(time::of_millis(record.time.0).ok_or("its timestamp is after the year 9999")?)
                 }
                 Fixed::Partition => Datum::Int(record.partition.into()),
                 Fixed::Offset => Datum::Int(record.offset),
@@ -153,12 +152,10 @@ impl Reader {
             Some(written) => self.keys.read(written, &mut values),
             None if bytes.starts_with(b"{") => read::record(bytes, columns, &mut values),
             None => {
-                let (kind, text) = (&columns[0].kind, str::from_utf8(bytes).ok());
-                let bare = |text: &str| {
-                    if *kind == Type::Text { Some(Datum::Text(text.to_owned())) } else { read::of_text(text, kind) }
-                };
+                let kind = &columns[0].kind;
+                let bare = || if *kind == Type::Text { key_text(bytes).ok() } else { read::of_text(bytes, kind) };
                 let value = read::whole(bytes, kind).ok().filter(|value| !value.is_null());
-                values[0] = value.or_else(|| bare(text?)).unwrap_or_default();
+                values[0] = value.or_else(bare).unwrap_or_default();
                 Ok(())
             }
         };

@@ -281,8 +281,8 @@ fn of_token(token: &Token, bytes: &[u8], scalar: Scalar, kind: &Type) -> Result<
     let own = type_of(&Shape::Scalar(scalar), None);
     let fitted = match (&value, kind) {
         _ if own == *kind => return Ok(value),
-        (Datum::Text(text), _) => read::of_text(text, kind),
-        (Datum::Int(millis), Type::Timestamp) => timestamp(i128::from(*millis) * i128::from(time::MILLISECOND)).ok(),
+        (Datum::Text(text), _) => read::of_text(text.as_bytes(), kind),
+        (Datum::Int(millis), Type::Timestamp) => time::of_millis(*millis).map(Datum::Int),
         _ if own.is_number() && kind.is_number() => cast::converted(&value, &own, kind)
             .filter(|fitted| !kind.is_integer() || cast::converted(fitted, kind, &own).as_ref() == Some(&value)),
         _ => None,

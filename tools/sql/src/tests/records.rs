@@ -18,6 +18,8 @@ fn json_values_are_read_and_written_exactly() {
     let rows = [
         ("BIGINT", "-9223372036854775808", "-9223372036854775808"),
         ("BIGINT", "1.50e1", "15"),
+        ("BIGINT[]", "[ -12 , 0,999999999999999999\n]", "[-12,0,999999999999999999]"),
+        ("STRUCT(a INT, b INT)", r#"{"b": 1, "\u0061": 2, "b": 3}"#, r#"{"a":2,"b":3}"#),
         ("DECIMAL(38,2)", "123456789012345678901234567890.1", "123456789012345678901234567890.10"),
         ("DECIMAL(2,2)", r#""-0.125""#, "-0.13"),
         ("DOUBLE", "1", "1.0"),
@@ -53,10 +55,13 @@ fn value_that_does_not_fit_is_a_bad_record() {
         assert_has(&error, "offset 0 of partition 0 of topic `s`");
         assert_has(&error, &format!("field `v`: `{json}` does not fit"));
     }
-    for malformed in ["1, ", "1} {", "nul", r#"1, "w": [1 2]"#, r#"1, "w": "a"#, "-"] {
+    for malformed in ["1, ", "1} {", "nul", r#"1, "w": [1 2]"#, r#"1, "w": "a"#, "-", "01", r#"1, "w": "\x""#] {
         assert_has(&read_as("BIGINT", malformed), "not valid JSON");
     }
-    assert_has(&read_as("BIGINT", &format!(r#"1, "w": {}"#, "[".repeat(100_000))), "levels");
+    assert_has(&read_as("BIGINT", "\n1 2"), "not valid JSON at byte 10");
+    let deep = "[".repeat(100_000) + &"]".repeat(100_000);
+    assert_has(&read_as("JSON", &deep), "levels");
+    assert_eq!(read_as("BIGINT", &format!(r#"1, "w": {deep}"#)), r#"{"v":1}"#);
 }
 
 #[test]

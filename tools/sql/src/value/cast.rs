@@ -25,6 +25,7 @@ pub(crate) fn cast(value: &Datum, from: &Type, to: &Type) -> Result<Datum, Fault
 pub(crate) fn converted(value: &Datum, from: &Type, to: &Type) -> Option<Datum> {
     match (value, to) {
         (Datum::Null, _) => Some(Datum::Null),
+        (Datum::Int(number), Type::HugeInt) => Some(Datum::Wide((*number).into())),
         _ if from == to => Some(value.clone()),
         (_, Type::Text) => Some(Datum::Text(text(value, from).into_owned())),
         (Datum::Text(text), _) => parsed(text, to),
@@ -58,7 +59,7 @@ pub(crate) fn text<'a>(value: &'a Datum, kind: &Type) -> Cow<'a, str> {
     })
 }
 
-fn parsed(text: &str, to: &Type) -> Option<Datum> {
+pub(crate) fn parsed(text: &str, to: &Type) -> Option<Datum> {
     match to {
         Type::Timestamp => time::cast(text).map(Datum::Int),
         Type::Boolean => match text.to_ascii_lowercase().as_str() {

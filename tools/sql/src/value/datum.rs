@@ -5,7 +5,9 @@ use std::cmp::Ordering;
 /// Why a value cannot be read or computed. Its record is a bad record.
 pub(crate) type Fault = String;
 
+/// The tag has a word of its own. Hidden in the text's capacity, it would have to be computed for each match.
 #[derive(Clone, Debug, Default, PartialEq)]
+#[repr(u64)]
 pub(crate) enum Datum {
     #[default]
     Null,

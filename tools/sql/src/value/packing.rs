@@ -1,7 +1,9 @@
 //! The bytes of rows and keys in state and shuffles: the number of values, then a tag and the content of each.
 
+use flowstone_streams::BoxError;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use smallvec::{Array, SmallVec};
 
 use super::datum::Datum;
 
@@ -18,7 +20,37 @@ const TEXT: u8 = 6;
 const LIST: u8 = 7;
 
 /// The values of a group or of a join's key, as [`key_of`] packs them.
-pub(crate) type Key = Vec<u8>;
+///
+/// A short key lies in the entry of its hash table, which saves an allocation and a cache miss for each row.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Key(SmallVec<[u8; 23]>);
+
+impl Key {
+    /// Returns the key of a row that joins nothing. No values are packed like this.
+    pub(crate) fn unmatched() -> Self {
+        Self(SmallVec::from_slice(&[0xff]))
+    }
+}
+
+impl flowstone_streams::Key for Key {
+    fn name() -> String {
+        "bytes".to_owned()
+    }
+
+    fn sorts_as_bytes() -> bool {
+        true
+    }
+
+    #[inline]
+    fn encode(&self, into: &mut Vec<u8>) {
+        into.extend_from_slice(&self.0);
+    }
+
+    #[inline]
+    fn decode(bytes: &[u8]) -> Result<Self, BoxError> {
+        Ok(Self(SmallVec::from_slice(bytes)))
+    }
+}
 
 /// A row on its way through the engine.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -27,14 +59,14 @@ pub(crate) struct Tuple(pub(crate) Vec<Datum>);
 /// Returns bytes that are equal if SQL puts the values into one group.
 #[inline]
 pub(crate) fn key_of(values: &[Datum]) -> Key {
-    let mut key = Vec::with_capacity(32);
-    pack(values, true, &mut key);
+    let mut key = Key::default();
+    pack(values, true, &mut key.0);
     key
 }
 
 /// Returns the values of a key that [`key_of`] has made.
-pub(crate) fn values_of(key: &[u8]) -> Vec<Datum> {
-    unpack(key).expect("the key was packed by this crate")
+pub(crate) fn values_of(key: &Key) -> Vec<Datum> {
+    unpack(&key.0).expect("the key was packed by this crate")
 }
 
 /// Returns `None` if the bytes are no row.
@@ -42,7 +74,7 @@ pub(crate) fn unpack(mut bytes: &[u8]) -> Option<Vec<Datum>> {
     take_list(&mut bytes, 0).filter(|_| bytes.is_empty())
 }
 
-fn pack(values: &[Datum], is_key: bool, out: &mut Vec<u8>) {
+fn pack(values: &[Datum], is_key: bool, out: &mut SmallVec<impl Array<Item = u8>>) {
     push_number(values.len() as i128, out);
     for value in values {
         match value {
@@ -77,7 +109,7 @@ fn pack(values: &[Datum], is_key: bool, out: &mut Vec<u8>) {
 
 /// Appends a zigzag varint.
 #[inline]
-fn push_number(number: i128, out: &mut Vec<u8>) {
+fn push_number(number: i128, out: &mut SmallVec<impl Array<Item = u8>>) {
     let mut bits = ((number << 1) ^ (number >> 127)) as u128;
     while bits >= 0x80 {
         out.push(bits as u8 | 0x80);
@@ -126,7 +158,7 @@ fn take_list(bytes: &mut &[u8], depth: usize) -> Option<Vec<Datum>> {
 
 impl Serialize for Tuple {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut bytes = Vec::with_capacity(64);
+        let mut bytes = SmallVec::<[u8; 256]>::new();
         pack(&self.0, false, &mut bytes);
         serializer.serialize_bytes(&bytes)
     }

@@ -101,6 +101,12 @@ pub(crate) fn checked(micros: i128) -> Option<i64> {
     i64::try_from(micros).ok().filter(|micros| RANGE.contains(micros))
 }
 
+/// As [`checked`], for milliseconds.
+#[inline]
+pub(crate) fn of_millis(millis: i64) -> Option<i64> {
+    checked(i128::from(millis) * i128::from(MILLISECOND))
+}
+
 fn date(micros: i64) -> Date {
     let day = (micros.div_euclid(DAY) + JULIAN_DAY_OF_1970) as i32;
     Date::from_julian_day(day).unwrap_or(Date::MAX)
@@ -112,7 +118,7 @@ fn midnight(year: i64, month: i64, day: i64) -> Option<i64> {
 }
 
 /// Parses RFC 3339. The time, its seconds and its offset may be missing, and a space may stand for the `T`.
-pub(crate) fn parse(text: &str) -> Option<i64> {
+pub(crate) fn parse(text: &[u8]) -> Option<i64> {
     let (local, offset) = parts(text, 4)?;
     checked((local - offset).into())
 }
@@ -122,12 +128,12 @@ pub(crate) fn cast(text: &str) -> Option<i64> {
     if text.trim_ascii().eq_ignore_ascii_case("epoch") {
         return Some(0);
     }
-    checked(parts(text, 2).filter(|_| !text.contains(['t', 'z']))?.0.into())
+    checked(parts(text.as_bytes(), 2).filter(|_| !text.contains(['t', 'z']))?.0.into())
 }
 
 /// Returns the local time, and its offset from UTC.
-fn parts(text: &str, year_digits_min: usize) -> Option<(i64, i64)> {
-    let rest = &mut text.trim_ascii().as_bytes();
+fn parts(text: &[u8], year_digits_min: usize) -> Option<(i64, i64)> {
+    let rest = &mut text.trim_ascii();
     let year = take_digits(rest, year_digits_min..=4)?;
     let separator = [take_one_of(rest, b"-/")?];
     let month = take_digits(rest, 1..=2)?;
@@ -149,6 +155,7 @@ fn parts(text: &str, year_digits_min: usize) -> Option<(i64, i64)> {
     rest.is_empty().then_some((local, offset))
 }
 
+#[inline(always)]
 fn take_time_of_day(rest: &mut &[u8]) -> Option<i64> {
     let mut micros = take_digits(rest, 1..=2)? * HOUR;
     take_one_of(rest, b":")?;
@@ -166,15 +173,23 @@ fn take_time_of_day(rest: &mut &[u8]) -> Option<i64> {
     (micros <= DAY).then_some(micros)
 }
 
-fn take_one_of(rest: &mut &[u8], bytes: &[u8]) -> Option<u8> {
-    rest.first().filter(|first| bytes.contains(first))?;
-    rest.split_off_first().copied()
+#[inline(always)]
+fn take_one_of<const N: usize>(rest: &mut &[u8], bytes: &[u8; N]) -> Option<u8> {
+    let found = bytes.iter().copied().find(|byte| rest.first() == Some(byte))?;
+    *rest = &rest[1..];
+    Some(found)
 }
 
+#[inline(always)]
 fn take_digits(rest: &mut &[u8], count: RangeInclusive<usize>) -> Option<i64> {
-    let found = rest.iter().take(*count.end()).take_while(|byte| byte.is_ascii_digit()).count();
-    let digits = count.contains(&found).then(|| rest.split_off(..found))??;
-    Some(digits.iter().fold(0, |number, digit| number * 10 + i64::from(digit - b'0')))
+    let (mut found, mut number) = (0, 0);
+    while found < *count.end()
+        && let Some(digit @ b'0'..=b'9') = rest.get(found).copied()
+    {
+        (found, number) = (found + 1, number * 10 + i64::from(digit - b'0'));
+    }
+    *rest = &rest[found..];
+    (found >= *count.start()).then_some(number)
 }
 
 /// Returns the date, the `separator` and the time. A fraction of a second has no zeros at its end.
