@@ -87,6 +87,8 @@ pub(crate) enum Delivery {
 pub(crate) struct Settings {
     pub(crate) delivery: Delivery,
     pub(crate) commit_every: Duration,
+    /// The time between the commits of a worker that has a backlog.
+    pub(crate) backlog_commit_every: Duration,
     pub(crate) quiet_after: Option<Duration>,
     /// `None` stands for the retention of the sources.
     pub(crate) correct_for: Option<Duration>,
@@ -109,6 +111,7 @@ impl Default for Settings {
         Self {
             delivery: Delivery::ExactlyOnce,
             commit_every: Duration::from_millis(100),
+            backlog_commit_every: Duration::from_millis(500),
             quiet_after: Some(Duration::from_secs(10)),
             correct_for: None,
             jump_max: Duration::from_secs(3600),

@@ -49,11 +49,13 @@ impl App {
         self.set(|settings| settings.standbys = count)
     }
 
-    /// Sets the time between two commits; 100 ms by default. A worker that has read everything waits a tenth of it.
+    /// Sets the time between two commits. By default it is 100 ms, and 500 ms while a worker has a backlog. A worker that
+    /// has read everything waits a tenth of it.
     ///
     /// Each partition that a commit writes gets a marker. With hundreds of them, set a second.
     pub fn commit_every(self, time: Duration) -> Self {
-        self.set(|settings| settings.commit_every = time.min(Duration::from_secs(3600)))
+        let time = time.min(Duration::from_secs(3600));
+        self.set(|settings| (settings.commit_every, settings.backlog_commit_every) = (time, time))
     }
 
     /// Leaves transactions out, and commits positions after the results. What a fault interrupts is done again, so state

@@ -129,6 +129,12 @@ impl Input {
     pub(crate) fn lag(&self) -> u64 {
         u64::try_from(self.stable_end - self.position().offset).unwrap_or(0)
     }
+
+    /// Returns how many offsets wait for the worker, less those that it has processed since the last commit.
+    pub(crate) fn backlog(&self) -> i64 {
+        let waiting = if self.head().is_some_and(|raw| self.is_held(raw)) { 0 } else { self.lag() as i64 };
+        waiting - (self.position().offset - self.committed.offset).max(0)
+    }
 }
 
 pub(super) fn size(raw: Raw<'_>) -> usize {

@@ -25,14 +25,18 @@ const CHANGES_BYTES_MIN: usize = 64 << 10;
 impl Worker {
     /// Returns when the next commit is due; `None` if there is nothing to commit.
     pub(super) fn commit_at(&self) -> Option<Instant> {
-        let (now, every) = (Timestamp::now().0, self.layout.plan.settings.commit_every);
+        let (now, settings) = (Timestamp::now().0, &self.layout.plan.settings);
+        let every = settings.commit_every;
         let tasks = || self.slots.values().filter_map(Slot::task);
+        let inputs = || tasks().flat_map(Task::inputs);
         let wait = match tasks().map(|task| task.urgency(now)).max()? {
             Urgency::Nothing => return None,
             Urgency::Sometime if tasks().any(Task::has_read_marks) => every / 10,
             Urgency::Sometime => every.max(SOMETIME),
             Urgency::Soon if tasks().map(Task::changed_bytes).sum::<usize>() >= self.changes_max => Duration::ZERO,
-            Urgency::Soon if tasks().flat_map(Task::inputs).all(|input| input.lag() == 0) => every / 10,
+            Urgency::Soon if inputs().all(|input| input.lag() == 0) => every / 10,
+            // The results are late in any case, and a larger commit writes each key less often.
+            Urgency::Soon if inputs().map(|input| input.backlog()).sum::<i64>() > 0 => settings.backlog_commit_every,
             Urgency::Soon => every,
         };
         Some(self.committed_at + wait)
