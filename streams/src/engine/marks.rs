@@ -9,7 +9,7 @@ use crate::layout::Layout;
 use crate::plan::{Clock, InputId, TimeSource};
 use crate::timestamp::NO_TIME;
 
-/// Time between two marks in a shuffle, in milliseconds. A mark goes to every partition.
+/// Time between two marks in a shuffle, in milliseconds, by the clock or by the records. A mark goes to every partition.
 const MARK_EVERY: i64 = 1000;
 
 /// A shuffle that needs the time of one of the task's inputs.
@@ -57,7 +57,9 @@ impl Marks {
     }
 
     pub(super) fn is_due(&self, now: i64) -> bool {
-        now >= self.next_at && self.marked.iter().any(|marked| marked.settled != marked.sent)
+        self.marked.iter().any(|Marked { settled, sent, .. }| {
+            settled.firm >= sent.firm + MARK_EVERY || now >= self.next_at && settled != sent
+        })
     }
 
     pub(super) fn hurry(&mut self) {
@@ -136,5 +138,20 @@ impl Writers {
                 record.writers_ahead.insert(topic.clone(), ahead.collect());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_are_due_after_a_second_of_the_clock_or_of_the_records() {
+        let is_due = |now, firm| {
+            let (settled, sent) = (Times { firm, ..Times::NONE }, Times { firm: 5000, ..Times::NONE });
+            let marked = Marked { shuffle: 0, input: 0, clocks: Vec::new(), is_awaited: false, settled, sent };
+            Marks { marked: vec![marked], next_at: 100 }.is_due(now)
+        };
+        assert_eq!([is_due(99, 5999), is_due(99, 6000), is_due(100, 5001), is_due(100, 5000)], [false, true, true, false]);
     }
 }
