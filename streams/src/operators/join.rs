@@ -115,13 +115,15 @@ impl Rules {
         }
     }
 
-    /// Sets the key's timer, or removes its value. Right records set no timer while there are left ones: they are
-    /// dropped with those, or when the key gets a record. So a pair costs one timer.
+    /// Sets the key's timer, or removes its value. The timer waits until both sides have something to drop, so a record
+    /// and its partners cost one. Right records also go when the key gets a record, and left ones wait only for so long.
     fn settle<L: Data, R: Data>(self, entry: &mut Entry<Sides<L, R>>) {
         let span = self.span;
         let expires = entry.value.as_ref().and_then(|(left, right)| {
             let left = left.first_to_expire().map(|time| time + span.keeps_left());
-            left.or_else(|| right.first_to_expire().map(|time| time + span.keeps_right()))
+            let right = right.first_to_expire().map(|time| time + span.keeps_right());
+            let both = left.zip(right).map(|(left, right)| right.clamp(left, left + span.keeps_right()));
+            both.or(left).or(right)
         });
         entry.value.take_if(|_| expires.is_none());
         let untold = entry.value.as_ref().filter(|_| self.is_left).and_then(|(left, _)| left.first_untold());
