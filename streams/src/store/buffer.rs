@@ -6,13 +6,18 @@ use std::time::Instant;
 
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
 
 use super::Entries;
 
 /// Memory that an entry takes in the indexes, and while it is sorted.
 const INDEX_BYTES: usize = 56;
+/// Least waste that is worth a new buffer.
+const WASTE_BYTES_MIN: usize = 64 << 10;
 
 /// Writes are appended, and found by their hashes. Only keys that are scanned are also sorted, when they are.
+///
+/// Entries that are mostly waste are copied without it. So state that lives only for a short time never fills a buffer.
 #[derive(Default)]
 pub(super) struct Buffer {
     entries: Entries,
@@ -21,6 +26,10 @@ pub(super) struct Buffer {
     hasher: RandomState,
     /// By the first byte of the keys.
     orders: BTreeMap<u8, Order>,
+    /// The size of the entries that have been replaced, and of the tombstones that have replaced one.
+    waste_bytes: usize,
+    /// The tombstones before this index are known to hide a key below the buffer.
+    checked: usize,
     /// When the oldest entry was written.
     pub(super) since: Option<Instant>,
 }
@@ -39,14 +48,43 @@ fn spread(hash: u32) -> u64 {
 }
 
 impl Buffer {
-    pub(super) fn write(&mut self, entries: &Entries) {
+    /// Adds entries. `is_below` tells whether the store may have a key outside of the buffer.
+    pub(super) fn write(&mut self, entries: &Entries, is_below: &dyn Fn(&[u8]) -> bool) {
         self.since.get_or_insert_with(Instant::now);
-        for (key, value) in entries.iter() {
-            let (hash, index) = (self.hasher.hash_one(key) as u32, self.entries.len() as u32);
-            let is_it = |(known, at): &(u32, u32)| *known == hash && self.entries.get(*at as usize).0 == key;
-            self.newest.entry(spread(hash), is_it, |(hash, _)| spread(*hash)).insert((hash, index));
-            self.entries.push(key, value);
+        entries.iter().for_each(|(key, value)| self.push(key, value));
+        if self.waste_bytes > WASTE_BYTES_MIN.max(self.entries.bytes() / 3 * 2) {
+            *self = self.without_waste(is_below);
         }
+    }
+
+    fn push(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let (hash, index) = (self.hasher.hash_one(key) as u32, self.entries.len());
+        self.entries.push(key, value);
+        let is_it = |(known, at): &(u32, u32)| *known == hash && self.entries.get(*at as usize).0 == key;
+        let entry = self.newest.entry(spread(hash), is_it, |(hash, _)| spread(*hash));
+        if let Entry::Occupied(replaced) = &entry {
+            self.waste_bytes += self.entries.bytes_of(replaced.get().1 as usize);
+            self.waste_bytes += if value.is_none() { self.entries.bytes_of(index) } else { 0 };
+        }
+        entry.insert((hash, index as u32));
+    }
+
+    fn without_waste(&self, is_below: &dyn Fn(&[u8]) -> bool) -> Self {
+        let mut kept = Self { newest: HashTable::with_capacity(self.newest.len()), ..Self::default() };
+        for index in self.newest_indexes() {
+            let (key, value) = self.entries.get(index);
+            if value.is_some() || index < self.checked || is_below(key) {
+                kept.push(key, value);
+            }
+        }
+        Self { checked: kept.entries.len(), since: self.since.filter(|_| !kept.entries.is_empty()), ..kept }
+    }
+
+    /// Returns the index of each key's newest entry, in the order of writing.
+    fn newest_indexes(&self) -> impl Iterator<Item = usize> {
+        let mut is_newest = vec![false; self.entries.len()];
+        self.newest.iter().for_each(|(_, index)| is_newest[*index as usize] = true);
+        (0..self.entries.len()).filter(move |index| is_newest[*index])
     }
 
     /// Returns the newest value or tombstone of a key; `None` if it has not been written.
@@ -70,10 +108,7 @@ impl Buffer {
 
     /// Returns the newest entry of each key, in order.
     pub(super) fn sorted(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
-        let mut is_newest = vec![false; self.entries.len()];
-        self.newest.iter().for_each(|(_, index)| is_newest[*index as usize] = true);
-        let sorted = self.entries.sorted((0..self.entries.len()).filter(|index| is_newest[*index]));
-        sorted.into_iter().map(|index| self.entries.get(index as usize))
+        self.entries.sorted(self.newest_indexes()).into_iter().map(|index| self.entries.get(index as usize))
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -182,7 +182,8 @@ impl Store for DiskStore {
     fn write(&self, entries: &Entries) -> Result<()> {
         let _closed = self.space.gate.write();
         let mut buffer = locked(&self.space.buffer);
-        buffer.write(entries);
+        // After an error the tombstone stays, which is always right.
+        buffer.write(entries, &|key| self.space.keyspace.contains_key(key).unwrap_or(true));
         self.space.buffer_bytes.store(buffer.bytes(), Ordering::Relaxed);
         if buffer.since.is_some_and(|since| since.elapsed() >= BUFFER_AGE_MAX) {
             self.shared.flush(&self.space, &mut buffer)?;
@@ -216,6 +217,38 @@ mod tests {
 
     use super::*;
     use crate::store::MemoryStores;
+
+    #[test]
+    fn keys_that_come_and_go_take_no_space_and_bring_no_deleted_key_back() {
+        let folder = tempfile::tempdir().unwrap();
+        let open = || DiskStores::open(folder.path(), 1 << 20, 64 << 20).unwrap().open("a").unwrap();
+        let write = |store: &dyn Store, key: &[u8], value: Option<&[u8]>| {
+            let mut entries = Entries::default();
+            entries.push(key, value);
+            store.write(&entries).unwrap();
+        };
+        let all = |store: &dyn Store| {
+            let mut found = Vec::new();
+            let visit = &mut |key: &[u8], value: &[u8]| {
+                found.push([key, value].concat());
+                true
+            };
+            store.scan(&[0], &[255], visit).unwrap();
+            found
+        };
+        write(&*open(), b"deleted", Some(b"1"));
+        let store = open();
+        write(&*store, b"deleted", None);
+        write(&*store, b"kept", Some(b"2"));
+        for key in (0..20_000_u32).map(u32::to_be_bytes) {
+            write(&*store, &key, Some(&[0; 100]));
+            write(&*store, &key, None);
+        }
+        assert!(store.bytes() < 200_000, "{}", store.bytes());
+        assert_eq!(all(&*store), [b"kept2"]);
+        drop(store);
+        assert_eq!(all(&*open()), [b"kept2"]);
+    }
 
     #[test]
     fn random_writes_and_restarts_equal_a_map() {

@@ -60,6 +60,12 @@ impl Entries {
         self.bytes.len() + self.places.len() * size_of::<Place>()
     }
 
+    /// Returns the part of [`bytes`](Self::bytes) that one entry takes.
+    pub(crate) fn bytes_of(&self, index: usize) -> usize {
+        let (key, value) = self.get(index);
+        key.len() + value.map_or(0, <[u8]>::len) + size_of::<Place>()
+    }
+
     /// Returns indexes of entries in the order of their keys. Equal keys keep their order.
     pub(crate) fn sorted(&self, indexes: impl Iterator<Item = usize>) -> Vec<u32> {
         // Most comparisons need only the first bytes, which then lie side by side.

@@ -130,7 +130,7 @@ impl Store for TemporaryStore {
         let (place, counted) = &mut *guard;
         let store = match place {
             Place::Memory(buffer) => {
-                buffer.write(entries);
+                buffer.write(entries, &|_| false);
                 if in_memory.change(counted, buffer.bytes() as u64) {
                     return Ok(());
                 }
