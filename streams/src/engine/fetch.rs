@@ -7,6 +7,9 @@ use flowstone_client::{Cursor, Fetched, RecordBatch, RecordRef};
 #[cfg(feature = "registry")]
 use crate::registry::Wire;
 
+/// Memory that a record takes besides its key and value.
+const RECORD_BYTES: usize = 64;
+
 /// A record that is not decoded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Raw<'a> {
@@ -48,9 +51,9 @@ pub(crate) trait Records {
             && self.headers(index).iter().any(|(name, _)| name == ERASED)
     }
 
-    /// Returns the size of all headers.
-    fn header_bytes(&self) -> usize {
-        0
+    /// Returns about how much memory the records take.
+    fn memory_bytes(&self) -> usize {
+        (0..).map_while(|index| self.raw(index)).map(|raw| raw.bytes() + RECORD_BYTES).sum()
     }
 }
 
@@ -113,9 +116,15 @@ fn headers_of(record: RecordRef<'_>) -> Vec<Header> {
     record.headers().map(|(key, value)| (key.to_vec(), value.map(<[u8]>::to_vec))).collect()
 }
 
-#[cfg(feature = "registry")]
 impl Raw<'_> {
+    /// Returns the size of key and value.
+    #[inline]
+    pub(super) fn bytes(self) -> usize {
+        self.key.map_or(0, <[u8]>::len) + self.value.map_or(0, <[u8]>::len)
+    }
+
     /// Returns the plain form of a record that has these headers. The error is a whole reason to refuse the record.
+    #[cfg(feature = "registry")]
     pub(crate) fn plain(self, wire: &Wire, mut headers: Vec<Header>) -> Result<OwnedRecord, String> {
         let (key, value) = wire.read((self.key, self.value), &mut headers)?;
         Ok(OwnedRecord { offset: self.offset, timestamp: self.timestamp, key, value, headers })
@@ -149,9 +158,8 @@ impl Records for RecordBatch {
         Some(self.get(index)?.headers().filter(|(theirs, _)| *theirs == name).last()?.1)
     }
 
-    fn header_bytes(&self) -> usize {
-        let headers = self.iter().flat_map(|record| record.headers());
-        headers.map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len)).sum()
+    fn memory_bytes(&self) -> usize {
+        RecordBatch::memory_bytes(self)
     }
 }
 

@@ -9,9 +9,6 @@ use super::{Extent, Fetch, HashMap, Raw, shuffle};
 use crate::key;
 use crate::plan::InputId;
 
-/// Memory that a fetched record takes besides its key and value.
-const RECORD_BYTES: usize = 64;
-
 pub(crate) struct Input {
     pub(super) id: InputId,
     /// Fetches with records, each with its size and the time of its arrival.
@@ -62,7 +59,7 @@ impl Input {
         self.fetched = fetch.next;
         self.know_end(fetch.stable_end);
         if fetch.records.count() > 0 {
-            let bytes = fetch.iter().map(|raw| size(raw) + RECORD_BYTES).sum::<usize>() + fetch.records.header_bytes();
+            let bytes = fetch.records.memory_bytes();
             (self.queued_bytes, self.active_at, self.silent_since) = (self.queued_bytes + bytes, now, now);
             self.queue.push_back((fetch, bytes, now));
         } else if let Some((last, ..)) = self.queue.back_mut() {
@@ -135,10 +132,6 @@ impl Input {
         let waiting = if self.head().is_some_and(|raw| self.is_held(raw)) { 0 } else { self.lag() as i64 };
         waiting - (self.position().offset - self.committed.offset).max(0)
     }
-}
-
-pub(super) fn size(raw: Raw<'_>) -> usize {
-    raw.key.map_or(0, <[u8]>::len) + raw.value.map_or(0, <[u8]>::len)
 }
 
 /// Finds a key that has much of a partition's records, from a sample.

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use flowstone_client::Cursor;
 
 use super::injected_bugs::{Bug, is_injected};
-use super::input::{self, Input};
+use super::input::Input;
 use super::marks::{Marks, Writers};
 use super::shuffle::{self, Mark};
 use super::{
@@ -325,7 +325,7 @@ impl Task {
             input.writers.apply(&mut scope.timeline.inputs[input.id]);
             return Ok(());
         }
-        (self.has_changes, self.taken_bytes) = (true, self.taken_bytes + input::size(raw));
+        (self.has_changes, self.taken_bytes) = (true, self.taken_bytes + raw.bytes());
         scope.step = plan.step;
         if !self.changelogs.is_empty() {
             input.keys.see(raw.key);
