@@ -152,6 +152,9 @@ mod tests {
             let marked = Marked { shuffle: 0, input: 0, clocks: Vec::new(), is_awaited: false, settled, sent };
             Marks { marked: vec![marked], next_at: 100 }.is_due(now)
         };
-        assert_eq!([is_due(99, 5999), is_due(99, 6000), is_due(100, 5001), is_due(100, 5000)], [false, true, true, false]);
+        assert_eq!(
+            [is_due(99, 5999), is_due(99, 6000), is_due(100, 5001), is_due(100, 5000)],
+            [false, true, true, false]
+        );
     }
 }

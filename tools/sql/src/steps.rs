@@ -17,7 +17,7 @@ use crate::plan::{Group, Join, JoinKind, Mode, Node, Origin, Plan, Shape, Step};
 use crate::program::{Instruction, Program};
 use crate::source::reader::Reader;
 use crate::value::datum::{Datum, Fault, memory_bytes};
-use crate::value::packing::{Key, Tuple, key_of, values_of};
+use crate::value::packing::{Key, Packed, Tuple, key_of, values_of};
 use crate::value::time::{MILLISECOND, of_millis};
 
 /// The id of a value in a row that no expression reads.
@@ -256,18 +256,22 @@ impl<'a> Builder<'a> {
                 })
             }
             JoinKind::Within { from, to } => {
+                let packed = |rows: Rows, keeps_all: bool| keyed(rows, keeps_all).map(|row| Packed::of(&row));
                 let (left, right) =
-                    (keyed(left.stream(&left_exprs), is_left), keyed(right.stream(&right_exprs), false));
+                    (packed(left.stream(&left_exprs), is_left), packed(right.stream(&right_exprs), false));
                 let (within, condition) = (Within::between(from, to).grace(self.grace), condition.take());
                 let made_bytes_max = self.record_bytes.unwrap_or(MADE_BYTES_MAX);
-                let matched = move |row: &Tuple, partner: Option<&Tuple>| {
-                    let row = pair(row.clone(), partner);
-                    let holds = condition
-                        .as_ref()
-                        .filter(|_| partner.is_some())
-                        .map(|it| it.holds(&row.0, &Made::up_to(made_bytes_max)));
-                    holds.unwrap_or(Ok(true)).map(|holds| holds.then_some(row)).transpose()
+                let checked = move |row: &Packed, partner: Option<&Packed>| -> Result<Option<Tuple>, Fault> {
+                    let mut values = Vec::with_capacity(width);
+                    std::iter::once(row).chain(partner).try_for_each(|side| side.unpack_onto(&mut values))?;
+                    values.resize(width, Datum::Null);
+                    let holds = match condition.as_ref().filter(|_| partner.is_some()) {
+                        Some(condition) => condition.holds(&values, &Made::up_to(made_bytes_max))?,
+                        None => true,
+                    };
+                    Ok(holds.then_some(Tuple(values)))
                 };
+                let matched = move |row: &Packed, partner: Option<&Packed>| checked(row, partner).transpose();
                 let pairs = match is_left {
                     true => left.left_join_if(&name, &right, within, matched),
                     false => left.join_if(&name, &right, within, move |row, partner| matched(row, Some(partner))),

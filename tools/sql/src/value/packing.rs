@@ -5,10 +5,12 @@ use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::{Array, SmallVec};
 
-use super::datum::Datum;
+use super::datum::{Datum, Fault};
 
 /// Deeper than any type can be.
 const DEPTH_MAX: usize = 128;
+
+const NO_ROW: &str = "the bytes are no row of a query";
 
 const NULL: u8 = 0;
 const FALSE: u8 = 1;
@@ -55,6 +57,25 @@ impl flowstone_streams::Key for Key {
 /// A row on its way through the engine.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Tuple(pub(crate) Vec<Datum>);
+
+/// A row as its bytes, for a join that keeps it. It takes a fraction of the memory, and each commit only copies it.
+#[derive(Clone)]
+pub(crate) struct Packed(SmallVec<[u8; 31]>);
+
+impl Packed {
+    #[inline]
+    pub(crate) fn of(row: &Tuple) -> Self {
+        let mut bytes = SmallVec::new();
+        pack(&row.0, false, &mut bytes);
+        Self(bytes)
+    }
+
+    /// Appends the row's values.
+    pub(crate) fn unpack_onto(&self, values: &mut Vec<Datum>) -> Result<(), Fault> {
+        let mut bytes = &self.0[..];
+        take_values(&mut bytes, 0, values).filter(|()| bytes.is_empty()).ok_or_else(|| NO_ROW.to_owned())
+    }
+}
 
 /// Returns bytes that are equal if SQL puts the values into one group.
 #[inline]
@@ -135,8 +156,13 @@ fn take_length(bytes: &mut &[u8]) -> Option<usize> {
 }
 
 fn take_list(bytes: &mut &[u8], depth: usize) -> Option<Vec<Datum>> {
+    let mut values = Vec::new();
+    take_values(bytes, depth, &mut values).map(|()| values)
+}
+
+fn take_values(bytes: &mut &[u8], depth: usize, values: &mut Vec<Datum>) -> Option<()> {
     let count = take_length(bytes).filter(|_| depth < DEPTH_MAX)?;
-    let mut values = Vec::with_capacity(count.min(1024));
+    values.reserve_exact(count.min(1024));
     for _ in 0..count {
         values.push(match *bytes.split_off_first()? {
             NULL => Datum::Null,
@@ -153,7 +179,7 @@ fn take_list(bytes: &mut &[u8], depth: usize) -> Option<Vec<Datum>> {
             _ => return None,
         });
     }
-    Some(values)
+    Some(())
 }
 
 impl Serialize for Tuple {
@@ -166,21 +192,33 @@ impl Serialize for Tuple {
 
 impl<'de> Deserialize<'de> for Tuple {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_bytes(Unpacker)
+        deserializer.deserialize_bytes(Unpacker(|bytes| unpack(bytes).map(Self)))
+    }
+}
+
+impl Serialize for Packed {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Packed {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_bytes(Unpacker(|bytes| Some(Self(SmallVec::from_slice(bytes)))))
     }
 }
 
 /// Reads a row from bytes where they are.
-struct Unpacker;
+struct Unpacker<T>(fn(&[u8]) -> Option<T>);
 
-impl Visitor<'_> for Unpacker {
-    type Value = Tuple;
+impl<T> Visitor<'_> for Unpacker<T> {
+    type Value = T;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("a row of a query")
     }
 
-    fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<Tuple, E> {
-        unpack(bytes).map(Tuple).ok_or_else(|| E::custom("the bytes are no row of a query"))
+    fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<T, E> {
+        (self.0)(bytes).ok_or_else(|| E::custom(NO_ROW))
     }
 }
