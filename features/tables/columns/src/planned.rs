@@ -124,6 +124,8 @@ fn evolve_key(columns: &mut Columns, members: &mut [Member], warnings: &mut Vec<
             origins.add_note(id, Note::Default, default);
         }
     }
+    // The members of JSON are read by their names.
+    members.iter_mut().for_each(|member| member.name.replace_range(..KEY_PREFIX.len(), ""));
     Ok(bound)
 }
 

@@ -26,6 +26,16 @@ fn fields_of_keys_get_columns_also_in_tombstones() {
 }
 
 #[test]
+fn properties_of_json_keys_get_columns_also_in_a_table_that_has_rows_without_them() {
+    let key = schema(Format::Json, r#"{"properties": {"id": {"type": "integer"}, "zone": {"type": "string"}}}"#);
+    let mut table = Table::new();
+    put_key(&mut table, 1, &key, br#"{"id":1,"undeclared":2}"#, Some(b"old"));
+    assert_eq!(table.types(), ["value: string"]);
+    put_key(&mut table, 1, &key, br#"{"zone":"eu","id":2}"#, Some(b"new"));
+    assert_eq!(table.merged(), json!([{"value": "old"}, {"value": "new", "_key_id": 2, "_key_zone": "eu"}]));
+}
+
+#[test]
 fn second_type_of_keys_gets_a_column() {
     let mut table = Table::new();
     for (id, name) in [(1, "Customer"), (2, "Order")] {
