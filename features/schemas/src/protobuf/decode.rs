@@ -2,6 +2,8 @@
 //!
 //! Fields without presence are shown at their default too, so that a filter finds `total = 0`. A well-known type whose
 //! value has no standard JSON is shown as an ordinary message, so that the rest of the record stays readable.
+//!
+//! Writing a usual record reads all of its bytes. Only if that has left a doubt does [`check`] pass over them too.
 
 use std::collections::BTreeMap;
 
@@ -32,22 +34,29 @@ pub(super) enum Longs {
 
 /// Returns a record's JSON, and whether that leaves out unknown fields.
 pub(super) fn record(types: &Types, message: MessageId, body: &[u8]) -> Result<(String, bool), Misfit> {
-    check::encoding(types, message, body, LEVELS_MAX)?;
-    let Writer { out, has_seen_all, .. } = json(types, message, &[Value::Bytes(body)], Longs::Strings);
-    Ok((out, !has_seen_all && check::has_unknown_fields(types, message, body, LEVELS_MAX)))
+    let Writer { out, has_doubt, .. } = checked_json(types, message, body, Longs::Strings)?;
+    Ok((out, has_doubt && check::has_unknown_fields(types, message, body, LEVELS_MAX)))
 }
 
 /// Returns the JSON for a program, and the name of the first field whose type is too narrow for the stored number.
 pub(super) fn for_reader(types: &Types, message: MessageId, body: &[u8]) -> Result<(String, Option<String>), Misfit> {
-    check::encoding(types, message, body, LEVELS_MAX)?;
     // The caller deserializes the result with `serde`, which does not read integers from strings.
-    let Writer { out, cut, .. } = json(types, message, &[Value::Bytes(body)], Longs::Numbers);
+    let Writer { out, cut, .. } = checked_json(types, message, body, Longs::Numbers)?;
     Ok((out, cut))
 }
 
 /// Returns the JSON of a message inside a record whose encoding has been checked.
 pub(super) fn part(types: &Types, message: MessageId, parts: &[Value<'_>]) -> String {
     json(types, message, parts, Longs::Strings).out
+}
+
+#[inline]
+fn checked_json<'a>(types: &'a Types, message: MessageId, body: &[u8], longs: Longs) -> Result<Writer<'a>, Misfit> {
+    let writer = json(types, message, &[Value::Bytes(body)], longs);
+    if writer.has_doubt {
+        check::encoding(types, message, body, LEVELS_MAX)?;
+    }
+    Ok(writer)
 }
 
 fn json<'a>(types: &'a Types, message: MessageId, parts: &[Value<'_>], longs: Longs) -> Writer<'a> {
@@ -58,7 +67,7 @@ fn json<'a>(types: &'a Types, message: MessageId, parts: &[Value<'_>], longs: Lo
             longs,
             defaults_left,
             cut: None,
-            has_seen_all: true,
+            has_doubt: false,
             out: String::with_capacity(2 * size + 64),
         };
         writer.message(message, parts, LEVELS_MAX);
@@ -74,20 +83,20 @@ struct Writer<'a> {
     longs: Longs,
     /// How many more fields may be looked at for their default. `None` once that is exceeded.
     defaults_left: Option<usize>,
-    /// The name of the first field whose number was cut to fit its type.
+    /// With [`Longs::Numbers`], the name of the first field whose number was cut to fit its type.
     cut: Option<String>,
-    /// Whether it is certain that no field was skipped. That saves the search for unknown ones.
-    has_seen_all: bool,
+    /// Whether the record may have a fault or an unknown field, because some bytes were not written as they are.
+    has_doubt: bool,
     out: String,
 }
 
 impl Writer<'_> {
-    /// `parts` are well-formed within `levels_left`.
     fn message(&mut self, id: MessageId, parts: &[Value<'_>], levels_left: usize) {
-        let message = &self.types[id];
-        let (values, levels_left) = (Values::read(message, parts), levels_left.saturating_sub(1));
-        self.has_seen_all &=
-            !values.has_skipped && !matches!(message.well_known, Some(WellKnown::Any | WellKnown::Value));
+        let (message, is_too_deep) = (&self.types[id], levels_left == 0);
+        let values = Values::read(message, if is_too_deep { &[] } else { parts });
+        let levels_left = levels_left.saturating_sub(1);
+        self.has_doubt |=
+            is_too_deep || values.has_skipped || matches!(message.well_known, Some(WellKnown::Any | WellKnown::Value));
         if !self.well_known(message, &values, levels_left) {
             self.out.push('{');
             self.members(message, &values, levels_left);
@@ -96,47 +105,43 @@ impl Writer<'_> {
     }
 
     fn members(&mut self, message: &Message, values: &Values<'_>, levels_left: usize) {
-        if let Some(left) = self.defaults_left {
-            // A long name counts as several values.
-            let cost = |field: &Field| 1 + field.name.len() / 32;
-            let of_set: usize = values.fields().map(|(index, _)| cost(&message.fields[index])).sum();
-            self.defaults_left = left.checked_sub(message.fields.iter().map(cost).sum::<usize>() - of_set);
-        }
-        let (shows_defaults, mut next) = (self.defaults_left.is_some(), 0);
+        let mut next = 0;
         for (index, values) in values.fields() {
-            if shows_defaults {
+            if next < index {
                 self.defaults(&message.fields[next..index], levels_left);
             }
             self.member(&message.fields[index], values, levels_left);
             next = index + 1;
         }
-        if shows_defaults {
-            self.defaults(&message.fields[next..], levels_left);
+        self.defaults(&message.fields[next..], levels_left);
+    }
+
+    fn defaults(&mut self, unset: &[Field], levels_left: usize) {
+        // A long name counts as several values.
+        let cost = || unset.iter().map(|field| 1 + field.name.len() / 32).sum::<usize>();
+        self.defaults_left = self.defaults_left.and_then(|left| left.checked_sub(cost()));
+        if self.defaults_left.is_some() {
+            for field in unset.iter().filter(|field| !field.has_presence && !field.is_extension) {
+                self.member(field, &[], levels_left);
+            }
         }
     }
 
     #[inline]
-    fn defaults(&mut self, unset: &[Field], levels_left: usize) {
-        for field in unset.iter().filter(|field| !field.has_presence && !field.is_extension) {
-            self.member(field, &[], levels_left);
-        }
-    }
-
     fn member(&mut self, field: &Field, values: &[Value<'_>], levels_left: usize) {
         self.comma();
-        // Names need no escapes.
-        self.out.push('"');
-        self.out.push_str(&field.name);
-        self.out.push_str("\":");
+        self.out.push_str(&field.json_lead);
         self.field(field, values, levels_left);
     }
 
+    #[inline]
     fn comma(&mut self) {
         if !matches!(self.out.as_bytes().last(), Some(b'{' | b'[')) {
             self.out.push(',');
         }
     }
 
+    #[inline]
     fn field(&mut self, field: &Field, values: &[Value<'_>], levels_left: usize) {
         match field.target {
             Target::Message(entry) if field.is_map => self.map(&self.types[entry], values, levels_left),
@@ -153,7 +158,7 @@ impl Writer<'_> {
     }
 
     fn map(&mut self, entry: &Message, entries: &[Value<'_>], levels_left: usize) {
-        self.has_seen_all &= entries.is_empty();
+        self.has_doubt |= !entries.is_empty();
         if self.longs == Longs::Numbers {
             entries.chunks(1).for_each(|part| self.note_cut(&entry.fields[0], Values::read(entry, part).of(0)));
         }
@@ -168,13 +173,17 @@ impl Writer<'_> {
     }
 
     /// Writes one value: the merged `values` of a message, or the last one of another type.
+    #[inline]
     fn single(&mut self, field: &Field, values: &[Value<'_>], levels_left: usize) {
         if let Target::Message(id) = field.target {
             return self.message(id, values, levels_left);
         }
-        self.note_cut(field, values);
+        if self.longs == Longs::Numbers {
+            self.note_cut(field, values);
+        }
         let value = values.last().copied().unwrap_or_else(|| self.types.default_of(field));
-        push_scalar(&mut self.out, self.types, field, value, self.longs);
+        let is_exact = push_scalar(&mut self.out, self.types, field, value, self.longs);
+        self.has_doubt |= !is_exact || values.len() > 1;
     }
 
     fn note_cut(&mut self, field: &Field, values: &[Value<'_>]) {
@@ -251,19 +260,25 @@ pub(super) fn scalar(types: &Types, field: &Field, value: Value<'_>, longs: Long
     out
 }
 
-fn push_scalar(out: &mut String, types: &Types, field: &Field, value: Value<'_>, longs: Longs) {
+/// Returns false if the value is a string that is not UTF-8.
+#[inline]
+fn push_scalar(out: &mut String, types: &Types, field: &Field, value: Value<'_>, longs: Longs) -> bool {
     let (bits, mut digits) = (value.number(), itoa::Buffer::new());
     if let Some(it) = types.enum_of(field.target) {
-        return match it.name_of(bits as i32) {
+        match it.name_of(bits as i32) {
             _ if it.is_null() => out.push_str("null"),
             Some(name) => push_quoted(out, name),
             None => out.push_str(digits.format(bits as i32)),
-        };
+        }
+        return true;
     }
     match field.kind {
         Type::String => match str::from_utf8(value.bytes()) {
             Ok(text) => push_quoted(out, text),
-            Err(_) => push_quoted(out, &String::from_utf8_lossy(value.bytes())),
+            Err(_) => {
+                push_quoted(out, &String::from_utf8_lossy(value.bytes()));
+                return false;
+            }
         },
         Type::Bytes => out.extend(["\"", &BASE64_STANDARD.encode(value.bytes()), "\""]),
         Type::Bool => out.push_str(if bits != 0 { "true" } else { "false" }),
@@ -281,6 +296,7 @@ fn push_scalar(out: &mut String, types: &Types, field: &Field, value: Value<'_>,
             }
         }
     }
+    true
 }
 
 /// Returns the string of a timestamp, a duration or a field mask, if its value has one.

@@ -70,13 +70,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the value that follows a tag. Groups may be nested `levels_left` deep.
-    #[inline]
+    #[inline(always)]
     pub(super) fn value(&mut self, number: u32, wire: u8, levels_left: usize) -> Result<Value<'a>, &'static str> {
-        let fixed = |bytes: &[u8]| Value::Number(bytes.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte)));
         match wire {
             VARINT => self.varint(10).map(Value::Number),
-            FIXED64 => self.bytes(8).map(fixed),
-            FIXED32 => self.bytes(4).map(fixed),
+            FIXED64 => self.fixed().map(|bytes| Value::Number(u64::from_le_bytes(bytes))),
+            FIXED32 => self.fixed().map(|bytes| Value::Number(u32::from_le_bytes(bytes).into())),
             DELIMITED => self.varint(5).and_then(|size| self.bytes(size)).map(Value::Bytes),
             GROUP => self.group(number, levels_left).map(Value::Bytes),
             GROUP_END => Err("a group ends that has not begun"),
@@ -89,6 +88,14 @@ impl<'a> Reader<'a> {
         usize::try_from(size).ok().and_then(|size| self.rest.split_off(..size)).ok_or(CUT_OFF)
     }
 
+    #[inline]
+    fn fixed<const SIZE: usize>(&mut self) -> Result<[u8; SIZE], &'static str> {
+        let (bytes, rest) = self.rest.split_first_chunk().ok_or(CUT_OFF)?;
+        self.rest = rest;
+        Ok(*bytes)
+    }
+
+    #[cold]
     fn group(&mut self, group: u32, levels_left: usize) -> Result<&'a [u8], &'static str> {
         let levels_left = levels_left.checked_sub(1).ok_or(TOO_DEEP)?;
         let start = self.rest;
@@ -105,6 +112,7 @@ impl<'a> Reader<'a> {
 impl<'a> Iterator for Reader<'a> {
     type Item = (u32, u8, Value<'a>);
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         let (number, wire) = self.tag().ok()?;
         Some((number, wire, self.value(number, wire, LEVELS_MAX).ok()?))

@@ -45,6 +45,8 @@ pub(super) struct Message {
 pub(super) struct Field {
     /// Name of the field. For an extension, this is its full name in square brackets.
     pub name: String,
+    /// What comes before the field's value in JSON: `"name":`. Names need no escapes.
+    pub json_lead: String,
     pub number: u32,
     pub kind: Type,
     pub target: Target,
@@ -211,6 +213,7 @@ impl Types {
         let is_repeated = label == Label::Repeated;
         Field {
             name: it.name.clone(),
+            json_lead: String::new(),
             number: it.number as u32,
             kind,
             target,
@@ -290,6 +293,7 @@ impl Message {
         }
         for (index, field) in self.fields.iter_mut().enumerate() {
             self.by_name.insert(field.name.clone(), index);
+            field.json_lead = format!("\"{}\":", field.name);
             if field.label == Label::Required {
                 field.required_bit = 1_u64.checked_shl(self.required_count).unwrap_or(0);
                 self.required_count += 1;

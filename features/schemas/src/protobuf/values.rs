@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use super::reader::{Reader, Value};
-use super::types::Message;
+use super::types::{Field, Message};
 
 /// Number of values that need no allocation.
 const INLINE: usize = 16;
@@ -16,18 +16,23 @@ pub(super) struct Values<'a> {
     /// For each of `values`, its field's index. Sorted.
     indexes: SmallVec<[u32; INLINE]>,
     values: SmallVec<[Value<'a>; INLINE]>,
-    /// Whether the message has values that are not among these.
+    /// Whether the message has bytes that are not among these.
     pub(super) has_skipped: bool,
 }
 
 impl<'a> Values<'a> {
-    /// Reads a well-formed message that is encoded in `parts`, which are merged. Unknown fields, and values of another
-    /// wire type, are skipped. Of each `oneof`, the last field stays.
+    /// Reads a message that is encoded in `parts`, which are merged. Unknown fields, values of another wire type, and
+    /// what follows a fault are skipped. Of each `oneof`, the last field stays.
     #[inline]
     pub(super) fn read(message: &Message, parts: &[Value<'a>]) -> Self {
         let (mut all, mut has_oneofs) = (Self::default(), false);
         for part in parts {
-            for (number, wire, value) in Reader::new(part.bytes()) {
+            let mut reader = Reader::new(part.bytes());
+            while !reader.rest.is_empty() {
+                let Some((number, wire, value)) = reader.next() else {
+                    all.has_skipped = true;
+                    break;
+                };
                 let Some(index) = message.index_of(number) else {
                     all.has_skipped = true;
                     continue;
@@ -37,10 +42,7 @@ impl<'a> Values<'a> {
                     has_oneofs |= field.oneof.is_some();
                     all.push(index as u32, value);
                 } else if field.accepts_packed(wire) {
-                    let mut packed = Reader::new(value.bytes());
-                    while let Ok(value) = packed.value(number, field.wire, 0) {
-                        all.push(index as u32, value);
-                    }
+                    all.has_skipped |= all.push_packed(index as u32, field, value.bytes()).is_err();
                 } else {
                     all.has_skipped = true;
                 }
@@ -57,6 +59,14 @@ impl<'a> Values<'a> {
     fn push(&mut self, index: u32, value: Value<'a>) {
         self.indexes.push(index);
         self.values.push(value);
+    }
+
+    fn push_packed(&mut self, index: u32, field: &Field, bytes: &'a [u8]) -> Result<(), &'static str> {
+        let mut packed = Reader::new(bytes);
+        while !packed.rest.is_empty() {
+            self.push(index, packed.value(field.number, field.wire, 0)?);
+        }
+        Ok(())
     }
 
     /// Drops the values that another field of their `oneof` follows, and sorts the rest.

@@ -112,8 +112,10 @@ fn mutated_text_descriptors_and_records_do_not_panic() {
             mutate(&mut random, &mut record);
             mutate(&mut random, &mut json);
             drop(encode(&parsed, &String::from_utf8_lossy(&json)));
-            if parsed.check(Payload::new(&record)).is_ok() {
-                serde_json::from_str::<serde_json::Value>(&decode(&parsed, &record).unwrap()).unwrap();
+            let decoded = decode(&parsed, &record);
+            assert_eq!(decoded.is_ok(), parsed.check(Payload::new(&record)).is_ok(), "seed {seed}: {record:?}");
+            if let Ok(json) = decoded {
+                serde_json::from_str::<serde_json::Value>(&json).unwrap();
             }
         }
     }
