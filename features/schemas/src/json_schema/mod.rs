@@ -103,7 +103,7 @@ impl Dialect for JsonSchema {
     }
 
     fn decode(&self, payload: Payload<'_>) -> Result<String, RecordError> {
-        Ok(Record::from_bytes(payload.body)?.compact())
+        Ok(Record::from_bytes(payload.body)?.compact().into_owned())
     }
 
     fn decode_for(&self, reader: &dyn Any, payload: Payload<'_>) -> Result<String, RecordError> {
@@ -112,8 +112,9 @@ impl Dialect for JsonSchema {
 
     fn encode(&self, json: &str, _: Option<&str>, out: &mut Vec<u8>) -> Result<(), RecordError> {
         // The step limit depends on the record's size. Checking the compact text gives the same verdict as a broker.
-        let compact = Record::parse(unmarked(json))?.compact();
-        let record = Record::parse(&compact)?;
+        let given = Record::parse(unmarked(json))?;
+        let compact = given.compact();
+        let record = if compact.len() == given.size() { given } else { Record::parse(&compact)? };
         // The topic may check formats, and a `oneOf` of two formats passes only then.
         check::record(&self.graph, &record, false)
             .or_else(|error| check::record(&self.graph, &record, true).or(Err(error)))?;

@@ -49,6 +49,7 @@ impl<'a> Record<'a> {
     }
 
     /// Parses the value at `start`, and returns the offset after it.
+    #[inline(always)]
     fn value(&mut self, start: usize, levels_left: usize) -> Result<usize, Malformed> {
         let bytes = self.text.as_bytes();
         let (kind, end) = match bytes.get(start) {
@@ -124,10 +125,18 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the record without whitespace.
-    pub(super) fn compact(&self) -> String {
+    pub(super) fn compact(&self) -> Cow<'a, str> {
+        // A comma, a colon or a closing bracket follows each value but the whole record.
+        let bytes = |(at, value): (At, &Value)| match value.kind {
+            OBJECT | ARRAY => 2 + usize::from(value.next as usize == at + 1),
+            _ => 1 + (value.end - value.start) as usize,
+        };
+        if self.values.iter().enumerate().map(bytes).sum::<usize>() == self.size() + 1 {
+            return Cow::Borrowed(self.text);
+        }
         let mut out = String::with_capacity(self.size());
         self.write(0, &mut out);
-        out
+        Cow::Owned(out)
     }
 
     /// Appends a value without whitespace.
@@ -205,6 +214,7 @@ fn malformed((offset, what): Malformed) -> RecordError {
 }
 
 /// Returns the type and the end of the number at `start`.
+#[inline]
 fn number(text: &str, start: usize) -> Result<(Types, usize), Malformed> {
     let (whole_end, end) = syntax::number(text.as_bytes(), start)?;
     let is_integer = match &text.as_bytes()[whole_end..end] {

@@ -11,7 +11,7 @@ use super::stop::steps_max;
 use crate::error::RecordError;
 use crate::typed::{Declared, Member, Nesting, Scalar, Shape, Token, Tokens};
 
-/// Most properties of an object that are searched one by one.
+/// Most members of a struct that are searched one by one.
 const LISTED_MAX: usize = 32;
 
 /// Returns the alternatives of the whole schema that have a title, if there are several.
@@ -120,6 +120,7 @@ fn declared(graph: &Graph, ids: &[Id], shape: &Shape) -> Option<Declared> {
     }
 }
 
+#[inline(always)]
 pub(super) fn read(record: &Record<'_>, at: At, shape: &Shape, out: &mut Tokens) -> Result<(), RecordError> {
     let raw = record.raw(at);
     match (record.kind(at), shape) {
@@ -137,13 +138,7 @@ pub(super) fn read(record: &Record<'_>, at: At, shape: &Shape, out: &mut Tokens)
             out.is_partial |= !is_exact(raw, kind == INTEGER, value);
             out.list.push(Token::Fraction(value));
         }
-        (ARRAY, Shape::List(shape)) => {
-            out.list.push(Token::Group(record.children(at).count()));
-            for item in record.children(at) {
-                out.count_item()?;
-                read(record, item, shape, out)?;
-            }
-        }
+        (ARRAY, Shape::List(shape)) => read_list(record, at, shape, out)?,
         (OBJECT, Shape::Struct(members)) => read_struct(record, at, members, out)?,
         (OBJECT, Shape::Map(shape)) => read_map(record, at, shape, out)?,
         _ => return Err(RecordError::new(format!("expected {}", described(shape)))),
@@ -166,24 +161,29 @@ fn is_exact(raw: &str, is_integer: bool, value: f64) -> bool {
 }
 
 fn read_struct(record: &Record<'_>, at: At, members: &[Member], out: &mut Tokens) -> Result<(), RecordError> {
-    // Most objects are small, and have no escapes in their names. They need no map.
-    let mut listed = [("", 0); LISTED_MAX];
-    let (mut count, mut are_listed) = (0, true);
+    // Most structs are small, and need no map. This has the value of each member, or 0.
+    let mut listed = [0_u32; LISTED_MAX];
+    let by_name = (members.len() > LISTED_MAX).then(|| properties(record, at));
+    let (mut count, mut next) = (0, 0);
     for child in record.children(at) {
-        match (listed.get_mut(count), record.text(child - 1)) {
-            (Some(place), Cow::Borrowed(name)) => *place = (name, child),
-            _ => are_listed = false,
-        }
         count += 1;
+        if by_name.is_some() {
+            continue;
+        }
+        // Writers tend to keep the order of the schema.
+        let name = record.text(child - 1);
+        if let Some(index) = (next..members.len()).chain(0..next).find(|index| is_same(&members[*index].name, &name)) {
+            listed[index] = child as u32;
+            next = index + 1;
+        }
     }
-    let by_name = (!are_listed).then(|| properties(record, at));
 
     out.list.push(Token::Group(members.len()));
     let mut taken = 0;
-    for Member { name, shape, is_always_written, .. } in members {
+    for (index, Member { name, shape, is_always_written, .. }) in members.iter().enumerate() {
         let child = match &by_name {
             Some(by_name) => by_name.get(name.as_str()).copied(),
-            None => listed[..count].iter().rfind(|(own, _)| *own == name.as_str()).map(|(_, child)| *child),
+            None => Some(listed[index] as At).filter(|child| *child > 0),
         };
         match child {
             Some(child) => {
@@ -198,6 +198,21 @@ fn read_struct(record: &Record<'_>, at: At, members: &[Member], out: &mut Tokens
         }
     }
     out.is_partial |= taken < count;
+    Ok(())
+}
+
+/// Compares two names. Most differ in their length or their first byte, and need no call of `memcmp`.
+#[inline]
+fn is_same(name: &str, other: &str) -> bool {
+    name.len() == other.len() && name.bytes().next() == other.bytes().next() && name == other
+}
+
+fn read_list(record: &Record<'_>, at: At, shape: &Shape, out: &mut Tokens) -> Result<(), RecordError> {
+    out.list.push(Token::Group(record.children(at).count()));
+    for item in record.children(at) {
+        out.count_item()?;
+        read(record, item, shape, out)?;
+    }
     Ok(())
 }
 

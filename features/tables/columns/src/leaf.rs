@@ -73,7 +73,7 @@ impl Leaf {
     }
 
     /// Appends a value, or a null inside a parent that is present.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, cell: Option<Cell<'_>>, repetition: i16) {
         self.push_levels(self.defined - i16::from(cell.is_none()), repetition);
         if let Some(cell) = cell {
@@ -187,7 +187,7 @@ impl Leaf {
 
 impl Values {
     /// Returns whether the value is of this family. Files have decimals as integers or as bytes.
-    #[inline]
+    #[inline(always)]
     fn push(&mut self, cell: Cell<'_>) -> bool {
         match (self, cell) {
             (Self::Integers(all), Cell::Integer(value)) => all.push(value),

@@ -67,25 +67,28 @@ impl Plan {
         }
     }
 
+    #[inline(always)]
     fn value(&self, tokens: &mut Iter<'_, Token>, bytes: &[u8], leaves: &mut [Leaf], repetition: i16) {
-        let Place { kind, defined, repeated, leaves: ref own, .. } = self.place;
-        let cell = match tokens.next().expect("the tokens follow their shape") {
-            Token::Integer(number) => Cell::Integer(*number),
-            Token::Fraction(number) => Cell::Fraction(*number),
-            Token::Decimal(number) => Cell::Decimal(*number),
-            Token::Bytes(range) => Cell::Bytes(&bytes[range.clone()]),
-            Token::Null => return fill(leaves, own.clone(), (defined - 1).max(0), repetition),
-            Token::Group(0) => return fill(leaves, own.clone(), defined, repetition),
-            Token::Group(count) => {
-                self.absent.iter().for_each(|leaf| leaves[*leaf].push_levels(defined, repetition));
-                for index in 0..if kind == Kind::Struct { 1 } else { *count } {
-                    let repetition = if index == 0 { repetition } else { repeated + 1 };
-                    self.children.iter().for_each(|child| child.value(tokens, bytes, leaves, repetition));
-                }
-                return;
-            }
-        };
-        leaves[own.start].push(Some(cell), repetition);
+        let Place { defined, leaves: ref own, .. } = self.place;
+        // With a call for each kind of cell, the leaf need not look at the kind again.
+        match tokens.next().expect("the tokens follow their shape") {
+            Token::Integer(number) => leaves[own.start].push(Some(Cell::Integer(*number)), repetition),
+            Token::Fraction(number) => leaves[own.start].push(Some(Cell::Fraction(*number)), repetition),
+            Token::Decimal(number) => leaves[own.start].push(Some(Cell::Decimal(*number)), repetition),
+            Token::Bytes(range) => leaves[own.start].push(Some(Cell::Bytes(&bytes[range.clone()])), repetition),
+            Token::Null => fill(leaves, own.clone(), (defined - 1).max(0), repetition),
+            Token::Group(0) => fill(leaves, own.clone(), defined, repetition),
+            Token::Group(count) => self.group(*count, tokens, bytes, leaves, repetition),
+        }
+    }
+
+    fn group(&self, count: usize, tokens: &mut Iter<'_, Token>, bytes: &[u8], leaves: &mut [Leaf], repetition: i16) {
+        let Place { kind, defined, repeated, .. } = self.place;
+        self.absent.iter().for_each(|leaf| leaves[*leaf].push_levels(defined, repetition));
+        for index in 0..if kind == Kind::Struct { 1 } else { count } {
+            let repetition = if index == 0 { repetition } else { repeated + 1 };
+            self.children.iter().for_each(|child| child.value(tokens, bytes, leaves, repetition));
+        }
     }
 }
 
