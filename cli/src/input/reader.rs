@@ -115,7 +115,8 @@ impl Input {
     ) -> ReadAhead {
         let (chunks, receiver) = mpsc::channel(CHUNKS_AHEAD);
         let name = self.name.clone();
-        let ahead = ReadAhead { from: name.clone(), is_typed: self.is_terminal, is_file: self.is_file(), chunks: receiver };
+        let ahead =
+            ReadAhead { from: name.clone(), is_typed: self.is_terminal, is_file: self.is_file(), chunks: receiver };
         std::thread::spawn(move || {
             let read = begin(self).and_then(|(reader, ends)| {
                 let mut lines = Lines::new(reader, ends, line_bytes_max);

@@ -119,17 +119,19 @@ impl Page {
 
 /// Returns the text without its markup.
 pub(crate) fn plain(content: &[Inline]) -> String {
-    fn append(all: &mut String, content: &[Inline]) {
-        for inline in content {
-            match inline {
-                Inline::Text { text } | Inline::Code { text } | Inline::Picture { text } => all.push_str(text),
-                Inline::Strong { content } | Inline::Emphasis { content } | Inline::Link { content, .. } => {
-                    append(all, content);
-                }
+    let mut all = String::new();
+    push_plain(&mut all, content);
+    all
+}
+
+/// Appends the text without its markup.
+pub(crate) fn push_plain(all: &mut String, content: &[Inline]) {
+    for inline in content {
+        match inline {
+            Inline::Text { text } | Inline::Code { text } | Inline::Picture { text } => all.push_str(text),
+            Inline::Strong { content } | Inline::Emphasis { content } | Inline::Link { content, .. } => {
+                push_plain(all, content);
             }
         }
     }
-    let mut all = String::new();
-    append(&mut all, content);
-    all
 }

@@ -23,6 +23,7 @@ pub use self::document::{Block, Inline, Page, Target};
 pub use self::search::Hit;
 use self::search::Index;
 pub use self::snippet::Piece;
+use self::words::Beginnings;
 
 /// Name and Markdown of each page, as `build.rs` found them.
 static EMBEDDED: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/pages.rs"));
@@ -82,7 +83,16 @@ impl Manual {
 
     /// Returns up to `limit` sections that answer `question`, the best first. The first search reads all pages.
     pub fn search(&self, question: &str, limit: usize) -> Vec<Hit> {
-        self.index.get_or_init(|| Index::new(self.contents(), &|name| self.page(name))).search(question, limit)
+        self.index.get_or_init(|| self.index_of(&Beginnings::ALL)).search(question, limit)
+    }
+
+    /// As [`Self::search`], for a program that has one question. It indexes only the words that this one needs.
+    pub fn search_once(&self, question: &str, limit: usize) -> Vec<Hit> {
+        self.index_of(&Beginnings::of(question)).search(question, limit)
+    }
+
+    fn index_of(&self, wanted: &Beginnings) -> Index {
+        Index::new(self.contents(), &|name| self.page(name), wanted)
     }
 }
 

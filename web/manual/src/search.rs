@@ -9,9 +9,9 @@ use std::sync::OnceLock;
 use serde::Serialize;
 
 use crate::contents::{Entry, Part};
-use crate::document::{Block, Page, plain};
+use crate::document::{Block, Page, plain, push_plain};
 use crate::snippet::{self, Piece};
-use crate::words;
+use crate::words::{self, Beginnings};
 
 /// BM25's `k1`: the number of repetitions at which a word in the text reaches half of its greatest weight, which is 1.
 const SATURATION: f32 = 1.2;
@@ -116,13 +116,12 @@ pub(crate) struct Index {
     terms: BTreeMap<String, Vec<Mention>>,
 }
 
-/// The mentions of each word as it is spelled. `flowstone docs --search` builds an index for one question, so a word's
-/// term is worked out once, and not for each mention.
+/// The mentions of each word as it is spelled, so that a word's term is worked out once, and not for each mention.
 type Spellings<'a> = foldhash::HashMap<&'a str, Vec<Mention>>;
 
 impl Index {
-    /// Indexes the pages of `parts`, which `open` parses.
-    pub(crate) fn new(parts: &[Part], open: &dyn Fn(&str) -> Option<Page>) -> Self {
+    /// Indexes the `wanted` words on the pages of `parts`, which `open` parses.
+    pub(crate) fn new(parts: &[Part], open: &dyn Fn(&str) -> Option<Page>, wanted: &Beginnings) -> Self {
         let (mut sections, mut entries) = (Vec::new(), Vec::new());
         for part in parts {
             for entry in part.pages.iter().filter(|entry| !entry.is_list()) {
@@ -132,7 +131,8 @@ impl Index {
         }
         let mut spellings = Spellings::default();
         let numbered = (0..).zip(sections.iter().zip(entries));
-        let lengths = Vec::from_iter(numbered.map(|(number, (it, entry))| it.note(number, entry, &mut spellings)));
+        let lengths =
+            Vec::from_iter(numbered.map(|(number, (it, entry))| it.note(number, entry, wanted, &mut spellings)));
 
         let mut terms = BTreeMap::<String, Vec<Mention>>::new();
         for (word, mut mentions) in spellings {
@@ -251,8 +251,9 @@ impl Fit {
 }
 
 impl Section {
-    /// Adds the words of this section, which has this `number`, to `spellings`. Returns how many its passages have.
-    fn note<'a>(&'a self, number: u32, entry: &'a Entry, spellings: &mut Spellings<'a>) -> usize {
+    /// Adds the `wanted` words of this section, which has this `number`, to `spellings`. Returns how many words of any
+    /// kind its passages have.
+    fn note<'a>(&'a self, number: u32, entry: &'a Entry, wanted: &Beginnings, spellings: &mut Spellings<'a>) -> usize {
         let mut add = |word, place| spellings.entry(word).or_default().push(Mention { section: number, place });
         let prominent: &[(&'a str, f32)] = if self.heading.is_empty() {
             &[(&self.title, IN_HEADING), (&entry.title, IN_HEADING), (&entry.question, IN_QUESTION)]
@@ -260,12 +261,18 @@ impl Section {
             &[(&self.heading, IN_HEADING), (&self.title, IN_TITLE)]
         };
         for &(text, weight) in prominent {
-            words::each(text, |word| add(word, Place::Prominent(weight)));
+            words::each(text, |word| {
+                if wanted.may_have(word) {
+                    add(word, Place::Prominent(weight));
+                }
+            });
         }
         let mut length = 0;
         for (passage, text) in (0..).zip(&self.passages) {
             words::each(text, |word| {
-                add(word, Place::Passage(passage));
+                if wanted.may_have(word) {
+                    add(word, Place::Passage(passage));
+                }
                 length += 1;
             });
         }
@@ -297,7 +304,7 @@ fn sections_of(part: &Part, page: &Page) -> Vec<Section> {
     let blank =
         Section { page: page.name.clone(), part: part.title.clone(), title: page.title.clone(), ..Section::default() };
     let mut sections = Vec::new();
-    let mut open = blank.clone();
+    let (mut open, mut buffer) = (blank.clone(), String::new());
     for block in &page.blocks {
         match block {
             Block::Heading { level: 1, .. } => {}
@@ -305,22 +312,33 @@ fn sections_of(part: &Part, page: &Page) -> Vec<Section> {
                 let next = Section { heading: plain(content), anchor: anchor.clone(), ..blank.clone() };
                 sections.push(std::mem::replace(&mut open, next));
             }
-            _ => open.passages.extend(passages(block)),
+            _ => push_passages(&mut open.passages, block, &mut buffer),
         }
     }
     sections.push(open);
     sections
 }
 
-fn passages(block: &Block) -> Vec<String> {
+/// Each passage is put together in `buffer`, so that its own string need not grow.
+fn push_passages(all: &mut Vec<String>, block: &Block, buffer: &mut String) {
     match block {
-        Block::Heading { content, .. } | Block::Paragraph { content } => vec![plain(content)],
-        Block::Code { text } => vec![text.split_whitespace().collect::<Vec<_>>().join(" ")],
-        Block::List { items, .. } => items.iter().flatten().flat_map(passages).collect(),
-        Block::Quote { blocks } => blocks.iter().flat_map(passages).collect(),
+        Block::Heading { content, .. } | Block::Paragraph { content } => {
+            buffer.clear();
+            push_plain(buffer, content);
+            all.push(buffer.clone());
+        }
+        Block::Code { text } => all.push(text.split_whitespace().collect::<Vec<_>>().join(" ")),
+        Block::List { items, .. } => items.iter().flatten().for_each(|block| push_passages(all, block, buffer)),
+        Block::Quote { blocks } => blocks.iter().for_each(|block| push_passages(all, block, buffer)),
         Block::Table { head, rows } => {
-            let cells = rows.iter().chain([head]).map(|row| row.iter().map(|cell| plain(cell)).collect::<Vec<_>>());
-            cells.map(|cells| cells.join(" · ")).collect()
+            for row in rows.iter().chain([head]) {
+                buffer.clear();
+                for (index, cell) in row.iter().enumerate() {
+                    buffer.push_str(if index > 0 { " · " } else { "" });
+                    push_plain(buffer, cell);
+                }
+                all.push(buffer.clone());
+            }
         }
     }
 }

@@ -114,6 +114,19 @@ fn better_section_ranks_first() {
 }
 
 #[test]
+fn index_for_one_question_finds_what_the_whole_index_finds() {
+    let manual = manual(&[
+        ("one", "# Disks\nA FULL disk stops TLS.\n## Retries\n`segment.bytes` in Kubernetes"),
+        ("two", "# Other\nÜber größe, x, and a longer text on a disk that says nothing"),
+    ]);
+    for question in ["disk full", "ssl", "retry", "kuber", "k", "x", "segment.bytes", "über Größe"] {
+        let hits = manual.search_once(question, 5);
+        assert!(!hits.is_empty(), "{question}");
+        assert_eq!(format!("{hits:?}"), format!("{:?}", manual.search(question, 5)));
+    }
+}
+
+#[test]
 fn question_without_a_known_word_finds_nothing() {
     for question in ["", "how do I", "zebra", "… ?"] {
         assert!(manual(&[("page", "# Disks\nhow do I")]).search(question, 5).is_empty(), "{question}");

@@ -1,6 +1,7 @@
 //! Splits text into the terms by which the search compares a question with a section.
 
 use std::ops::Range;
+use std::sync::LazyLock;
 
 /// Words that make a question a sentence, and say nothing about its subject.
 const FILLERS: &str = "a about an and any are as at be been but by can could did do does enable for from get got has \
@@ -49,14 +50,69 @@ fn is_joint(letter: char) -> bool {
 
 /// Passes each word of `text` to `visit`. A name such as `retention.ms` gives itself as a whole, and then its words.
 pub(crate) fn each<'a>(text: &'a str, mut visit: impl FnMut(&'a str)) {
-    for name in text.split(|letter: char| !letter.is_alphanumeric() && !is_joint(letter)) {
-        let name = name.trim_matches(is_joint);
-        if !name.is_empty() {
-            visit(name);
+    let mut start = skip(text, 0, false);
+    while start < text.len() {
+        let first_end = skip(text, start, true);
+        let mut end = first_end;
+        loop {
+            let next = end + text.as_bytes()[end..].iter().take_while(|byte| is_joint((**byte).into())).count();
+            let next_end = if next > end { skip(text, next, true) } else { next };
+            if next_end == next {
+                break;
+            }
+            end = next_end;
         }
-        if name.bytes().any(|byte| is_joint(byte.into())) {
+        let name = &text[start..end];
+        visit(name);
+        if end > first_end {
             name.split(is_joint).filter(|word| !word.is_empty()).for_each(&mut visit);
         }
+        start = skip(text, end, false);
+    }
+}
+
+/// Returns the offset after the letters and digits at `at`, or after the other characters.
+#[inline(always)]
+fn skip(text: &str, mut at: usize, is_word: bool) -> usize {
+    let bytes = text.as_bytes();
+    loop {
+        while bytes.get(at).is_some_and(|byte| byte.is_ascii() && byte.is_ascii_alphanumeric() == is_word) {
+            at += 1;
+        }
+        if bytes.get(at).is_none_or(u8::is_ascii) {
+            return at;
+        }
+        match text[at..].chars().next() {
+            Some(letter) if letter.is_alphanumeric() == is_word => at += letter.len_utf8(),
+            _ => return at,
+        }
+    }
+}
+
+/// A set of words that is quick to ask. It knows them by five bits of their first two bytes, which all forms share.
+pub(crate) struct Beginnings([u32; 32]);
+
+impl Beginnings {
+    pub(crate) const ALL: Self = Self([u32::MAX; 32]);
+
+    /// Returns a set with each word that can count for `question`: its own, their completions and their synonyms.
+    pub(crate) fn of(question: &str) -> Self {
+        let mut rows = [0; 32];
+        for own in asked(question) {
+            for term in synonyms(&own).chain([own.clone()]) {
+                let bytes = term.as_bytes();
+                rows[usize::from(bytes[0] % 32)] |= bytes.get(1).map_or(u32::MAX, |second| 1 << (second % 32));
+            }
+        }
+        Self(rows)
+    }
+
+    /// `word` is from [`each`].
+    #[inline]
+    pub(crate) fn may_have(&self, word: &str) -> bool {
+        let (first, second) = (word.as_bytes()[0], word.as_bytes().get(1).copied().unwrap_or(0));
+        // Outside ASCII, lower case may have other bits.
+        !(first | second).is_ascii() || self.0[usize::from(first % 32)] & (1 << (second % 32)) != 0
     }
 }
 
@@ -77,9 +133,10 @@ pub(crate) fn terms(text: &str) -> Vec<(Range<usize>, String)> {
 
 /// Returns the different terms of a question, without its fillers.
 pub(crate) fn asked(question: &str) -> Vec<String> {
+    static SPLIT_FILLERS: LazyLock<Vec<&str>> = LazyLock::new(|| FILLERS.split(' ').collect());
     let mut asked = Vec::new();
     for (place, term) in terms(question) {
-        let is_filler = FILLERS.split(' ').any(|filler| filler.eq_ignore_ascii_case(&question[place.clone()]));
+        let is_filler = SPLIT_FILLERS.iter().any(|filler| filler.eq_ignore_ascii_case(&question[place.clone()]));
         if !is_filler && !asked.contains(&term) {
             asked.push(term);
         }
@@ -154,6 +211,13 @@ mod tests {
             assert!(stems.len() == 1 && !seen.contains(&stems), "{family}: {stems:?}");
             seen.push(stems);
         }
+    }
+
+    #[test]
+    fn names_end_before_their_last_joints() {
+        let mut words = Vec::new();
+        each("--a_-größe. · x…y. z-", |word| words.push(word));
+        assert_eq!(words, ["a_-größe", "a", "größe", "x", "y", "z"]);
     }
 
     #[test]

@@ -126,7 +126,7 @@ fn unknown_page(manual: &Manual, typed: &str) -> Failure {
     let short_name = typed.rsplit('/').next().unwrap_or(typed).trim_end_matches(".md");
     let similar = closest(short_name, entries(manual.contents()).map(Entry::short_name));
     let mut pages: Vec<String> = similar.and_then(|name| manual.resolve(name)).map(str::to_owned).into_iter().collect();
-    for hit in manual.search(short_name, HITS_MAX) {
+    for hit in manual.search_once(short_name, HITS_MAX) {
         if pages.len() < SUGGESTIONS_MAX && !pages.contains(&hit.page) {
             pages.push(hit.page);
         }
@@ -169,7 +169,7 @@ impl Shown for Findings {
 }
 
 fn search(manual: &Manual, question: &str) -> Outcome<Findings> {
-    let hits = manual.search(question, HITS_MAX);
+    let hits = manual.search_once(question, HITS_MAX);
     if hits.is_empty() {
         let message = format!("nothing in the manual fits `{question}`; try other words, or see `flowstone docs`");
         return Err(Failure::new(Exit::NotFound, message));
