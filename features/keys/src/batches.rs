@@ -1,16 +1,13 @@
-//! Reads batches from the log or the archive, checks them, and takes entries or one key's records out of them.
+//! Reads batches from the log or the archive, checks them, and takes entries out of them.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 use bytes::Bytes;
 use flowstone_archive::env::timeout;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::control::{decode_marker, is_marker};
-use flowstone_protocol::record::{RecordIter, headers_at, records};
-use flowstone_protocol::{
-    BatchError, BatchHeader, Compression, Error, ErrorCode, LeaderEpoch, Offset, PartitionId, Record,
-};
+use flowstone_protocol::record::{headers_at, records};
+use flowstone_protocol::{BatchError, BatchHeader, Compression, Error, ErrorCode, LeaderEpoch, Offset, PartitionId};
 use flowstone_replication::{ReadAnswer, ReadRequest};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{DECOMPRESSED_BYTES_MAX, ReadError};
@@ -24,7 +21,7 @@ use crate::strays::Strays;
 
 /// Size up to which uncompressed batches are parsed on the caller's thread. That takes about as long as a change of
 /// threads.
-const INLINE_BYTES_MAX: usize = 128 << 10;
+pub(crate) const INLINE_BYTES_MAX: usize = 128 << 10;
 /// Number of entries after which the rest of a read is left for the next one.
 const DIGEST_ENTRIES_MAX: usize = 1 << 16;
 /// A read waits this many times longer for the archive than for the index.
@@ -223,60 +220,5 @@ impl Digest {
             digest.entries.append(&mut in_batch);
         }
         Ok(digest)
-    }
-}
-
-/// One key's records in the batch that an entry names.
-#[derive(Debug)]
-pub(crate) struct Picked {
-    /// Copies of the records in the wanted range, oldest first.
-    pub(crate) records: Vec<Record>,
-    /// Whether the entry's own record is missing.
-    pub(crate) is_gone: bool,
-    /// Whether compaction has removed any record of the batch.
-    pub(crate) is_thinned: bool,
-    pub(crate) batch_bytes: usize,
-}
-
-impl Picked {
-    /// Picks the records of `key` within `offsets` from the answer to a read of `entry`'s batch. `open` returns
-    /// that batch's records, at least up to the entry's.
-    pub(crate) fn of(
-        answer: &ReadAnswer,
-        key: &Bytes,
-        entry: Entry,
-        offsets: Range<Offset>,
-        open: impl FnOnce((BatchHeader, Bytes)) -> Result<RecordIter, BatchError>,
-    ) -> Result<Self, BatchError> {
-        let mut picked = Self { records: Vec::new(), is_gone: true, is_thinned: false, batch_bytes: 0 };
-        let Some((header, batch)) = batches(answer).next().transpose()? else { return Ok(picked) };
-        picked.is_thinned = i64::from(header.record_count) < header.offsets();
-        if header.data_records() == 0 {
-            return Ok(picked);
-        }
-        let stored_bytes = batch.len();
-        let mut records = open((header, batch))?;
-        let bytes = records.record_bytes().clone();
-        picked.batch_bytes = bytes.len().max(stored_bytes);
-        let part = |(at, length): (usize, usize)| &bytes[at..at + length];
-        while let Some(record) = records.next_layout().transpose()?.filter(|record| record.offset <= entry.offset()) {
-            if record.key.map(part) != Some(&key[..]) {
-                continue;
-            }
-            picked.is_gone &= record.offset != entry.offset() || record.value.is_none() != entry.is_tombstone();
-            if offsets.contains(&record.offset) {
-                // A slice would keep the whole batch in memory.
-                let copy = Bytes::copy_from_slice;
-                let headers = headers_at(&bytes, record.headers_at, record.header_count);
-                picked.records.push(Record {
-                    offset: record.offset,
-                    timestamp: record.timestamp,
-                    key: Some(key.clone()),
-                    value: record.value.map(part).map(copy),
-                    headers: headers.map(|(name, value)| (copy(name), value.map(copy))).collect(),
-                });
-            }
-        }
-        Ok(picked)
     }
 }

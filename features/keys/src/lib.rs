@@ -30,6 +30,7 @@ mod index;
 mod lookup;
 mod losses;
 mod merge;
+mod opened;
 mod parts;
 mod pool;
 mod purge;

@@ -7,14 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_archive::env::timeout;
 use flowstone_protocol::{Error, ErrorCode, Offset, Record, Term};
-use flowstone_replication::ReplicaStatus;
+use flowstone_replication::{ReadAnswer, ReplicaStatus};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use futures::future::{self, BoxFuture};
 
-use crate::batches::{Picked, Reading};
-use crate::cache::Ticket;
+use crate::batches::{INLINE_BYTES_MAX, Reading, batches};
+use crate::cache::{Opener, Ticket};
 use crate::entry::{Entry, KeyHash, Wanted};
 use crate::losses::KeyLosses;
+use crate::opened::{Opened, Pick, Picked};
 use crate::run::Fault;
 use crate::shared::Shared;
 use crate::span::Span;
@@ -65,12 +66,20 @@ impl Found {
     }
 }
 
+/// Where a key's newest record comes from.
+enum Source {
+    Cache(Arc<Opened>),
+    Log(Reading),
+}
+
 /// One call in progress.
 pub(crate) struct Call<'a> {
     pub(crate) shared: &'a Shared,
     /// The term in which the replica must lead throughout; `None` if it need not lead.
     pub(crate) term: Option<Term>,
     pub(crate) ticket: Ticket,
+    /// Whether the uncompressed batches that the call reads are kept in the cache.
+    keeps_plain: bool,
     /// Set at the first wait.
     deadline: Option<Duration>,
     /// The newest entry of the key, if its record was gone in the previous attempt.
@@ -79,7 +88,7 @@ pub(crate) struct Call<'a> {
 
 impl<'a> Call<'a> {
     pub(crate) fn on_any_replica(shared: &'a Shared) -> Self {
-        Self { shared, term: None, ticket: shared.cache.ticket(), deadline: None, gone: None }
+        Self { shared, term: None, ticket: shared.cache.ticket(), keeps_plain: false, deadline: None, gone: None }
     }
 
     pub(crate) async fn on_leader(shared: &'a Shared) -> Result<Self, Error> {
@@ -227,17 +236,46 @@ impl<'a> Call<'a> {
             Err(error) if error.code == ErrorCode::OffsetOutOfRange => return Ok(None),
             answer => answer?,
         };
-        let key = key.clone();
         // In a log that was never compacted, a batch has lost only the records of erased keys.
         let is_compacted = answer.clean_to > answer.bytes.first || self.shared.state.lock().topic.is_compacted;
-        let (cache, replica, ticket) = (Arc::clone(&self.shared.cache), &self.shared.parts.replica, self.ticket);
-        let erasures = replica.erasures();
-        let open = move |batch| cache.records(ticket, batch, entry.offset(), &erasures);
-        let mut picked =
-            self.shared.parse(answer, move |answer| Picked::of(answer, &key, entry, offsets, open)).await?;
-        picked.is_thinned &= is_compacted;
+        let pick = Pick { key: key.clone(), entry, offsets };
+        // A batch that compaction or an erasure has changed has another checksum.
+        let header = batches(&answer).next().and_then(Result::ok).map(|(header, _)| header);
+        let kept = self.shared.cache.opened(self.term, entry.offset()).filter(|kept| Some(kept.header) == header);
+        let picked = match kept {
+            Some(opened) => self.pick_kept(opened, pick).await?,
+            None => self.pick_read(answer, pick).await?,
+        };
+        Ok(Some(Picked { is_thinned: picked.is_thinned && is_compacted, ..picked }))
+    }
+
+    /// Checks and opens the batch of `answer`, and picks from it.
+    async fn pick_read(&self, answer: ReadAnswer, pick: Pick) -> Result<Picked, Error> {
+        let opener = Opener { ticket: self.ticket, term: self.term, keeps_plain: self.keeps_plain };
+        let (cache, erasures) = (Arc::clone(&self.shared.cache), self.shared.parts.replica.erasures());
+        let parse = move |answer: &ReadAnswer| match batches(answer).next().transpose()? {
+            Some(batch) if batch.0.data_records() > 0 => {
+                cache.open(opener, batch, pick.entry.offset(), &erasures)?.pick(&pick)
+            }
+            other => Ok(Picked::nothing(other.as_ref().map(|(header, _)| header))),
+        };
+        let picked = self.shared.parse(answer, parse).await?;
         // Another term's log may have other records at these offsets.
-        self.status().map(|_| Some(picked))
+        self.status().map(|_| picked)
+    }
+
+    /// Picks from a batch of the cache.
+    async fn pick_kept(&self, opened: Arc<Opened>, pick: Pick) -> Result<Picked, Error> {
+        let (parts, is_quick) = (&self.shared.parts, opened.bytes_for(&pick) <= INLINE_BYTES_MAX);
+        let work = move || opened.pick(&pick).expect("the records of a kept batch were parsed before");
+        let picked = if is_quick { work() } else { parts.budget.parsing.run(&*parts.env, work).await };
+        self.status().map(|_| picked)
+    }
+
+    /// Finds the batch of a key's `newest` entry in the cache, or begins to read it.
+    fn source(&self, newest: Entry) -> Source {
+        let kept = self.shared.cache.opened(self.term, newest.offset());
+        kept.map_or_else(|| Source::Log(self.shared.read_batch(newest.offset())), Source::Cache)
     }
 
     /// Handles a key's `newest` entry whose record is gone. Compaction has then found a later record, which the next
@@ -264,7 +302,7 @@ impl<'a> Call<'a> {
 
 /// Returns the newest record of `key`. With `is_current`, no open transaction hides one that was committed before.
 pub(crate) async fn get(shared: &Shared, key: &[u8], is_current: bool) -> Result<Newest, Error> {
-    let mut call = Call::on_leader(shared).await?;
+    let mut call = Call { keeps_plain: true, ..Call::on_leader(shared).await? };
     let (wanted, key) = (Wanted::newest(KeyHash::of(key)), Bytes::copy_from_slice(key));
     for _ in 0..ATTEMPTS_MAX {
         // Taken first: a later log start could hide a record whose successor the index has not read.
@@ -272,7 +310,7 @@ pub(crate) async fn get(shared: &Shared, key: &[u8], is_current: bool) -> Result
         // The batch is read while the leader is confirmed. Mostly the key has not changed by then.
         let confirming = call.confirm();
         let mut found = call.find(Offset::ZERO, &wanted).await?;
-        let early = found.live(log_start).map(|entry| (entry, shared.read_batch(entry.offset())));
+        let early = found.live(log_start).map(|entry| (entry, call.source(entry)));
         let high_watermark = confirming.await?;
         let mut to = call.confirmed(high_watermark)?;
         if is_current && call.may_hide(&key, to, high_watermark).await? {
@@ -294,9 +332,13 @@ pub(crate) async fn get(shared: &Shared, key: &[u8], is_current: bool) -> Result
             Ok(Newest { record, version, complete_from: losses.limit(complete_from), losses })
         };
         let Some(entry) = found.live(log_start.max(erased_to)) else { return answer(None) };
-        let reading = early.filter(|(early, _)| *early == entry).map(|(_, reading)| reading);
-        let reading = reading.unwrap_or_else(|| shared.read_batch(entry.offset()));
-        match call.pick(reading, &key, entry, entry.offset()..entry.offset().next()).await? {
+        let source = early.filter(|(early, _)| *early == entry).map_or_else(|| call.source(entry), |(_, source)| source);
+        let offsets = entry.offset()..entry.offset().next();
+        let picked = match source {
+            Source::Cache(opened) => Some(call.pick_kept(opened, Pick { key: key.clone(), entry, offsets }).await?),
+            Source::Log(reading) => call.pick(reading, &key, entry, offsets).await?,
+        };
+        match picked {
             Some(mut picked) if !picked.is_gone => return answer(picked.records.pop()),
             Some(_) if is_injected(Bug::GoneRecordIsAbsent) => return answer(None),
             Some(_) => call.note_gone(entry, found.generation),

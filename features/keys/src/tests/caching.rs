@@ -89,15 +89,64 @@ fn search_for_an_id_finds_what_the_log_has_after_any_change() {
     }
 }
 
-/// Writes a zstd batch with one record for each of the keys `k0` to `k3999`. It has about 120 kB of records.
-fn write_large_batch(world: &World) {
-    let keys = Vec::from_iter((0..4000).map(|number| format!("k{number}")));
+/// Writes a batch with one record for each of `count` keys from `k0` on. A record has about 30 bytes.
+fn write_batch(world: &World, compression: Compression, count: usize) {
+    let keys = Vec::from_iter((0..count).map(|number| format!("k{number}")));
     world.partition.change(|log| {
-        log.compression = Compression::Zstd;
+        log.compression = compression;
         log.write(&Vec::from_iter(keys.iter().map(|key| (key.as_str(), true))), "", false);
     });
     // A call that begins before the index is open adds nothing to the cache.
     world.pass(100);
+}
+
+fn write_large_batch(world: &World) {
+    write_batch(world, Compression::Zstd, 4000);
+}
+
+#[test]
+fn newest_record_of_a_kept_batch_needs_no_read() {
+    for compression in [Compression::None, Compression::Zstd] {
+        let world = roomy_world();
+        write_batch(&world, compression, 1000);
+        write_batch(&world, compression, 500);
+        assert_eq!((world.get("k999"), world.get("k499")), (Some(999), Some(1499)));
+        let before = world.partition.requests.load(Relaxed);
+        for number in 0..1000 {
+            assert_eq!(world.get(&format!("k{number}")), Some(if number < 500 { 1000 + number } else { number }));
+        }
+        // One request of each call confirms the leader.
+        assert_eq!(world.partition.requests.load(Relaxed) - before, 1000);
+    }
+}
+
+#[test]
+fn history_from_a_kept_batch_has_the_wanted_records_that_the_log_still_has() {
+    let world = roomy_world();
+    let keys = Vec::from_iter((0..1000).map(|number| format!("k{}", number % 100)));
+    world.partition.change(|log| log.write(&Vec::from_iter(keys.iter().map(|key| (key.as_str(), true))), "", false));
+    world.pass(100);
+    let offsets = |from, until| {
+        let request = PageRequest { from: Offset::new(from), until: Some(Offset::new(until)), ..ALL };
+        let page = world.wait(world.index.history(b"k31", request)).unwrap();
+        Vec::from_iter(page.records.iter().map(|record| record.offset.get()))
+    };
+    assert!(world.get("k31") == Some(931) && world.parts.budget.cache_bytes() > 0);
+    assert_eq!(offsets(0, 1000), Vec::from_iter((31..1000).step_by(100)));
+    assert_eq!(offsets(131, 431), [131, 231, 331]);
+    world.partition.change(|log| log.compact_all());
+    assert_eq!(offsets(0, 1000), [931]);
+}
+
+#[test]
+fn kept_batch_does_not_answer_for_the_records_that_replace_it() {
+    let world = roomy_world();
+    let value = || world.wait(world.index.get(b"k7")).unwrap().record.unwrap().value.unwrap();
+    write_batch(&world, Compression::None, 1000);
+    assert_eq!(value(), "k7 at 7 in 1");
+    world.partition.change(|log| log.lose_from(Offset::ZERO));
+    write_batch(&world, Compression::None, 1000);
+    assert_eq!(value(), "k7 at 7 in 2");
 }
 
 #[test]
