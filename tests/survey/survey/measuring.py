@@ -139,6 +139,7 @@ def start(*arguments: object, stdin: Path | str = os.devnull, stdout: str = "out
 def finish(process: Process) -> int:
     """Waits for a process, adds its cost to the present measurement, and returns its exit code."""
     timer = threading.Timer(300, process.kill)
+    timer.daemon = True  # It must not keep an interrupted survey from ending.
     timer.start()
     _, status, used = os.wait4(process.pid, 0)
     process.returncode = os.waitstatus_to_exitcode(status)
