@@ -93,6 +93,14 @@ pub struct OffsetInfo {
     pub erasures_version: Option<u64>,
 }
 
+impl OffsetInfo {
+    /// Returns false if the partition is known to have no erased key. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub fn may_have_erasures(&self) -> bool {
+        self.erasures_version != Some(0)
+    }
+}
+
 pub(crate) fn known_partition(topic: &TopicInfo, partition: i32) -> Result<()> {
     let count = topic.partition_count();
     if (0..count).contains(&partition) {

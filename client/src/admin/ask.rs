@@ -42,8 +42,12 @@ impl Admin {
     /// Sends a request that may be repeated to a partition's leader. It is no part of this crate's interface.
     #[doc(hidden)]
     pub async fn call_leader<R: Unary>(&self, topic: &str, partition: i32, request: &R) -> Result<R::Response> {
-        let snapshot = self.cluster.snapshot();
-        self.cluster.call(snapshot.leader(topic, partition).and_then(|id| snapshot.address(id)), request).await
+        // While a snapshot is kept, each change of the cache copies all topics.
+        let leader = {
+            let snapshot = self.cluster.snapshot();
+            snapshot.leader(topic, partition).and_then(|id| snapshot.address(id)).cloned()
+        };
+        self.cluster.call(leader.as_ref(), request).await
     }
 
     /// Returns the number of brokers in the cached metadata, which needs no permission. It is no part of this crate's

@@ -2,7 +2,7 @@
 
 use flowstone_client::internal::in_rounds;
 use flowstone_client::schemas::{ListSubjects, Settings};
-use flowstone_client::{Client, ConfigSource, PartitionDescription, Result, TopicDescription};
+use flowstone_client::{Admin, Client, ConfigSource, OffsetSpec, PartitionDescription, Result, TopicDescription};
 use flowstone_inventory::{Kind, Way, some_of};
 use futures::TryStreamExt;
 use futures::future::join_all;
@@ -56,14 +56,7 @@ async fn held(client: &Client, topics: &[TopicDescription], kind: Kind) -> Resul
             let settings = admin.cluster_config().await?;
             some_of(settings.iter().filter(|it| it.source != ConfigSource::Default).map(|it| &it.key))
         }
-        Kind::Erasures => {
-            let written =
-                Vec::from_iter(topics.iter().filter(|it| it.partitions.iter().any(|it| it.high_watermark != 0)));
-            let questions = Vec::from_iter(written.iter().map(|topic| admin.has_erasures(&topic.name)));
-            let answers: Vec<bool> = in_rounds(questions, 1).try_collect().await?;
-            let erased = written.iter().zip(answers).filter(|(_, has_some)| *has_some).map(|(topic, _)| &topic.name);
-            some_of(erased).map(|names| format!("in {names}"))
-        }
+        Kind::Erasures => some_of(with_erasures(&admin, topics).await?).map(|names| format!("in {names}")),
         Kind::LostRanges => partitions(|partition| !partition.lost.is_empty()),
         Kind::Pins => partitions(|partition| partition.pinned),
         Kind::DeletedTopics => {
@@ -78,6 +71,21 @@ async fn held(client: &Client, topics: &[TopicDescription], kind: Kind) -> Resul
             some_of(admin.list_all_topics().await?.iter().map(|it| &it.name).filter(|it| *it == "__audit"))
         }
     })
+}
+
+/// Returns the names of the topics that have an erased key.
+async fn with_erasures(admin: &Admin, topics: &[TopicDescription]) -> Result<Vec<String>> {
+    let mut queries = Vec::new();
+    for topic in topics.iter().filter(|it| it.partitions.iter().any(|it| it.high_watermark != 0)) {
+        queries.extend(topic.partitions.iter().map(|it| (topic.name.as_str(), it.partition, OffsetSpec::End)));
+    }
+    // One call clears a thousand partitions, while each list of erasures takes a call of its own.
+    let ends = admin.list_offsets_linearizable(&queries).await?;
+    let mut names = Vec::from_iter(ends.into_iter().filter(|end| end.may_have_erasures()).map(|end| end.topic));
+    names.dedup();
+    let questions = Vec::from_iter(names.iter().map(|name| admin.has_erasures(name)));
+    let answers: Vec<bool> = in_rounds(questions, 1).try_collect().await?;
+    Ok(names.into_iter().zip(answers).filter(|(_, has_some)| *has_some).map(|(name, _)| name).collect())
 }
 
 fn has_more_than_a_level(mut settings: Settings) -> bool {
