@@ -16,10 +16,9 @@ mod socket;
 pub(crate) mod wire;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use flowstone_api::groups_client::GroupsClient;
 use flowstone_api::keys_client::KeysClient;
 use flowstone_api::log_client::LogClient;
 use http::HeaderValue;
@@ -60,6 +59,9 @@ const FRAME_BYTES: u32 = 1 << 20;
 /// short because metadata updates stop if that broker hangs.
 const CONTROL_PING_AFTER: Duration = Duration::from_secs(2);
 const CONTROL_PONG_MAX: Duration = Duration::from_secs(3);
+
+/// Most members of groups on one connection. Each keeps a call open, and a broker may allow only a few of those.
+const MEMBERS_PER_CONNECTION: usize = 8;
 
 /// How long an unresponsive broker stays at the end of the list of brokers to try.
 const TROUBLE_REMEMBERED: Duration = Duration::from_secs(10);
@@ -168,6 +170,9 @@ pub(crate) struct ControlConnections {
     settings: ConnectionSettings,
     // The lock is held only to access the map, never across an await.
     channels: Mutex<HashMap<ServerAddress, BrokerChannel>>,
+    /// The connections on which members of groups have their sessions, with one strong reference for each member. The
+    /// first of an address is the one in `channels`. The lock is never held across an await.
+    of_members: Mutex<HashMap<ServerAddress, Vec<Weak<BrokerChannel>>>>,
     /// Time of the last failure of each broker that did not answer. The lock is held only to access the map, never
     /// across an await.
     troubles: Mutex<HashMap<ServerAddress, Instant>>,
@@ -176,7 +181,7 @@ pub(crate) struct ControlConnections {
 
 impl ControlConnections {
     pub(crate) fn new(settings: ConnectionSettings) -> Self {
-        Self { settings, channels: Mutex::default(), troubles: Mutex::default(), bundles: Arc::default() }
+        Self { settings, channels: Mutex::default(), of_members: Mutex::default(), troubles: Mutex::default(), bundles: Arc::default() }
     }
 
     /// Records that the broker at `address` responded. This clears the broker's last failure, so the client no longer
@@ -223,9 +228,20 @@ impl ControlConnections {
         Ok(LogClient::new(self.channel(address)?).max_decoding_message_size(self.settings.message_bytes_max))
     }
 
-    /// Returns the client for the stream `Session`.
-    pub(crate) fn groups(&self, address: &ServerAddress) -> Result<GroupsClient<BrokerChannel>> {
-        Ok(GroupsClient::new(self.channel(address)?).max_decoding_message_size(self.settings.message_bytes_max))
+    /// Returns a connection with room for one more stream `Session`. That room is taken until the result is dropped.
+    pub(crate) fn for_member(&self, address: &ServerAddress) -> Result<Arc<BrokerChannel>> {
+        let mut of_members = crate::locked(&self.of_members);
+        let all = of_members.entry(address.clone()).or_default();
+        let at = all.iter().position(|it| it.strong_count() < MEMBERS_PER_CONNECTION).unwrap_or(all.len());
+        if at == all.len() {
+            all.push(Weak::new());
+        }
+        if let Some(channel) = all[at].upgrade() {
+            return Ok(channel);
+        }
+        let channel = Arc::new(if at == 0 { self.channel(address)? } else { self.settings.connect_lazy(address)? });
+        all[at] = Arc::downgrade(&channel);
+        Ok(channel)
     }
 
     /// Returns the client for the stream `VerifyKeyIndex`.

@@ -68,6 +68,15 @@ struct Start {
     beginning: StartOrigin,
 }
 
+/// A member's open stream to its coordinator.
+struct Connected {
+    address: ServerAddress,
+    stream: tonic::Streaming<pb::SessionResponse>,
+    outbound: mpsc::UnboundedSender<pb::SessionRequest>,
+    /// Counts the stream among those of its connection.
+    _room: Arc<BrokerChannel>,
+}
+
 /// Why a group member's stream to its coordinator ended.
 enum Left {
     /// The member left the group.
@@ -101,7 +110,7 @@ impl Session {
                 () = self.without_stream(&mut lookups) => return self.end().await,
             };
             let error = match connected {
-                Ok((address, stream, outbound)) => {
+                Ok(Connected { address, stream, outbound, _room }) => {
                     waiting.over();
                     match self.talk(&address, stream, outbound, &mut lookups, &mut backoff).await {
                         Left::Closed => return self.shared.ended(None),
@@ -137,13 +146,11 @@ impl Session {
         self.shared.ended(None);
     }
 
-    async fn connect(
-        &self,
-    ) -> Result<(ServerAddress, tonic::Streaming<pb::SessionResponse>, mpsc::UnboundedSender<pb::SessionRequest>)> {
+    async fn connect(&self) -> Result<Connected> {
         let address = self.coordinator.address().await?;
-        let client = self.coordinator.cluster().connections().groups(&address)?;
-        match self.open(&address, client).await {
-            Ok((stream, outbound)) => Ok((address, stream, outbound)),
+        let channel = self.coordinator.cluster().connections().for_member(&address)?;
+        match self.open(&address, BrokerChannel::clone(&channel)).await {
+            Ok((stream, outbound)) => Ok(Connected { address, stream, outbound, _room: channel }),
             Err(error) => {
                 self.coordinator.failed(&address, &error);
                 Err(error)
@@ -155,7 +162,7 @@ impl Session {
     async fn open(
         &self,
         address: &ServerAddress,
-        mut client: GroupsClient<BrokerChannel>,
+        channel: BrokerChannel,
     ) -> Result<(tonic::Streaming<pb::SessionResponse>, mpsc::UnboundedSender<pb::SessionRequest>)> {
         // The shared state limits how many requests it queues while there is a stream; see `MemberState::outgoing`.
         let (outbound, requests) = mpsc::unbounded_channel();
@@ -164,6 +171,8 @@ impl Session {
             let _ = outbound.send(*join);
         }
         self.shared.state().outgoing.clear();
+        let bytes_max = self.coordinator.cluster().settings().message_bytes_max;
+        let mut client = GroupsClient::new(channel).max_decoding_message_size(bytes_max);
         let call = client.session(Outbound(requests));
         let timeout = self.coordinator.cluster().request_timeout();
         let error = match tokio::time::timeout(timeout, call).await {
@@ -182,11 +191,9 @@ impl Session {
     /// Fails if the leave request does not reach the group coordinator.
     pub(crate) async fn leave_anew(&self) -> Result<()> {
         let Some(address) = self.coordinator.likely_address() else { return Ok(()) };
-        let settings = self.coordinator.cluster().settings();
-        let client = GroupsClient::new(settings.connect(&address).await?);
+        let channel = self.coordinator.cluster().settings().connect(&address).await?;
         self.shared.begin_close(Closing::Dropped);
-        let (stream, outbound) =
-            self.open(&address, client.max_decoding_message_size(settings.message_bytes_max)).await?;
+        let (stream, outbound) = self.open(&address, channel).await?;
         let mut backoff = Backoff::default();
         match self.talk(&address, stream, outbound, &mut Lookups::new(), &mut backoff).await {
             Left::Closed | Left::Unconfirmed => Ok(()),

@@ -3,6 +3,7 @@
 use super::{Site, until_logged};
 use crate::running::Ended;
 use flowstone_test_support::Process;
+use flowstone_test_support::blocking::until;
 use rustix::process::Signal;
 
 fn fill(site: &Site, topic: &str, count: usize) {
@@ -33,6 +34,23 @@ fn each_matching_topic_gets_its_table_although_one_of_them_stops() {
     let added = site.run(&format!("{line} --except t.bad -o json")).json();
     assert_eq!([&added[0]["rows"], &added[1]["rows"]], [0, 4]);
     site.run("table verify t.good").ok();
+}
+
+#[test]
+fn process_writes_more_tables_than_a_connection_has_open_calls() {
+    let site = Site::with_settings("-p 1", &["limits.streams_per_connection=10"]);
+    let topics = Vec::from_iter((0..10).map(|number| format!("t.{number}")));
+    site.run(&format!("topic create {} -p 1", topics.join(" "))).ok();
+    site.produce(1);
+    // Without `--once`, each writer stays in its group.
+    let writer = Process::logged(&mut site.command("table run t.*")).expect("it starts");
+    until("each writer to join its group", || {
+        let groups = site.run("group list -o json").json();
+        let members = groups.as_array()?.iter().filter(|group| group["members"] == 1).count();
+        (members == 11).then_some(())
+    });
+    writer.signal(Signal::TERM).expect("sent");
+    Ended::of(writer).ok();
 }
 
 #[test]

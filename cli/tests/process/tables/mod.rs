@@ -30,9 +30,14 @@ struct Site {
 
 impl Site {
     fn new(topic_flags: &str) -> Site {
+        Site::with_settings(topic_flags, &[])
+    }
+
+    fn with_settings(topic_flags: &str, settings: &[&str]) -> Site {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let setup = Setup::new(&folder.path().join("data")).at_one_address();
         let setup = setup.set("group.initial_delay=0s").set("group.session_timeout=2s");
+        let setup = settings.iter().fold(setup, |setup, setting| setup.set(setting));
         let site = Site { broker: setup.start(), setup, lake: "lake".to_owned(), folder };
         site.run(&format!("topic create t {topic_flags}")).ok();
         site

@@ -1,7 +1,6 @@
 //! A writer's membership in the group `tables.NAME`, which divides the partitions and shows the table's lag.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_client::{Client, ErrorCode, Lease, LeaseHolder, LeaseState};
@@ -17,7 +16,7 @@ use crate::topic::{cursor, of_cluster};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Group {
-    client: Arc<Client>,
+    client: Client,
     /// The same for all writers of one table.
     client_id: String,
     name: String,
@@ -30,7 +29,7 @@ pub(super) struct Group {
 }
 
 impl Group {
-    pub(super) fn new(client: Arc<Client>, settings: &Settings, location: &str) -> Self {
+    pub(super) fn new(client: Client, settings: &Settings, location: &str) -> Self {
         let client_id = format!("flowstone-table-{:08x}", crc32fast::hash(location.as_bytes()));
         let name = format!("tables.{}", settings.table);
         let topic = settings.topic.clone();
