@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use flowstone_protocol::pb;
 use tokio::sync::oneshot;
 
+use super::commits::Offsets;
 use super::consumer::GroupConsumer;
 use super::member::Member;
 use super::membership::Part;
@@ -106,6 +107,22 @@ impl LeaseHolder {
         if let Some(step) = step {
             self.member.shared.perform(vec![step], now);
         }
+    }
+
+    /// Commits the positions of those leases that are not lost, in one request. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub async fn commit_all(&self, positions: &[(&Lease, Cursor)]) -> Result<()> {
+        let (reply, answered) = oneshot::channel();
+        self.member.shared.update(|state| {
+            let owned = positions.iter().filter(|(lease, _)| state.owns(&lease.0.part, lease.0.member.serial()));
+            let offsets: Offsets = owned.map(|(lease, at)| (lease.0.part.clone(), LogPosition::from(*at))).collect();
+            if offsets.is_empty() {
+                drop(reply.send(Ok(())));
+            } else if state.life.is_active() {
+                state.commit(offsets, Some(reply));
+            }
+        });
+        answered.await.unwrap_or_else(|_| Err(Error::closed("group's member")))
     }
 
     /// Leaves the group, as [`GroupConsumer::close`] does. A static member's partitions stay reserved for it.

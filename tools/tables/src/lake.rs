@@ -113,7 +113,10 @@ impl Lake {
         let missing = || ErrorKind::Unavailable.because(format!("{} does not show the new table {name}", self.url));
         let (table, version) = self.table(&keeper, metadata.ok_or_else(missing)?).await?;
 
-        make_folders(&version.metadata.location).await?;
+        // A catalog chooses the location itself.
+        if matches!(keeper, Keeper::Rest(_)) {
+            make_folders(&version.metadata.location).await?;
+        }
         table.publish().await?;
         Ok((table, version))
     }

@@ -103,7 +103,7 @@ async fn write(
     // At the start, a refused login is a mistake and no outage.
     let (topic, table, version, group) = patience.repeat(|| async { unless_denied(open().await) }).await??;
 
-    let (upkeep, turns) = watch::channel(());
+    let (upkeep, turns) = watch::channel(0);
     let mut tasks = JoinSet::new();
     tasks.spawn(Upkeep::new(table.clone(), settings.clone(), monitor.clone()).run(turns));
     let goals = topic.offsets.iter().map(|offsets| (offsets.partition, offsets.last_stable_offset)).collect();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flowstone_client::Client;
+use flowstone_client::{Client, OffsetSpec};
 use flowstone_protocol::{TopicId, pb};
 use flowstone_storage::KeyHash;
 use flowstone_tables::{Change, Edit, ErasedTo, ErrorKind, Result, Table};
@@ -103,7 +103,15 @@ impl Erasures {
     /// Returns the erasures after [`Self::done`], and the last one of each partition that has any.
     async fn unrepeated(&self, partitions: &[i32]) -> Result<(Listed, BTreeMap<i32, ErasedTo>)> {
         let (mut listed, mut erased_to) = (Listed::default(), BTreeMap::new());
-        for &partition in partitions {
+        // One call clears all partitions without erasures, while each list takes a call of its own.
+        let topic = self.settings.topic.as_str();
+        let queries = Vec::from_iter(partitions.iter().map(|partition| (topic, *partition, OffsetSpec::End)));
+        let ends = self.client.admin().list_offsets_linearizable(&queries).await;
+        for end in ends.map_err(|error| ErrorKind::Unavailable.because(error))? {
+            if !end.may_have_erasures() {
+                continue;
+            }
+            let partition = end.partition;
             let mut done = self.done.get(&partition).copied().unwrap_or_default();
             let (mut erasures, mut history) = self.read(partition, done.index + 1).await?;
             if history != done.history && done.index > 0 {

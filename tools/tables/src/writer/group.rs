@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flowstone_client::{Client, ErrorCode, Lease, LeaseHolder, LeaseState};
+use flowstone_client::{Client, ErrorCode, Lease, LeaseHolder, LeaseState, StartAt};
 use flowstone_erasure::TableMark;
 use flowstone_tables::{ErrorKind, Progress, Result};
-use futures::future::try_join_all;
 use tokio::sync::watch;
 
 use super::settings::Settings;
@@ -50,7 +49,8 @@ impl Group {
             self.leases.clear();
             self.check_members().await?;
             let member = self.client.group(&self.name).client_id(&self.client_id).topic(&self.topic);
-            let holder = member.join_for_leases().await.map_err(of_cluster)?;
+            // The table has the positions. With a fixed start, the member looks none up.
+            let holder = member.start_at(StartAt::Offset(0)).join_for_leases().await.map_err(of_cluster)?;
             // Another lake's writer may have joined at the same time.
             self.check_members().await?;
             self.holder = Some(holder);
@@ -71,13 +71,15 @@ impl Group {
     /// Commits the table's positions to the group, with how far it has erased. No writer reads them, and the next call
     /// makes up for a failure.
     pub(super) async fn show(&self, progress: &Progress) {
+        let Some(holder) = &self.holder else { return };
+        let mut positions = Vec::new();
         for (partition, lease) in &self.leases {
             let (to, is_stuck) =
                 (progress.erased_to.get(partition).copied().unwrap_or_default(), *self.is_stuck.borrow());
             lease.set_metadata(TableMark { index: to.index, at_ms: to.at_ms, is_stuck }.to_string());
+            positions.push((lease, cursor(progress.position(*partition))));
         }
-        let commits = self.leases.iter().map(|(partition, lease)| lease.commit(cursor(progress.position(*partition))));
-        drop(tokio::time::timeout(ANSWER_TIMEOUT, try_join_all(commits)).await);
+        drop(tokio::time::timeout(ANSWER_TIMEOUT, holder.commit_all(&positions)).await);
     }
 
     /// Leaves the group. If that fails, the partitions move after the session timeout.

@@ -44,8 +44,8 @@ pub(super) struct Writer<'a> {
     pub(super) starts: BTreeMap<i32, i64>,
     /// Whether the topic was compacted at the last look, or its settings were hidden.
     pub(super) is_compacted: bool,
-    /// Starts a round of upkeep.
-    pub(super) upkeep: watch::Sender<()>,
+    /// Gives upkeep a turn, with the table's sequence number.
+    pub(super) upkeep: watch::Sender<i64>,
     /// The partitions whose erasures this writer repeats.
     pub(super) erasing: watch::Sender<Vec<i32>>,
     /// Changes after each attempt to repeat erasures, whose result the group must show.
@@ -189,7 +189,9 @@ impl Writer<'_> {
             reader.add(name, partition, cursor(progress.position(partition))).await.map_err(of_cluster)?;
         }
         // The reader stays with the topic that had the name just now.
-        topic::check_id(&self.client.admin().describe_topic(name).await.map_err(of_cluster)?, progress)?;
+        if self.client.topic_id(name).await.map_err(of_cluster)? != progress.topic_id {
+            topic::check_id(&self.client.admin().describe_topic(name).await.map_err(of_cluster)?, progress)?;
+        }
         Ok(reader)
     }
 
@@ -208,7 +210,7 @@ impl Writer<'_> {
         let is_done = self.is_done(version);
         let is_own = |partition| is_done || partitions.contains(&partition);
         if self.settings.has_upkeep && is_own(0) {
-            self.upkeep.send_replace(());
+            self.upkeep.send_replace(version.metadata.last_sequence_number);
         }
         let topic = match Topic::look_up(&self.client, &self.settings.topic).await {
             // One partition without a leader must not stop the others.

@@ -31,6 +31,8 @@ struct Turn {
     pause: Pause,
     /// Whether records were left for another turn, which is due at once.
     has_more: bool,
+    /// The table after the turn's commit.
+    committed: Option<Version>,
 }
 
 impl Writer<'_> {
@@ -50,8 +52,12 @@ impl Writer<'_> {
         // A writer that has just joined has no partitions yet, and knows nothing of its work.
         let mut is_settled = !partitions.is_empty();
         let mut is_due = true;
+        let mut committed = None;
         loop {
-            let version = self.table.load().await?;
+            let version = match committed.take() {
+                Some(version) => version,
+                None => self.table.load().await?,
+            };
             let mut ends = BTreeMap::new();
             let is_known = self.look(&version, &partitions, &mut ends).await?;
             if is_settled && self.is_done(&version) {
@@ -68,6 +74,7 @@ impl Writer<'_> {
                     Err(refusal) => return self.start_again(refusal).await,
                 };
                 is_due = turn.has_more;
+                committed = turn.committed;
                 if is_known && matches!(turn.pause, Pause::Due) {
                     self.monitor.confirm();
                 }
@@ -118,7 +125,7 @@ impl Writer<'_> {
         let copies = if version.period()?.is_some() { 2 } else { 1 };
         let share = tokio::select! {
             Ok(_) = self.stop.wait_for(|is_asked| *is_asked) => {
-                return Ok(Ok(Turn { pause: Pause::Stop, has_more: false }));
+                return Ok(Ok(Turn { pause: Pause::Stop, has_more: false, committed: None }));
             }
             share = settings.memory.take(copies * settings.commit_bytes + BUFFER_BYTES) => share,
         };
@@ -131,7 +138,7 @@ impl Writer<'_> {
         let has_more = ends.is_some_and(|ends| pending.unread(ends) > 0);
         self.put_away(reader, partitions, ends.is_some() && !has_more);
         if !pending.has_moved() {
-            return Ok(Ok(Turn { pause, has_more }));
+            return Ok(Ok(Turn { pause, has_more, committed: None }));
         }
         let stored = match self.store(&mut pending, &patience).await? {
             Ok(stored) => stored,
@@ -147,7 +154,7 @@ impl Writer<'_> {
                 if !matches!(pause, Pause::Due) {
                     self.group.show(&version.progress).await;
                 }
-                Ok(Ok(Turn { pause, has_more }))
+                Ok(Ok(Turn { pause, has_more, committed: Some(version) }))
             }
             Err(refusal) => Ok(Err(refusal)),
         }

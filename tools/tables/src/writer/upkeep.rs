@@ -37,24 +37,26 @@ impl Upkeep {
         Self { table, settings, monitor, last_round: None, swept_to: 0 }
     }
 
-    /// Does what is due at each turn, until the sender is dropped.
-    pub(super) async fn run(mut self, mut turns: watch::Receiver<()>) {
+    /// Does what is due at each turn, until the sender is dropped. A turn has the table's sequence number.
+    pub(super) async fn run(mut self, mut turns: watch::Receiver<i64>) {
         while turns.changed().await.is_ok() {
-            if let Err(error) = self.round().await {
+            let sequence = *turns.borrow_and_update();
+            if let Err(error) = self.round(sequence).await {
                 self.monitor.update(|status| status.upkeep_failures += 1);
                 self.monitor.tell(Event::Warning(&format!("upkeep has failed, and is tried again later: {error}")));
             }
         }
     }
 
-    async fn round(&mut self) -> Result<()> {
-        let version = self.table.load().await?;
-        let sequence = version.metadata.last_sequence_number;
+    async fn round(&mut self, sequence: i64) -> Result<()> {
         let is_late = self.settings.is_once || self.last_round.is_none_or(|(_, at)| at.elapsed() >= ROUND_INTERVAL);
         if !is_late && self.last_round.is_some_and(|(last, _)| sequence < last + ROUND_COMMITS) {
             return Ok(());
         }
+        // Before its first commit, a table has nothing to drop, merge or sweep.
+        let version = if sequence == 0 { None } else { Some(self.table.load().await?) };
         self.last_round = Some((sequence, Instant::now()));
+        let Some(version) = version else { return Ok(()) };
         let rewritten = self.drop_and_merge(&version).await;
         // A sweep reads all snapshots, so it waits until a quarter of them are new. An erasure leaves only one.
         let Version { metadata, sweep_limit, .. } = self.table.load().await?;
