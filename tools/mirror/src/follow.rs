@@ -49,7 +49,7 @@ pub(crate) struct Follow {
     /// Delay between early looks, which begin before `follow_interval` is over because a listing seems outdated.
     early_looks: Backoff,
     changes: BTreeSet<Change>,
-    /// Whether a topic was created or altered. A look lists all topics, so one follows only the last of the `changes`.
+    /// Whether a topic was created or has got partitions. A look lists all topics, so one follows only the last of the `changes`.
     has_changed: bool,
     /// When a whole standby's settings are compared again, since somebody may change them at the destination.
     recheck_at: Duration,

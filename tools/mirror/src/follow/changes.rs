@@ -10,7 +10,7 @@ use super::{Follow, refusal_of};
 use crate::context::{Change, Context, Purpose};
 use crate::problems::Until;
 use crate::requests::{Listing, Note, Request};
-use crate::topics::{Standing, Topics, key};
+use crate::topics::{MirrorTopic, Standing, Topics, key};
 
 /// Average number of unchanged topics whose settings a look compares. Each costs two calls to the destination.
 const RECHECKS_PER_LOOK: usize = 100;
@@ -97,7 +97,7 @@ impl Follow {
                     cx.note(Note::Progress(format!("topic {} continues from its restored source", topic.name)));
                     cx.is_outdated = true;
                 }
-                (_, Ok(())) => self.has_changed = true,
+                (_, Ok(())) => self.has_changed |= self.lacks_partitions(topic),
                 (change, Err(error)) => {
                     let name = topic.name.clone();
                     let why = error.message;
@@ -116,6 +116,13 @@ impl Follow {
             }
         }
         self.settle(cx);
+    }
+
+    /// Returns whether the last look has found more partitions at the source than in the mirror.
+    fn lacks_partitions(&self, topic: &MirrorTopic) -> bool {
+        let listed = self.cluster.as_ref().map_or(&[][..], |cluster| &cluster.topics[..]);
+        let found = listed.binary_search_by(|source| (*source.name).cmp(topic.source.topic.as_str()));
+        found.is_ok_and(|at| listed[at].partitions.len() > topic.partitions.len())
     }
 
     fn created(&mut self, cx: &mut Context, name: &str, result: Result<(), Error>) {

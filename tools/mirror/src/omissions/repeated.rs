@@ -46,7 +46,13 @@ impl Surveys {
     /// Takes the copier's listing of the source. One with settings leads to the next survey.
     pub(crate) fn listed(&self, listing: &Listing) {
         if !listing.settings.is_empty() {
-            self.listings.send_replace(Some(listing.clone()));
+            // A topic has some fifty settings, and a survey reads only its own ones.
+            let settings = listing.settings.iter().map(|settings| match settings {
+                Ok(settings) => Ok(settings.iter().filter(|setting| setting.is_own).cloned().collect()),
+                Err(error) => Err(error.clone()),
+            });
+            let (cluster, settings) = (listing.cluster.clone(), settings.collect());
+            self.listings.send_replace(Some(Listing { cluster, settings, hidden: Vec::new(), lineage: Ok(None) }));
         }
     }
 

@@ -148,7 +148,7 @@ impl Link {
         let ids = self.ids(names).await?;
         let of_topic = |topic: &&Topic| {
             let missing = || self.connection.error(ErrorKind::Outdated, format!("left out `{}`", topic.name));
-            let settings = results.get(&*topic.name).cloned().ok_or_else(missing)??;
+            let settings = results.remove(&*topic.name).ok_or_else(missing)??;
             self.confirm(&ids, &topic.name, topic.id).map(|()| settings)
         };
         Ok(topics.iter().map(of_topic).collect())

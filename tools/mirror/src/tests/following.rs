@@ -47,6 +47,17 @@ fn copier_without_work_rests_until_the_next_round_and_asks_only_for_records_mean
 }
 
 #[test]
+fn restarted_copier_lists_the_settings_only_once() {
+    let mut world = World::new(1);
+    world.start(Mode::Run);
+    world.sync();
+    world.restart();
+    world.looks = 0;
+    world.pass(world.settings.follow_interval / 2);
+    assert_eq!(world.looks, 1);
+}
+
+#[test]
 fn own_retention_keeps_what_the_source_deletes() {
     let mut world = World::new(1);
     world.job.topic_settings.insert("retention.ms".to_owned(), "-1".to_owned());

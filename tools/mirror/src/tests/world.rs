@@ -66,6 +66,8 @@ pub(super) struct World {
     pub(super) break_links_at: Option<Duration>,
     /// Why schemas cannot be imported, and the number of imports so far.
     pub(super) registry: (Option<&'static str>, usize),
+    /// Number of times that the source has listed its topics with their settings.
+    pub(super) looks: usize,
     started: usize,
     links: BTreeSet<(usize, LinkId)>,
     /// By their arrival, with the copier that they belong to.
@@ -102,6 +104,7 @@ impl World {
             append_bytes_max: usize::MAX,
             break_links_at: None,
             registry: (None, 0),
+            looks: 0,
             started: 0,
             links: BTreeSet::new(),
             messages: BTreeMap::new(),
@@ -256,7 +259,10 @@ impl World {
         let source = &self.source;
         match request {
             Request::Topics { .. } if source.is_too_old => Answer::Topics(Err(error(ErrorKind::Unsupported))),
-            Request::Topics { .. } => Answer::Topics(Ok(source.list())),
+            Request::Topics { with_settings } => {
+                self.looks += usize::from(*with_settings);
+                Answer::Topics(Ok(source.list()))
+            }
             Request::Compare(_) => Answer::Compared(source.differences.clone()),
             Request::Schemas => {
                 self.registry.1 += 1;
