@@ -181,7 +181,13 @@ pub(crate) struct ControlConnections {
 
 impl ControlConnections {
     pub(crate) fn new(settings: ConnectionSettings) -> Self {
-        Self { settings, channels: Mutex::default(), of_members: Mutex::default(), troubles: Mutex::default(), bundles: Arc::default() }
+        Self {
+            settings,
+            channels: Mutex::default(),
+            of_members: Mutex::default(),
+            troubles: Mutex::default(),
+            bundles: Arc::default(),
+        }
     }
 
     /// Records that the broker at `address` responded. This clears the broker's last failure, so the client no longer

@@ -175,11 +175,17 @@ class NewMember:
         self.owned = b"\1"
 
     def beat(self) -> None:
+        self.ask()
+        self.hear()
+
+    def ask(self) -> None:
         subscription = b"\0" if self.epoch else b"\2\2t"
         who = b"\0\4new" + bytes([len(self.id) + 1]) + self.id + struct.pack(">i", self.epoch)
-        answer = self.kafka.succeed(
-            68, 0, who + b"\0\0" + struct.pack(">i", 120_000) + subscription + b"\0" + self.owned + b"\0", 5
-        )
+        self.kafka.send(68, 0, who + b"\0\0" + struct.pack(">i", 120_000) + subscription + b"\0" + self.owned + b"\0")
+
+    def hear(self) -> None:
+        answer = self.kafka.receive()
+        expect(struct.unpack_from(">h", answer, 5)[0], 0, "the code of a heartbeat")
         # The message is null, and a member id of this length takes one more byte.
         rest = answer[8 + max(1, answer[8]) :]
         self.epoch, _, has_assignment = struct.unpack_from(">iib", rest)
@@ -212,10 +218,14 @@ def members(count: int) -> None:
 
     beats = line("classic: a heartbeat of each", lambda: beat(classic), b, times=3)
     line("classic: a commit of each", commit, b, floor=beats, times=3)
-    new = [NewMember(kafka, it) for it in range(count)]
+    new = [NewMember(member.kafka, number) for number, member in enumerate(classic)]
 
     def has_settled() -> bool:
-        beat(new)
+        # Side by side, as real members do. A join waits for its assignment, so one after another each would get its own.
+        for member in new:
+            member.ask()
+        for member in new:
+            member.hear()
         return all(it.has_one_partition() for it in new)
 
     line(

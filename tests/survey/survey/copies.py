@@ -101,7 +101,8 @@ def mirror_rows(source: Broker, floor: Line | None, has_copied: Callable[[Broker
         needed=True,
     )
     if rest:
-        line("mirror run, 10 s at rest", lambda: run(lambda: time.sleep(10)), source, copy)
+        idle = line("both brokers, 10 s at rest", lambda: time.sleep(10), source, copy)
+        line("mirror run, 10 s at rest", lambda: run(lambda: time.sleep(10)), source, copy, floor=idle)
     for name, flags in ("", []), (" --records", ["--records"]):
 
         def compare() -> None:
