@@ -40,6 +40,8 @@ pub(super) struct Commit {
     pub(super) lsn: Lsn,
     /// Keys and values for the pipe's own topic.
     pub(super) state: Vec<(&'static str, Vec<u8>)>,
+    /// Whether it may be put off, so that the next commit takes its place.
+    pub(super) may_wait: bool,
 }
 
 impl Chunk {

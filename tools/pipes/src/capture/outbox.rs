@@ -1,7 +1,7 @@
 //! Passes records to a task that sends and commits them, while the decoder goes on.
 //!
 //! There are two chunks. The decoder fills one while the task has the other, so memory is bounded, and a commit takes
-//! all that has arrived during the one before.
+//! all that has arrived during the one before. In a backlog, many small chunks share a commit.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,8 +22,13 @@ use crate::pipe::Pipe;
 pub(super) const COMMIT_BYTES: usize = 6 << 20;
 /// Size from which a chunk is sent without a commit.
 pub(super) const SPILL_BYTES: usize = 8 << 20;
-/// While commits follow each other within this time, each begins the next transaction, which saves a round trip.
+/// While commits follow each other within this time, each begins the next transaction, which saves a round trip. A
+/// longer pause ends that transaction, and one whose commit is put off.
 const BUSY_GAP: Duration = Duration::from_millis(100);
+/// A commit costs each of its partitions a batch and a marker. One that may wait is put off until the transaction has
+/// this size or age. The producer may hold all these records.
+const PUT_OFF_BYTES: usize = 32 << 20;
+const PUT_OFF_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Outbox {
     /// The chunk that is being filled.
@@ -45,14 +50,26 @@ struct Writer {
     empty: mpsc::Sender<Chunk>,
     /// When the open transaction got its first record.
     began: Option<Instant>,
-    /// Number of records in the open transaction.
+    /// Number and size of the records in the open transaction.
     records: u64,
+    bytes: usize,
+    /// A chunk that has arrived, and belongs to the next transaction.
+    early: Option<Chunk>,
+}
+
+/// What ends a transaction.
+#[derive(Default)]
+struct Due {
+    /// `None` for a transaction without records.
+    commit: Option<Commit>,
+    /// It goes back only after the commit, so that the decoder can wait for that.
+    chunk: Option<Chunk>,
 }
 
 impl Outbox {
     pub(super) fn start(pipe: &Pipe, committer: Committer, progress: Arc<Progress>) -> Self {
         let ((full, to_send), (sent, empty)) = (mpsc::channel(1), mpsc::channel(1));
-        let writer = Writer { pipe: pipe.clone(), progress, full: to_send, empty: sent, began: None, records: 0 };
+        let writer = Writer { pipe: pipe.clone(), progress, full: to_send, empty: sent, began: None, records: 0, bytes: 0, early: None };
         let mut task = JoinSet::new();
         task.spawn(writer.run(committer));
         Self { chunk: Chunk::default(), whole: Some(0), spare: Some(Chunk::default()), full, empty, task }
@@ -128,42 +145,65 @@ impl Writer {
     async fn write(&mut self, committer: &mut Committer) -> Result<()> {
         let mut transaction = committer.producer.begin().await?;
         let (mut is_inherited, mut last_commit) = (false, None::<Instant>);
-        loop {
-            let next =
-                if is_inherited { timeout(BUSY_GAP, self.full.recv()).await } else { Ok(self.full.recv().await) };
-            is_inherited = false;
-            let mut chunk = match next {
-                Ok(Some(chunk)) => chunk,
-                Ok(None) => return Ok(transaction.abort().await?),
-                // An inherited transaction is open, and would time out in a pause.
-                Err(_) => {
-                    transaction.commit().await?;
-                    transaction = committer.producer.begin().await?;
-                    continue;
+        while let Some(Due { commit, chunk }) = self.fill(&transaction, is_inherited).await? {
+            if let Some(commit) = &commit {
+                for (key, value) in &commit.state {
+                    transaction.send(Record::to(&committer.topic).key(*key).value(value)).await?;
                 }
-            };
-            let began = *self.began.get_or_insert_with(Instant::now);
-            self.send(&transaction, &chunk).await?;
-            if let Some(commit) = chunk.commit.take() {
-                for (key, value) in commit.state {
-                    transaction.send(Record::to(&committer.topic).key(key).value(value)).await?;
-                }
-                is_inherited = self.records > 0 && last_commit.is_some_and(|last| began - last < BUSY_GAP);
-                if is_inherited {
-                    transaction = transaction.commit_and_begin().await?;
-                } else {
-                    transaction.commit().await?;
-                    transaction = committer.producer.begin().await?;
-                }
+            }
+            is_inherited = self.records > 0 && self.began.zip(last_commit).is_some_and(|(began, last)| began - last < BUSY_GAP);
+            if is_inherited {
+                transaction = transaction.commit_and_begin().await?;
+            } else {
+                transaction.commit().await?;
+                transaction = committer.producer.begin().await?;
+            }
+            if let Some(commit) = commit {
                 self.progress.committed.store(commit.lsn.0, Ordering::Relaxed);
                 let records = std::mem::take(&mut self.records);
                 self.pipe.update(|status| status.records += records);
-                (self.began, last_commit) = (None, Some(Instant::now()));
+                (self.began, self.bytes, last_commit) = (None, 0, Some(Instant::now()));
             }
-            chunk.clear(2 * SPILL_BYTES);
-            // The decoder may have ended.
-            let _ = self.empty.try_send(chunk);
+            if let Some(chunk) = chunk {
+                self.give_back(chunk);
+            }
         }
+        Ok(transaction.abort().await?)
+    }
+
+    /// Sends chunks until a commit is due. Returns `None` once the decoder has ended.
+    async fn fill(&mut self, transaction: &Transaction<'_>, is_inherited: bool) -> Result<Option<Due>> {
+        // What a pause commits, since an open transaction would time out in it.
+        let mut at_pause = is_inherited.then(Due::default);
+        loop {
+            let next = match self.early.take() {
+                None if at_pause.is_some() => timeout(BUSY_GAP, self.full.recv()).await,
+                None => Ok(self.full.recv().await),
+                early => Ok(early),
+            };
+            let Ok(next) = next else { return Ok(at_pause) };
+            let Some(mut chunk) = next else { return Ok(None) };
+            // Whole transactions of the database neither wait for a large one, nor are they aborted with it.
+            if chunk.commit.is_none() && at_pause.as_ref().is_some_and(|due| due.commit.is_some()) {
+                self.early = Some(chunk);
+                return Ok(at_pause);
+            }
+            let began = *self.began.get_or_insert_with(Instant::now);
+            self.send(transaction, &chunk).await?;
+            let has_room = self.bytes < PUT_OFF_BYTES && began.elapsed() < PUT_OFF_MAX;
+            let commit = chunk.commit.take();
+            if commit.as_ref().is_some_and(|commit| !(commit.may_wait && has_room)) {
+                return Ok(Some(Due { commit, chunk: Some(chunk) }));
+            }
+            at_pause = commit.map(|commit| Due { commit: Some(commit), chunk: None });
+            self.give_back(chunk);
+        }
+    }
+
+    fn give_back(&self, mut chunk: Chunk) {
+        chunk.clear(2 * SPILL_BYTES);
+        // The decoder may have ended.
+        let _ = self.empty.try_send(chunk);
     }
 
     async fn send(&mut self, transaction: &Transaction<'_>, chunk: &Chunk) -> Result<()> {
@@ -171,6 +211,7 @@ impl Writer {
             transaction.send(chunk.record(entry)).await?;
         }
         self.records += chunk.entries.len() as u64;
+        self.bytes += chunk.bytes.len();
         Ok(())
     }
 }

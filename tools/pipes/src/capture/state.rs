@@ -21,6 +21,8 @@ const USUAL_TIMEOUT: u64 = 900;
 const TIMEOUT_MAX: u64 = i32::MAX as u64 / 1000;
 /// The producer's buffer, and so the largest record.
 const BUFFER_BYTES: usize = 64 << 20;
+/// No reader sees a record before its commit, which sends all batches. So they can grow until then.
+const LINGER: Duration = Duration::from_secs(1);
 
 /// Where the pipe is, and in which database. Every commit stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,7 +163,7 @@ impl Committer {
     /// permission for the cluster, so it is found by bisection. A refused request fences no producer.
     pub(super) async fn take_over(pipe: &Pipe) -> Result<Self> {
         // A key stays in one partition, and the search for it would hold up every deletion.
-        let producer = pipe.client.producer().tombstones_follow_keys(false);
+        let producer = pipe.client.producer().tombstones_follow_keys(false).linger(LINGER);
         let producer =
             producer.buffer_bytes(BUFFER_BYTES).record_bytes_max(BUFFER_BYTES).transactional_id(pipe.topic());
         let (mut newest, mut allowed, mut refused) = (None, 0_u64, TIMEOUT_MAX + 1);

@@ -36,9 +36,10 @@ const POLL_MAX: Duration = Duration::from_secs(60);
 /// Without records, the position is committed after this time or this much WAL, so that the slot can drop that.
 const IDLE_COMMIT_EVERY: Duration = Duration::from_secs(10);
 const IDLE_COMMIT_BYTES: u64 = 16 << 20;
-/// With this much WAL to go, no reader is near the present. Commits then wait for `BACKLOG_COMMIT_BYTES` of records.
+/// With this much WAL to go, no reader is near the present. Commits may then wait.
 const BACKLOG_BYTES: u64 = 1 << 20;
-const BACKLOG_COMMIT_BYTES: usize = 4 << 20;
+/// A chunk of this size is still in the processor's cache when the producer copies it.
+const BACKLOG_CHUNK_BYTES: usize = 512 << 10;
 /// The catalog is read for at most this share of the time, but at least every `LOOK_GAP_MAX`.
 const LOOK_SHARE: u32 = 300;
 const LOOK_GAP_MAX: Duration = Duration::from_secs(60);
@@ -171,15 +172,12 @@ impl<'a> Stream<'a> {
 
     /// Commits up to the last mark, as soon as the commit before has ended.
     pub(super) async fn commit(&mut self) -> Result<()> {
-        self.outbox.ready().await?;
-        let commit = self.next_commit();
-        self.outbox.hand_over(Some(commit));
-        Ok(())
+        self.hand_over(false).await
     }
 
     /// Commits all whole transactions, and ends the sessions.
     pub(super) async fn finish(mut self) -> Result<()> {
-        let commit = self.next_commit();
+        let commit = self.next_commit(false);
         self.outbox.finish(commit).await?;
         self.feed.finish().await;
         self.connection.close().await;
@@ -369,11 +367,18 @@ impl<'a> Stream<'a> {
         }
         let (bytes, is_in_backlog) = (self.outbox.chunk.bytes.len(), self.is_in_backlog());
         self.progress.is_in_backlog.store(is_in_backlog, Ordering::Relaxed);
-        let has_enough = bytes >= if is_in_backlog { BACKLOG_COMMIT_BYTES } else { 1 };
+        let has_enough = bytes >= if is_in_backlog { BACKLOG_CHUNK_BYTES } else { 1 };
         if bytes >= COMMIT_BYTES || ((has_enough || self.is_commit_wanted || self.is_changed) && self.outbox.is_ready())
         {
-            self.commit().await?;
+            self.hand_over(is_in_backlog).await?;
         }
+        Ok(())
+    }
+
+    async fn hand_over(&mut self, may_wait: bool) -> Result<()> {
+        self.outbox.ready().await?;
+        let commit = self.next_commit(may_wait);
+        self.outbox.hand_over(Some(commit));
         Ok(())
     }
 
@@ -387,13 +392,15 @@ impl<'a> Stream<'a> {
         Ok(())
     }
 
-    fn next_commit(&mut self) -> Commit {
+    fn next_commit(&mut self, may_wait: bool) -> Commit {
         self.position.lsn = Some(self.lsn.0);
         let has_tables = std::mem::take(&mut self.is_changed) || self.commits_without_tables >= TABLES_EVERY;
         self.commits_without_tables = if has_tables { 0 } else { self.commits_without_tables + 1 };
         (self.last_commit, self.is_commit_wanted) = ((Instant::now(), self.lsn), false);
         let tables = has_tables.then(|| stored(&self.tables));
-        Commit { lsn: self.lsn, state: state::records(&self.position, tables.as_ref()) }
+        // A commit that took this one's place would lack the tables.
+        let may_wait = may_wait && !has_tables;
+        Commit { lsn: self.lsn, state: state::records(&self.position, tables.as_ref()), may_wait }
     }
 
     fn warn_once(&mut self, text: String) {

@@ -42,14 +42,17 @@ async fn copy_goes_on_after_its_last_committed_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_beyond_the_buffers_appears_whole_or_not_at_all() {
-    let sql = "create table t (id int primary key, body text); alter table t replica identity full";
+    let sql = "create table t (id int primary key, body text);
+        alter table t replica identity full, alter body set storage external";
     let Some(shop) = Shop::new(sql, "tables = ['t']").await else { return };
     shop.world.client.admin().create_topic(NewTopic::new(shop.topic("t")).partitions(1)).await.unwrap();
-    let running = shop.run().await;
+    shop.run().await.stop().await;
+    // In this backlog, the first row's commit is put off, and must not be aborted with the others.
+    shop.sql("insert into t values (0, repeat('x', 600000))");
     shop.sql("insert into t select g, repeat('x', case g when 19 then 1100000 else 500000 end) from generate_series(1, 19) g");
     // The first 8 MiB are sent before the last row turns out to be too large for the topic.
-    assert!(running.ended().await.to_string().contains("raise its `max.message.bytes`"));
-    assert_eq!(operations(&shop.changes("t", 0).await), "");
+    assert!(shop.start().ended().await.to_string().contains("raise its `max.message.bytes`"));
+    assert_eq!(operations(&shop.changes("t", 0).await), "c");
 
     shop.world
         .client
@@ -58,7 +61,7 @@ async fn transaction_beyond_the_buffers_appears_whole_or_not_at_all() {
         .await
         .unwrap();
     let _running = shop.run().await;
-    assert_eq!(operations(&shop.changes("t", 1).await), "c".repeat(19));
+    assert_eq!(operations(&shop.changes("t", 2).await), "c".repeat(20));
 }
 
 #[tokio::test(flavor = "multi_thread")]
