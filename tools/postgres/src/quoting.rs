@@ -15,7 +15,10 @@ pub fn quote_text(text: &str) -> String {
 
 /// Appends one value in the text format of `COPY`.
 pub fn push_copy_text(out: &mut Vec<u8>, mut text: &[u8]) {
-    while let Some(at) = text.iter().position(|byte| matches!(byte, b'\\' | b'\t' | b'\n' | b'\r')) {
+    let is_special = |byte: &u8| (*byte == b'\\') | (*byte == b'\t') | (*byte == b'\n') | (*byte == b'\r');
+    // Without an early exit, this looks at many bytes at once.
+    let has_special = text.iter().fold(false, |found, byte| found | is_special(byte));
+    while has_special && let Some(at) = text.iter().position(is_special) {
         let letter = match text[at] {
             b'\t' => b't',
             b'\n' => b'n',

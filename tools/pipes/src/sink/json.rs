@@ -1,19 +1,14 @@
 //! Splits JSON into its fields, whose values stay the text that they are. So a number keeps all its digits.
 
 use std::borrow::Cow;
-use std::fmt;
 
-use serde::de::{MapAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use flowstone_schemas::json::syntax;
+use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 /// The fields of an object in their order, each with its value as JSON.
 #[derive(Default)]
 pub(super) struct Fields<'a>(pub(super) Vec<(Cow<'a, str>, &'a str)>);
-
-/// Without this wrapper, serde copies every name.
-#[derive(Deserialize)]
-struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl<'a> Fields<'a> {
     pub(super) fn parse(json: &'a str) -> Result<Self, String> {
@@ -21,7 +16,19 @@ impl<'a> Fields<'a> {
             // Serde's message would quote the value.
             return Err("it is not a JSON object".to_owned());
         }
-        serde_json::from_str(json).map_err(|error| format!("it is not valid JSON: {error}"))
+        let text = |part: &[u8]| &json[part.as_ptr().addr() - json.as_ptr().addr()..][..part.len()];
+        let (mut fields, mut fault) = (Vec::with_capacity(16), None);
+        let is_valid = syntax::each_member(json.as_bytes(), |name, value| match name.plain {
+            Some(plain) => fields.push((Cow::Borrowed(text(plain)), text(value))),
+            None => match string(text(name.json)) {
+                Ok(name) => fields.push((name, text(value))),
+                Err(why) => fault = Some(why),
+            },
+        });
+        if !is_valid {
+            fault = Some(serde_json::from_str::<IgnoredAny>(json).err().map(|it| it.to_string()).unwrap_or_default());
+        }
+        fault.map_or(Ok(Self(fields)), |why| Err(format!("it is not valid JSON: {why}")))
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&'a str> {
@@ -31,27 +38,6 @@ impl<'a> Fields<'a> {
     /// Like [`Self::get`], but `None` for null too.
     pub(super) fn present(&self, name: &str) -> Option<&'a str> {
         self.get(name).filter(|json| *json != "null")
-    }
-}
-
-impl<'de> Deserialize<'de> for Fields<'de> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Fields(Vec::with_capacity(16)))
-    }
-}
-
-impl<'de> Visitor<'de> for Fields<'de> {
-    type Value = Self;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
-        while let Some((Name(name), value)) = map.next_entry::<Name<'de>, &'de RawValue>()? {
-            self.0.push((name, value.get()));
-        }
-        Ok(self)
     }
 }
 
