@@ -53,7 +53,7 @@ impl Writer<'_> {
         loop {
             match timeout(PING_EVERY, batches.recv()).await {
                 Ok(Some(batch)) => {
-                    if self.write(batch).await? == Written::Outdated {
+                    if self.write(batch, !batches.is_empty()).await? == Written::Outdated {
                         return Ok(Written::Outdated);
                     }
                 }
@@ -64,10 +64,10 @@ impl Writer<'_> {
     }
 
     /// Halves what fails, and keeps the order. That also gets changes past a constraint which only their reordering broke.
-    async fn write(&mut self, mut batch: Batch) -> Result<Written> {
+    async fn write(&mut self, mut batch: Batch, is_followed: bool) -> Result<Written> {
         let mut parts = Vec::from_iter(std::iter::once(0..batch.entries.len()));
         while let Some(Range { start, end }) = parts.pop() {
-            let reason = match self.commit(&batch, &batch.entries[start..end]).await? {
+            let reason = match self.commit(&batch, &batch.entries[start..end], is_followed).await? {
                 Ok(Written::All) => continue,
                 Ok(Written::Outdated) => return Ok(Written::Outdated),
                 Err(reason) => reason,
@@ -91,13 +91,17 @@ impl Writer<'_> {
     }
 
     /// The inner error is why the database does not take one of the records.
-    async fn commit(&mut self, batch: &Batch, entries: &[Entry]) -> Result<Result<Written, String>> {
+    ///
+    /// If another batch is waiting, the commit does not wait for the disk: the last one's flush covers it. A crash
+    /// loses rows only together with their positions.
+    async fn commit(&mut self, batch: &Batch, entries: &[Entry], is_followed: bool) -> Result<Result<Written, String>> {
         let ends = entries.chunk_by(|a, b| a.fetch == b.fetch).filter_map(<[Entry]>::last);
         let moved: Positions = ends.map(|entry| batch.position_after(entry)).collect();
         let script = self.script(batch, entries, &moved);
         let data = Vec::from_iter(script.data.iter().map(Vec::as_slice));
+        let commit = if is_followed { "SET LOCAL synchronous_commit = off; COMMIT" } else { "COMMIT" };
         let outcome = match self.connection.copy_in(&script.sql, &data).await.map(|counts| script.miss(&counts)) {
-            Ok(None) => self.connection.execute("COMMIT").await.map(|_| None),
+            Ok(None) => self.connection.execute(commit).await.map(|_| None),
             other => other,
         };
         if outcome.as_ref().map_or_else(|error| !error.is_retriable(), Option::is_some) {
