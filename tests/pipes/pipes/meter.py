@@ -14,6 +14,8 @@ from harness.process import Process
 MEASUREMENT_TIMEOUT = 1800
 # Seconds between two looks at a condition.
 LOOK_EVERY = 0.01
+# Looks at a costly condition are this share of the time so far apart.
+COSTLY_LOOK_SHARE = 0.01
 
 
 @dataclass(frozen=True)
@@ -54,11 +56,12 @@ class Meter:
                 return time.time()
             expect(time.monotonic() < deadline, f"waited {MEASUREMENT_TIMEOUT} s for {what}")
 
-    def watch(self, what: str, condition: Callable[[], object]) -> float:
-        """Like `wait`, for a condition that returns at once."""
+    def watch(self, what: str, condition: Callable[[], object], is_costly: bool = False) -> float:
+        """Like `wait`, for a condition that returns at once. A costly one would slow down what is measured."""
+        began = time.monotonic()
 
         def look() -> object:
-            time.sleep(LOOK_EVERY)
+            time.sleep(max(LOOK_EVERY, is_costly * COSTLY_LOOK_SHARE * (time.monotonic() - began)))
             return condition()
 
         return self.wait(what, look)

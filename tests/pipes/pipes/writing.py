@@ -57,7 +57,7 @@ class Writing:
         pipe = Runner(self._context, self._cluster, runner.to_postgres(self._context, target.name, self._name, target))
         meter = Meter(pipe.process)
         began = meter.watch("the runner", lambda: pipe.readiness() == "ready")
-        ended = meter.watch("the last row", lambda: pipe.records() >= self.rows)
+        ended = meter.watch("the last row", lambda: pipe.records() >= self.rows, is_costly=True)
         figures = meter.figures(self.rows, ended - began)
         expect_equal(pipe.records(), self.rows, "the records that the pipe has written")
         pipe.stop()

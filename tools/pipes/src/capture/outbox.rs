@@ -69,7 +69,16 @@ struct Due {
 impl Outbox {
     pub(super) fn start(pipe: &Pipe, committer: Committer, progress: Arc<Progress>) -> Self {
         let ((full, to_send), (sent, empty)) = (mpsc::channel(1), mpsc::channel(1));
-        let writer = Writer { pipe: pipe.clone(), progress, full: to_send, empty: sent, began: None, records: 0, bytes: 0, early: None };
+        let writer = Writer {
+            pipe: pipe.clone(),
+            progress,
+            full: to_send,
+            empty: sent,
+            began: None,
+            records: 0,
+            bytes: 0,
+            early: None,
+        };
         let mut task = JoinSet::new();
         task.spawn(writer.run(committer));
         Self { chunk: Chunk::default(), whole: Some(0), spare: Some(Chunk::default()), full, empty, task }
@@ -151,7 +160,8 @@ impl Writer {
                     transaction.send(Record::to(&committer.topic).key(*key).value(value)).await?;
                 }
             }
-            is_inherited = self.records > 0 && self.began.zip(last_commit).is_some_and(|(began, last)| began - last < BUSY_GAP);
+            is_inherited =
+                self.records > 0 && self.began.zip(last_commit).is_some_and(|(began, last)| began - last < BUSY_GAP);
             if is_inherited {
                 transaction = transaction.commit_and_begin().await?;
             } else {
