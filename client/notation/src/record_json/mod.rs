@@ -81,31 +81,55 @@ pub fn nullable(bytes: Option<&[u8]>, out: &mut Vec<u8>) {
 /// Appends a JSON string, with the bytes that `serde_json` writes.
 ///
 /// The library makes two calls for each quote, and most values are JSON that is full of them. Here a quote costs no
-/// branch. The checks do not stop early, so that the compiler can test many bytes at once.
+/// branch: the bytes are spread over a buffer of backslashes.
 fn text(string: &str, out: &mut Vec<u8>) {
-    const CHUNK_BYTES: usize = 128;
-    let needs_backslash = |byte: u8| (byte == b'"') | (byte == b'\\');
-    if string.bytes().fold(u8::MAX, u8::min) < b' ' {
-        // Writing a string to memory cannot fail.
-        let _ = serde_json::to_writer(out, string);
-        return;
-    }
+    /// The buffer has space for twice this.
+    const CHUNK_BYTES: usize = 120;
+    let (start, mut rest) = (out.len(), string.as_bytes());
     out.push(b'"');
-    for chunk in string.as_bytes().chunks(CHUNK_BYTES) {
-        if !chunk.iter().fold(false, |found, byte| found | needs_backslash(*byte)) {
-            out.extend_from_slice(chunk);
+    while !rest.is_empty() {
+        if let Some((block, after)) = rest.split_first_chunk::<32>().filter(|(block, _)| is_plain(block)) {
+            out.extend_from_slice(block);
+            rest = after;
             continue;
         }
-        let (mut escaped, mut length) = ([b'\\'; 2 * CHUNK_BYTES], 0);
-        for &byte in chunk {
-            length += usize::from(needs_backslash(byte));
-            // The remainder changes nothing, but saves the check of the index.
-            escaped[length % (2 * CHUNK_BYTES)] = byte;
-            length += 1;
-        }
-        out.extend_from_slice(&escaped[..length]);
+        let (chunk, after) = rest.split_at(rest.len().min(CHUNK_BYTES));
+        let (mut escaped, mut length) = ([b'\\'; 256], 0_u16);
+        let mut put = |byte: &u8| {
+            length += WIDTHS[usize::from(*byte)];
+            escaped[usize::from(length as u8)] = *byte;
+        };
+        // The compiler unrolls a loop of a fixed length.
+        let (words, tail) = chunk.as_chunks::<8>();
+        words.iter().for_each(|word| word.iter().for_each(&mut put));
+        tail.iter().for_each(put);
+        let Some(escaped) = escaped.get(1..usize::from(length) + 1) else {
+            out.truncate(start);
+            // Writing a string to memory cannot fail.
+            let _ = serde_json::to_writer(out, string);
+            return;
+        };
+        out.extend_from_slice(escaped);
+        rest = after;
     }
     out.push(b'"');
+}
+
+/// The length of each byte in a JSON string. A control character overflows the buffer of [`text`], and so is left to
+/// the library.
+static WIDTHS: [u16; 256] = {
+    let (mut widths, mut byte) = ([1; 256], 0);
+    (widths[b'"' as usize], widths[b'\\' as usize]) = (2, 2);
+    while byte < b' ' as usize {
+        widths[byte] = 256;
+        byte += 1;
+    }
+    widths
+};
+
+/// Returns whether no byte needs an escape. It does not stop early, so that the compiler tests many bytes at once.
+fn is_plain(block: &[u8; 32]) -> bool {
+    !block.iter().fold(false, |found, &byte| found | (byte == b'"') | (byte == b'\\') | (byte < b' '))
 }
 
 #[cfg(test)]
