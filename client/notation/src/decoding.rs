@@ -18,8 +18,9 @@ pub struct Decoding<'a> {
 
 impl<'a> Decoding<'a> {
     /// `decoder` has loaded the schemas of the parts that will be asked for. Without it, nothing is decoded.
+    #[inline]
     pub fn new(record: &'a RecordView<'a>, decoder: Option<&'a Decoder>) -> Self {
-        Self { record, decoder, parts: Default::default() }
+        Self { record, decoder: decoder.filter(|decoder| !decoder.is_empty()), parts: Default::default() }
     }
 
     /// Notes the schemas that these `parts` of a fetched record name.
@@ -40,9 +41,10 @@ impl<'a> Decoding<'a> {
     }
 
     /// Returns `None` if the part names no schema.
+    #[inline]
     pub fn get(&self, part: Part) -> Option<&Decoded> {
+        let decoder = self.decoder?;
         let decode = || {
-            let decoder = self.decoder?;
             let named = part.named(self.record.part(part), self.record.headers.iter().copied())?;
             Some(decoder.decode(named.in_topic(self.record.topic)))
         };
@@ -50,6 +52,7 @@ impl<'a> Decoding<'a> {
     }
 
     /// Returns the part's JSON, if it could be decoded.
+    #[inline]
     pub fn json(&self, part: Part) -> Option<&str> {
         self.get(part)?.json.as_deref().ok()
     }

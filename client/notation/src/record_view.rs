@@ -24,12 +24,14 @@ pub struct RecordView<'a> {
 
 impl<'a> RecordView<'a> {
     /// Returns the key or the value.
+    #[inline]
     pub fn part(&self, part: Part) -> Option<&'a [u8]> {
         if part == Part::Key { self.key } else { self.value }
     }
 }
 
 impl<'a> From<RecordRef<'a>> for RecordView<'a> {
+    #[inline]
     fn from(record: RecordRef<'a>) -> Self {
         RecordView {
             topic: record.topic(),

@@ -154,6 +154,12 @@ impl Decoder {
         }
     }
 
+    /// Returns whether no key or value that was noted names a schema.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.noted.is_empty()
+    }
+
     /// Returns whether [`Self::load`] has anything to do.
     pub fn needs_loading(&self) -> bool {
         !self.unloaded.is_empty()

@@ -144,6 +144,7 @@ impl RecordBatch {
     }
 
     /// Returns the record at this index; `None` if the batch has fewer records.
+    #[inline]
     pub fn get(&self, index: usize) -> Option<RecordRef<'_>> {
         self.places.get(index).map(|place| RecordRef { batch: self, place })
     }
@@ -229,6 +230,7 @@ impl<'a> RecordRef<'a> {
     }
 
     /// Returns the record's headers as (key, value) pairs, in order. A key may occur more than once.
+    #[inline]
     pub fn headers(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
         let chunk = &self.batch.chunks[self.place.chunk as usize];
         headers_at(chunk, self.place.headers_at as usize, self.place.header_count as usize)
