@@ -13,6 +13,25 @@ pub(super) struct Decimal<'a> {
     after: &'a [u8],
 }
 
+/// A [`Decimal`] that owns its digits.
+#[derive(Clone, Debug)]
+pub(super) struct OwnedDecimal {
+    sign: i8,
+    scale: i64,
+    digits: Vec<u8>,
+}
+
+impl OwnedDecimal {
+    pub(super) fn parse(text: &[u8]) -> Option<Self> {
+        let Decimal { sign, scale, before, after } = Decimal::parse(text)?;
+        Some(Self { sign, scale, digits: [before, after].concat() })
+    }
+
+    pub(super) fn get(&self) -> Decimal<'_> {
+        Decimal { sign: self.sign, scale: self.scale, before: &self.digits, after: &[] }
+    }
+}
+
 impl<'a> Decimal<'a> {
     /// Parses a number as JSON writes it. Also accepts `+1`, `007`, `.5` and `5.`.
     pub(super) fn parse(text: &'a [u8]) -> Option<Self> {

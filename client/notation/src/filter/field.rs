@@ -48,7 +48,15 @@ pub(super) enum Found<'a> {
 type Test<'a> = &'a dyn Fn(Found<'_>) -> bool;
 
 /// The names with which a filter's paths begin, for the key and for the value.
-pub(super) type FirstNames = [Vec<String>; 2];
+pub(super) type FirstNames = [Names; 2];
+
+/// A set of names that rules most others out without comparing them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Names {
+    names: Vec<String>,
+    /// Has the [mark](Self::mark) of each name.
+    marks: u64,
+}
 
 /// The record under test. It passes the JSON of its key and of its value only once, however many fields are compared.
 pub(super) struct Subject<'a> {
@@ -67,6 +75,27 @@ struct Document<'a> {
 
 /// Names, each with the text of its value.
 type Members<'a> = SmallVec<[(&'a str, &'a [u8]); 4]>;
+
+impl Names {
+    fn add(&mut self, name: &str) {
+        self.marks |= Self::mark(name.as_bytes());
+        self.names.push(name.to_owned());
+    }
+
+    #[inline(always)]
+    fn find(&self, given: &[u8]) -> Option<&str> {
+        if self.marks & Self::mark(given) == 0 {
+            return None;
+        }
+        self.names.iter().map(String::as_str).find(|name| name.as_bytes() == given)
+    }
+
+    /// Returns one bit, which depends on the name's length and on its last byte.
+    #[inline(always)]
+    fn mark(name: &[u8]) -> u64 {
+        1 << ((name.len() * 8 + usize::from(name.last().copied().unwrap_or(0))) % 64)
+    }
+}
 
 impl<'a> Subject<'a> {
     pub(super) fn new(decoding: &'a Decoding<'a>, names: &'a FirstNames) -> Self {
@@ -145,7 +174,7 @@ impl Field {
         if let (Some(part), Self::Key(path) | Self::Value(path)) = (self.part(), self)
             && let Some(Step::Name(name)) = path.first()
         {
-            names[part as usize].push(name.clone());
+            names[part as usize].add(name);
         }
     }
 
@@ -159,13 +188,16 @@ impl Field {
 }
 
 impl<'a> Document<'a> {
-    fn read(bytes: &'a [u8], names: &'a [String]) -> Option<Self> {
+    fn read(bytes: &'a [u8], names: &'a Names) -> Option<Self> {
         let (json, mut members) = (without_mark(bytes).trim_ascii(), Members::new());
         let is_json = match json.first() {
             Some(b'{') => each_member(json, |given, member| {
-                let find = |given: &[u8]| names.iter().find(|name| name.as_bytes() == given);
-                if let Some(name) = given.plain.map_or_else(|| find(&unquoted(given.json)), find) {
-                    members.push((name.as_str(), member));
+                let name = match given.plain {
+                    Some(plain) => names.find(plain),
+                    None => names.find(&unquoted(given.json)),
+                };
+                if let Some(name) = name {
+                    members.push((name, member));
                 }
             }),
             _ => is_valid(json),

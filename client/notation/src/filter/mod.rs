@@ -37,7 +37,7 @@ use std::str::FromStr;
 use flowstone_registry::Part;
 use regex::bytes::Regex;
 
-use self::comparison::Comparison;
+use self::comparison::{Comparison, Right};
 use self::field::{Field, FirstNames, Subject};
 use self::time::TimeComparison;
 use crate::{Decoding, RecordView, binary};
@@ -151,17 +151,16 @@ impl Condition {
     fn only_keys(&self) -> Option<Vec<Vec<u8>>> {
         match self {
             // `key = null` also selects records without a key.
-            Self::Compare(Field::Key(path), Comparison::Equals(key), _) if path.is_empty() && key != "null" => {
+            Self::Compare(Field::Key(path), Comparison::Equals(Right { text: key, .. }), _) if path.is_empty() && key != "null" => {
                 let lower_case = key.to_ascii_lowercase();
                 Some(std::iter::once(key.as_bytes().to_vec()).chain(binary::guessed_as(&lower_case)).collect())
             }
-            Self::Compare(Field::As(field, read_as), Comparison::Equals(key), _)
+            Self::Compare(Field::As(field, read_as), Comparison::Equals(Right { text: key, .. }), _)
                 if matches!(**field, Field::Key(_)) =>
             {
                 Some(vec![read_as.write(key)?])
             }
             Self::All(conditions) => conditions.iter().find_map(Self::only_keys),
-            Self::Any(conditions) if conditions.len() == 1 => conditions[0].only_keys(),
             _ => None,
         }
     }

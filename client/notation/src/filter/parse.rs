@@ -8,7 +8,7 @@
 
 use std::cmp::Ordering;
 
-use super::comparison::Comparison;
+use super::comparison::{Comparison, Right};
 use super::decimal::Decimal;
 use super::field::{Field, Step};
 use super::time::TimeComparison;
@@ -59,7 +59,7 @@ impl<'a> Parser<'a> {
         while self.keyword(&OR) {
             alternatives.push(self.all()?);
         }
-        Ok(Condition::Any(alternatives))
+        Ok(joined(alternatives, Condition::Any))
     }
 
     fn all(&mut self) -> Parsed<Condition> {
@@ -68,7 +68,7 @@ impl<'a> Parser<'a> {
             self.keyword(&AND);
             conditions.push(self.single()?);
         }
-        Ok(Condition::All(conditions))
+        Ok(joined(conditions, Condition::All))
     }
 
     fn single(&mut self) -> Parsed<Condition> {
@@ -269,6 +269,10 @@ impl<'a> Parser<'a> {
     }
 }
 
+fn joined(mut conditions: Vec<Condition>, join: fn(Vec<Condition>) -> Condition) -> Condition {
+    if conditions.len() == 1 { conditions.remove(0) } else { join(conditions) }
+}
+
 fn is_separator(letter: char) -> bool {
     letter.is_whitespace() || letter == '(' || letter == ')'
 }
@@ -288,6 +292,7 @@ fn compare_with(field: &Field, operator: &str, right: String, filter: &str, now_
         }
         _ => right,
     };
+    let right = Right::new(right);
     Ok(match operator {
         "<" => Comparison::Ordered(Ordering::is_lt, right),
         "<=" => Comparison::Ordered(Ordering::is_le, right),

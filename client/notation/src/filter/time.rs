@@ -41,7 +41,7 @@ impl TimeComparison {
             Comparison::Ordered(accepts, right) => (Some(*accepts), right),
             Comparison::Matches(_) => return None,
         };
-        let text = right.trim_start_matches('@');
+        let text = right.text.trim_start_matches('@');
         let limit = Time::parse(text)
             .or_else(|| text.parse::<u64>().ok().map(|number| Time::Number(number.into())))
             .or_else(|| parse_moment(text, now_ms).ok().map(|ms| Time::Instant(i128::from(ms) * MS_NANOS)));
@@ -106,6 +106,7 @@ fn nanos(text: &str) -> Option<i128> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::filter::comparison::Right;
     use crate::filter::Verdict::{Match, NoMatch, NotDecoded};
 
     const NOW_MS: i64 = 1_723_542_120_000;
@@ -135,8 +136,8 @@ mod tests {
             ("1970-01-03", Equal, "2"),
             ("23:59:00.000", Equal, "23:59:00"),
         ] {
-            let ordered = |accepts| verdict(field, &Comparison::Ordered(accepts, right.to_owned()));
-            let equals = verdict(field, &Comparison::Equals(right.to_owned()));
+            let ordered = |accepts| verdict(field, &Comparison::Ordered(accepts, Right::new(right.to_owned())));
+            let equals = verdict(field, &Comparison::Equals(Right::new(right.to_owned())));
             let expected = [Less, Equal, Greater].map(|it| Some(Verdict::of(it == order)));
             assert_eq!([ordered(Ordering::is_lt), equals, ordered(Ordering::is_gt)], expected, "{field} {right}");
         }
@@ -144,11 +145,11 @@ mod tests {
 
     #[test]
     fn time_is_not_ordered_against_something_else() {
-        let after = |field, right: &str| verdict(field, &Comparison::Ordered(Ordering::is_gt, right.to_owned()));
+        let after = |field, right: &str| verdict(field, &Comparison::Ordered(Ordering::is_gt, Right::new(right.to_owned())));
         for right in ["yesterday", "-1M", "1h", "09:00:00", "éé:é"] {
             assert_eq!(after(NOW, right), Some(NotDecoded), "{right}");
         }
-        assert_eq!(verdict(NOW, &Comparison::Equals("null".to_owned())), Some(NoMatch));
+        assert_eq!(verdict(NOW, &Comparison::Equals(Right::new("null".to_owned()))), Some(NoMatch));
         assert_eq!([after(NOW, "2024-08"), after("soon", "-1h"), after(NOW, "0")], [None, None, Some(Match)]);
     }
 }
