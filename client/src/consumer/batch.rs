@@ -122,6 +122,14 @@ impl RecordBatch {
         self.chunks.iter().map(Bytes::len).sum::<usize>() + size_of_val(self.places.as_slice())
     }
 
+    /// Copies the records into memory of their own. Until then, however few they are, they may keep a connection's buffer
+    /// of about 2 MiB allocated, which [`memory_bytes`](Self::memory_bytes) does not show.
+    #[doc(hidden)]
+    pub fn detach(&mut self) {
+        self.chunks.iter_mut().for_each(|chunk| *chunk = Bytes::copy_from_slice(chunk));
+        self.places.shrink_to_fit();
+    }
+
     /// Returns the partition's high watermark at the time the broker sent this batch.
     pub fn high_watermark(&self) -> i64 {
         self.high_watermark

@@ -299,7 +299,7 @@ impl Feed {
         let next = timeout_at(deadline, poll_fn(|context| self.poll_readers(context))).await;
         let piece = match next {
             Ok((Ok(Fetched { batch, .. }), is_decided)) => {
-                Piece { batch, is_undecided: self.decided.is_some() && !is_decided }
+                Piece::new(batch, self.decided.is_some() && !is_decided)
             }
             Ok((Err(error), _)) => return self.overlook(error).map(|()| None),
             Err(_) => return Ok(None),

@@ -22,6 +22,8 @@ pub(super) struct Piece {
     pub(super) batch: RecordBatch,
     /// Whether its transactions may still have been open, in a read that marks records.
     pub(super) is_undecided: bool,
+    /// Whether it shares no memory with a connection.
+    is_detached: bool,
 }
 
 /// Pieces of one topic.
@@ -33,6 +35,10 @@ pub(super) struct Kept {
 }
 
 impl Piece {
+    pub(super) fn new(batch: RecordBatch, is_undecided: bool) -> Self {
+        Self { batch, is_undecided, is_detached: false }
+    }
+
     pub(super) fn offsets(&self) -> Range<i64> {
         self.batch.start_offset()..self.batch.next_offset()
     }
@@ -68,10 +74,6 @@ impl Kept {
         self.bytes
     }
 
-    pub(super) fn count(&self) -> usize {
-        self.pieces.len()
-    }
-
     /// Takes or frees memory, so that there is enough for the pieces and `more_bytes`. Returns whether that fits.
     pub(super) fn reserve(&mut self, more_bytes: usize) -> bool {
         self.space.resize((self.bytes + more_bytes).div_ceil(KIB)).is_ok()
@@ -98,13 +100,11 @@ impl Kept {
         Some(piece)
     }
 
-    /// Drops all but `count` pieces. The small ones cost least to fetch again.
-    pub(super) fn retain_largest(&mut self, count: usize) {
-        let mut sizes = Vec::from_iter(self.pieces.iter().map(|(place, piece)| (piece.memory_bytes(), *place)));
-        sizes.sort_unstable();
-        for (bytes, place) in sizes.into_iter().rev().skip(count) {
-            self.pieces.remove(&place);
-            self.bytes -= bytes;
+    /// Copies each piece out of its connection's buffer, so that it holds only the memory that it counts.
+    pub(super) fn detach(&mut self) {
+        for piece in self.pieces.values_mut().filter(|piece| !piece.is_detached) {
+            piece.batch.detach();
+            piece.is_detached = true;
         }
     }
 

@@ -22,9 +22,6 @@ use crate::visitor::{Sharing, Visitor};
 const KEPT_FOR: Duration = Duration::from_secs(30);
 /// Maximum number of pages whose batches wait. A further one replaces the oldest.
 const ENTRIES_MAX: usize = 256;
-/// Maximum number of pieces that wait; a page leaves half at most. However small a piece is, it may keep a connection's
-/// buffer of about 2 MiB allocated, which its size does not show.
-const PIECES_MAX: usize = 128;
 
 /// What pages on one broker have left.
 #[derive(Clone)]
@@ -108,11 +105,11 @@ impl UserShelf {
     }
 
     pub(super) fn put(&self, start: PageStart, mut leftover: Leftover) {
-        leftover.kept.retain_largest(PIECES_MAX / 2);
         let own_bytes = size_of_val(&*start.positions) + size_of_val(&*start.versions) + size_of_val(&*leftover.pasts);
         if !self.reserve(&mut leftover.kept, own_bytes) {
             return;
         }
+        leftover.kept.detach();
         let (until, entries) = (Instant::now() + KEPT_FOR, Arc::downgrade(&self.shelf.entries));
         let expiry = Task::spawn(&Handle::current(), async move {
             sleep_until(until).await;
@@ -122,9 +119,8 @@ impl UserShelf {
             Ok(())
         });
         let mut entries = self.shelf.entries.lock();
-        let mut pieces = leftover.kept.count() + entries.iter().map(|entry| entry.leftover.kept.count()).sum::<usize>();
-        while entries.len() == ENTRIES_MAX || pieces > PIECES_MAX {
-            pieces -= entries.pop_front().expect("one page's pieces fit").leftover.kept.count();
+        if entries.len() == ENTRIES_MAX {
+            entries.pop_front();
         }
         entries.push_back(Entry { user: self.user.clone(), start, leftover, until, _expiry: expiry });
     }

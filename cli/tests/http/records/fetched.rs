@@ -58,6 +58,20 @@ async fn pages_and_exports_fetch_each_byte_at_most_twice() {
 }
 
 #[tokio::test]
+async fn pages_of_many_partitions_fetch_each_byte_at_most_twice() {
+    let cluster = Cluster::open();
+    let (api, topic) = (cluster.api(1), topic(&cluster.api(1), 70).await);
+    write_numbers(&api, &topic, 0..420, 70).await;
+    api.get(&format!("{topic}/records?format=jsonl&order=any")).await.text();
+    let stored = fetched(&cluster, &topic).await;
+
+    let pages = pages_from(&api, &topic, "limit=10", read(&api, &topic, "limit=10").await).await;
+    assert_eq!(Vec::from_iter(pages.iter().flat_map(numbers)), Vec::from_iter(0..420));
+    let paged = fetched(&cluster, &topic).await - stored;
+    assert!(stored > 0.0 && paged <= 2.0 * stored, "{paged} bytes of {stored}");
+}
+
+#[tokio::test]
 async fn short_page_fetches_no_batch_far_behind_its_records() {
     let cluster = Cluster::open();
     let (api, topic) = (cluster.api(2), topic(&cluster.api(2), 1).await);
