@@ -12,12 +12,14 @@
 //! with the first time is next. If it has no found record, the merge waits for its window. Within a partition, records
 //! keep the order of their offsets, whatever their timestamps are.
 
+mod queue;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
+use self::queue::Queue;
 use super::range::Span;
 use super::scan::{Scanned, Tally};
 
@@ -33,9 +35,8 @@ const GROWTH: u64 = 8;
 pub(super) struct Merge {
     is_backwards: bool,
     lanes: Vec<Lane>,
-    /// The rank and the index of each lane that has records left. The first is next.
-    queue: BTreeSet<(Option<i64>, usize)>,
-    /// The part of `queue` whose lanes have neither found records nor a window.
+    queue: Queue,
+    /// The rank and the index of each lane in `queue` that has neither found records nor a window.
     idle: BTreeSet<(Option<i64>, usize)>,
     /// The indexes of the lanes that have a window.
     open: BTreeSet<usize>,
@@ -96,9 +97,10 @@ impl Merge {
             window: None,
         };
         let lanes: Vec<_> = spans.into_iter().map(lane).collect();
-        let queue: BTreeSet<_> =
+        let idle: BTreeSet<_> =
             lanes.iter().enumerate().filter_map(|(index, lane)| Some((lane.rank(is_backwards)?, index))).collect();
-        let (idle, open) = (queue.clone(), BTreeSet::new());
+        let (mut queue, open) = (Queue::new(lanes.len()), BTreeSet::new());
+        idle.iter().for_each(|&(rank, index)| queue.set(index, Some(rank)));
         Self { is_backwards, lanes, queue, idle, open, limit: u64::MAX, taken: 0, held_bytes: 0, held_bytes_max }
     }
 
@@ -109,12 +111,12 @@ impl Merge {
 
     /// Returns the next record; `None` if a window must be read first, or at the end.
     pub(super) fn peek(&self) -> Option<&Scanned> {
-        self.lanes[self.queue.first()?.1].found.front()
+        self.lanes[self.queue.first()?].found.front()
     }
 
     /// Removes the record that [`Self::peek`] returns.
     pub(super) fn pop(&mut self) {
-        let Some(&(_, index)) = self.queue.first() else { return };
+        let Some(index) = self.queue.first() else { return };
         let taken = self.change(index, |lane| lane.found.pop_front());
         self.held_bytes -= taken.as_ref().map_or(0, Scanned::memory_bytes);
         self.taken += 1;
@@ -131,12 +133,12 @@ impl Merge {
     }
 
     pub(super) fn is_finished(&self) -> bool {
-        self.queue.is_empty()
+        self.queue.first().is_none()
     }
 
     /// Returns the timestamp up to which all partitions are read.
     pub(super) fn time(&self) -> Option<i64> {
-        self.queue.first()?.0.map(|rank| if self.is_backwards { !rank } else { rank })
+        self.lanes[self.queue.first()?].rank(self.is_backwards)?.map(|rank| if self.is_backwards { !rank } else { rank })
     }
 
     /// Returns each partition with the offset that divides the taken records from the others.
@@ -151,7 +153,7 @@ impl Merge {
 
     /// Opens the window that is needed soonest, and returns its partition and its offsets.
     pub(super) fn open_window(&mut self) -> Option<(i32, Range<i64>)> {
-        let (has_room, first) = (self.held_bytes <= self.held_bytes_max, self.queue.first()?.1);
+        let (has_room, first) = (self.held_bytes <= self.held_bytes_max, self.queue.first()?);
         let can_open = |index: usize| index == first || has_room && !self.lanes[index].is_next_too_large;
         let &(rank, index) = self.idle.iter().find(|(_, index)| can_open(*index))?;
         if self.open.len() >= if rank.is_none() { FIRST_OPEN_MAX } else { OPEN_MAX } {
@@ -217,20 +219,17 @@ impl Merge {
     /// Changes a lane, and moves it to its new place in the queue.
     fn change<T>(&mut self, index: usize, change: impl FnOnce(&mut Lane) -> T) -> T {
         let lane = &mut self.lanes[index];
-        let ranks = |lane: &Lane| {
-            let rank = lane.rank(self.is_backwards);
-            [rank, rank.filter(|_| lane.found.is_empty() && lane.window.is_none())]
+        let idle_rank = |lane: &Lane| {
+            if lane.found.is_empty() && lane.window.is_none() { lane.rank(self.is_backwards) } else { None }
         };
-        let before = ranks(lane);
-        let result = change(lane);
-        for ((before, after), set) in before.into_iter().zip(ranks(lane)).zip([&mut self.queue, &mut self.idle]) {
-            if before != after {
-                if let Some(rank) = before {
-                    set.remove(&(rank, index));
-                }
-                set.extend(after.map(|rank| (rank, index)));
-            }
+        if let Some(rank) = idle_rank(lane) {
+            self.idle.remove(&(rank, index));
         }
+        let result = change(lane);
+        if let Some(rank) = idle_rank(lane) {
+            self.idle.insert((rank, index));
+        }
+        self.queue.set(index, lane.rank(self.is_backwards));
         result
     }
 }
