@@ -26,10 +26,12 @@ const PREFETCH_BYTES: usize = 2 << 20;
 const AHEAD_BYTES: usize = 32 << 20;
 /// Longest time for which a page waits for fetches that only the next page needs.
 const AHEAD_WAIT: Duration = Duration::from_millis(500);
-/// Size of a slice. Between two slices other tasks run, and a cancelled read ends.
+/// Size of a slice. After slices of this size other tasks run, and a cancelled read ends.
 const SLICE_BYTES: usize = 256 << 10;
 /// What a record counts in a slice apart from its own bytes.
 const RECORD_BYTES: usize = 128;
+/// What a call of [`Feed::next`] counts apart from its records.
+const STEP_BYTES: usize = 4 << 10;
 /// Longest time between two calls of [`Feed::check`].
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of checks for which a partition may be out of reach. An election takes less time.
@@ -53,6 +55,8 @@ pub(super) struct Feed {
     fetches_ahead: bool,
     /// Whether an earlier page has led to this read, so that a further one is likely.
     is_continued: bool,
+    /// Size of the slices since other tasks have last run.
+    busy_bytes: usize,
     check_at: Instant,
     /// Checks that found an obstacle, less those that found none. An attempt that is under way looks like none.
     obstructed: u32,
@@ -94,6 +98,7 @@ impl Feed {
             missed: Vec::new(),
             fetches_ahead: true,
             is_continued: false,
+            busy_bytes: 0,
             check_at: Instant::now() + CHECK_INTERVAL,
             obstructed: 0,
         })
@@ -166,6 +171,11 @@ impl Feed {
             None => self.obstructed = self.obstructed.saturating_sub(1),
         }
         Ok(())
+    }
+
+    /// Returns whether each fetched batch has been kept for as long as the read may need it.
+    pub(super) fn keeps_all(&self) -> bool {
+        self.fetches_ahead
     }
 
     /// Returns the size of the last batch. After a large one, the brokers are taken to have sent their prefetch too.
@@ -336,7 +346,11 @@ impl Feed {
     /// Returns the next slice of any partition. Returns `None` at the deadline, and after a piece that is only kept.
     pub(super) async fn next(&mut self, deadline: Instant) -> Result<Option<Slice<'_>>, Fault> {
         // Yielding comes first, so that the caller counts the memory of a new batch before other reads run.
-        tokio::task::yield_now().await;
+        if self.busy_bytes >= SLICE_BYTES {
+            tokio::task::yield_now().await;
+            self.busy_bytes = 0;
+        }
+        self.busy_bytes += STEP_BYTES;
         self.current = self.piece_at_hand();
         if self.current.is_none() {
             self.fetch_missed().await.map_err(Fault::Other)?;
@@ -351,6 +365,7 @@ impl Feed {
             bytes += RECORD_BYTES + scan::size(record);
             next += 1;
         }
+        self.busy_bytes += bytes;
         let slice = Slice { batch: &piece.batch, indexes: first..next, is_undecided: piece.is_undecided };
         lane.pass(slice.next_offset());
         Ok(Some(slice))

@@ -29,6 +29,10 @@ const OPEN_MAX: usize = 8;
 const FIRST_OPEN_MAX: usize = 64;
 /// Size of the records in a window at which it stops growing. Then little is fetched in vain behind its end.
 const WINDOW_BYTES: u64 = 32 << 20;
+/// Memory for found records at which narrow windows aim: all together, and each at least. The records are then still in
+/// the processor's cache when they are taken.
+const NARROW_TOTAL_BYTES: usize = 1 << 20;
+const NARROW_BYTES_MIN: usize = 32 << 10;
 /// Largest factor by which a window is wider than the one before.
 const GROWTH: u64 = 8;
 
@@ -46,6 +50,8 @@ pub(super) struct Merge {
     /// Memory of the found records of all lanes. It exceeds `held_bytes_max` by one record for each open window at most.
     held_bytes: usize,
     held_bytes_max: usize,
+    /// Whether windows are narrow. That pays only while the next window finds the rest of a batch without a fetch.
+    pub(super) is_narrow: bool,
 }
 
 /// The state of one partition.
@@ -101,7 +107,7 @@ impl Merge {
             lanes.iter().enumerate().filter_map(|(index, lane)| Some((lane.rank(is_backwards)?, index))).collect();
         let (mut queue, open) = (Queue::new(lanes.len()), BTreeSet::new());
         idle.iter().for_each(|&(rank, index)| queue.set(index, Some(rank)));
-        Self { is_backwards, lanes, queue, idle, open, limit: u64::MAX, taken: 0, held_bytes: 0, held_bytes_max }
+        Self { is_backwards, lanes, queue, idle, open, limit: u64::MAX, taken: 0, held_bytes: 0, held_bytes_max, is_narrow: false }
     }
 
     /// Keeps the windows as narrow as `limit` records allow. More can still be taken.
@@ -196,7 +202,9 @@ impl Merge {
         }
         self.open.remove(&index);
         self.held_bytes += window.found_bytes;
-        self.change(index, |lane| lane.close_window(is_backwards, share))
+        let narrow = (NARROW_TOTAL_BYTES / self.lanes.len()).max(NARROW_BYTES_MIN);
+        let aim = if self.is_narrow { share.min(narrow) } else { share };
+        self.change(index, |lane| lane.close_window(is_backwards, aim))
     }
 
     /// Gives up the window of a backward merge if it begins below `log_start`, where records were deleted. Returns
@@ -251,7 +259,7 @@ impl Lane {
         Some(time.map(|time| if is_backwards { !time } else { time }))
     }
 
-    fn close_window(&mut self, is_backwards: bool, share: usize) -> Option<Tally> {
+    fn close_window(&mut self, is_backwards: bool, found_bytes_aim: usize) -> Option<Tally> {
         let Window { mut offsets, found, found_bytes, mut tally, time, left_out, .. } = self.window.take()?;
         match &left_out {
             Some(record) if is_backwards => (offsets.start, tally) = (record.offset + 1, tally - record.tally),
@@ -272,7 +280,7 @@ impl Lane {
         self.read += width;
         self.read_in_vain = if self.found.is_empty() { self.read_in_vain + width } else { 0 };
         let scaled = |room: u64, used: u64| width.saturating_mul(room).checked_div(used).unwrap_or(u64::MAX);
-        let fitting = scaled(WINDOW_BYTES, tally.bytes).min(scaled(share as u64 * 7 / 8, found_bytes as u64));
+        let fitting = scaled(WINDOW_BYTES, tally.bytes).min(scaled(found_bytes_aim as u64 * 7 / 8, found_bytes as u64));
         self.width = if self.is_next_too_large { 1 } else { fitting.min(width.saturating_mul(GROWTH)).max(1) };
         Some(tally)
     }

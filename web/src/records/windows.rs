@@ -15,6 +15,7 @@ pub(super) async fn advance(
     scanner: &mut Scanner,
     deadline: Instant,
 ) -> Result<Tally, Failure> {
+    merge.is_narrow = feed.keeps_all();
     while let Some((partition, offsets)) = merge.open_window() {
         feed.start(partition, offsets);
     }
