@@ -57,6 +57,7 @@ async fn fill(mut reading: Reading, wait: Duration) -> Result<Counted<Vec<u8>>, 
         json!(reason),
         json!(progress)
     );
+    text.shrink_to(2 * text.len());
     reading.memory.resize(text.len())?;
     Ok(reading.memory.keep_with(text))
 }

@@ -142,6 +142,12 @@ impl Reading {
             if is_full {
                 break;
             }
+            if taken.records == 0 && !self.scanner.is_search() {
+                // A text that grows is copied again and again.
+                let left = self.limit.min(self.progress.total).saturating_sub(self.progress.matches).min(records_max);
+                let expected = with_margin(left.saturating_mul(record.text.len() as u64));
+                taken.text.reserve(expected.min(bytes_max as u64) as usize);
+            }
             taken.text.extend_from_slice(&record.text);
             taken.records += 1;
             self.progress.matches += 1;
