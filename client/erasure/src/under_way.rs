@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flowstone_client::keys::ErasureState;
-use flowstone_client::{Client, ErrorCode, Result};
+use flowstone_client::{Client, ErrorCode, OffsetSpec, Result, TopicSummary};
 use flowstone_protocol::{ErrorCode as Code, pb};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -17,6 +17,9 @@ use crate::scope::restricted_user;
 /// Time for the whole list, and for one topic. A partition without a leader must not hide the other topics.
 const LIST_WITHIN: Duration = Duration::from_secs(20);
 const TOPIC_WITHIN: Duration = Duration::from_secs(8);
+/// Time for ruling out topics that have never had an erasure, and the number of topics in one such lookup.
+const RULE_OUT_WITHIN: Duration = Duration::from_secs(3);
+const RULE_OUT_TOPICS: usize = 250;
 /// Each partition notes its own time. Erasures that follow each other this closely count as one.
 const TOGETHER_MS: i64 = 10_000;
 /// Number of topics that a sentence names.
@@ -52,15 +55,18 @@ pub struct OpenErasure {
 }
 
 impl UnderWay {
-    /// Asks every partition of the topics that the user may read. It reads no log.
+    /// Asks every partition of the topics that the user may describe. It reads no log. The erasures of a topic that the
+    /// user may not read are unknown; `may_read` tells the others by their names.
     ///
     /// # Errors
     /// Those of listing the topics. A topic that fails is named in [`missing`](Self::missing).
     #[inline(never)]
-    pub fn list(client: &Client) -> BoxFuture<'_, Result<Self>> {
+    pub fn list<'a>(client: &'a Client, may_read: &'a (dyn Fn(&str) -> bool + Sync)) -> BoxFuture<'a, Result<Self>> {
         Box::pin(async move {
             let deadline = Instant::now() + LIST_WITHIN;
-            let topics = client.admin().list_topics().await?;
+            let mut topics = client.admin().list_topics().await?;
+            let untouched = never_erased(client, &topics).await;
+            topics.retain(|topic| !(untouched.contains(&topic.name) && may_read(&topic.name)));
 
             let mut questions = Vec::new();
             for topic in &topics {
@@ -87,6 +93,30 @@ impl UnderWay {
             Ok(list)
         })
     }
+}
+
+/// Returns topics of which no partition has ever had an erasure. Few calls tell that of very many topics. A partition
+/// that does not answer in time leaves out all topics of its lookup.
+async fn never_erased(client: &Client, topics: &[TopicSummary]) -> BTreeSet<String> {
+    let deadline = Instant::now() + RULE_OUT_WITHIN;
+    let mut lookups = Vec::new();
+    for some in topics.chunks(RULE_OUT_TOPICS) {
+        lookups.push(never_erased_until(client, some, deadline).boxed());
+    }
+    several(lookups).await.into_iter().flatten().collect()
+}
+
+async fn never_erased_until(client: &Client, topics: &[TopicSummary], deadline: Instant) -> Vec<String> {
+    let mut queries = Vec::new();
+    for topic in topics {
+        queries.extend((0..topic.partitions).map(|partition| (topic.name.as_str(), partition, OffsetSpec::End)));
+    }
+    let admin = client.admin();
+    let Ok(Ok(logs)) = timeout_at(deadline, admin.list_offsets_linearizable(&queries)).await else { return Vec::new() };
+    let untouched = logs
+        .chunk_by(|one, next| one.topic == next.topic)
+        .filter(|logs| logs.iter().all(|log| log.erasures_version == Some(0)));
+    untouched.map(|logs| logs[0].topic.clone()).collect()
 }
 
 async fn of_topic_until(client: &Client, topic: &str, deadline: Instant) -> Result<Vec<OpenErasure>> {

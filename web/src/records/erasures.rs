@@ -3,6 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{Error, ErrorCode};
 use flowstone_erasure::key_file::{self, KeyFile};
 use flowstone_erasure::{Eraser, Key, Request, UnderWay};
@@ -60,7 +61,9 @@ pub(super) async fn status(call: Call) -> Answer {
 
 pub(super) async fn under_way(call: Call) -> Answer {
     let client = call.client()?;
-    Ok(json(StatusCode::OK, &UnderWay::list(&client).await?))
+    let visitor = &call.visitor;
+    let may_read = |topic: &str| visitor.may(Operation::Read, &Resource::topic(topic));
+    Ok(json(StatusCode::OK, &UnderWay::list(&client, &may_read).await?))
 }
 
 pub(super) fn refuse_conditions(call: &Call) -> Result<(), Failure> {

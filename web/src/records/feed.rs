@@ -308,9 +308,7 @@ impl Feed {
     async fn receive(&mut self, deadline: Instant) -> Result<Option<Piece>, Error> {
         let next = timeout_at(deadline, poll_fn(|context| self.poll_readers(context))).await;
         let piece = match next {
-            Ok((Ok(Fetched { batch, .. }), is_decided)) => {
-                Piece::new(batch, self.decided.is_some() && !is_decided)
-            }
+            Ok((Ok(Fetched { batch, .. }), is_decided)) => Piece::new(batch, self.decided.is_some() && !is_decided),
             Ok((Err(error), _)) => return self.overlook(error).map(|()| None),
             Err(_) => return Ok(None),
         };

@@ -107,7 +107,18 @@ impl Merge {
             lanes.iter().enumerate().filter_map(|(index, lane)| Some((lane.rank(is_backwards)?, index))).collect();
         let (mut queue, open) = (Queue::new(lanes.len()), BTreeSet::new());
         idle.iter().for_each(|&(rank, index)| queue.set(index, Some(rank)));
-        Self { is_backwards, lanes, queue, idle, open, limit: u64::MAX, taken: 0, held_bytes: 0, held_bytes_max, is_narrow: false }
+        Self {
+            is_backwards,
+            lanes,
+            queue,
+            idle,
+            open,
+            limit: u64::MAX,
+            taken: 0,
+            held_bytes: 0,
+            held_bytes_max,
+            is_narrow: false,
+        }
     }
 
     /// Keeps the windows as narrow as `limit` records allow. More can still be taken.
@@ -144,7 +155,9 @@ impl Merge {
 
     /// Returns the timestamp up to which all partitions are read.
     pub(super) fn time(&self) -> Option<i64> {
-        self.lanes[self.queue.first()?].rank(self.is_backwards)?.map(|rank| if self.is_backwards { !rank } else { rank })
+        self.lanes[self.queue.first()?]
+            .rank(self.is_backwards)?
+            .map(|rank| if self.is_backwards { !rank } else { rank })
     }
 
     /// Returns each partition with the offset that divides the taken records from the others.

@@ -27,12 +27,11 @@ pub(super) struct Right {
 impl Comparison {
     pub(super) fn holds(&self, found: Found<'_>) -> bool {
         match (self, found) {
-            (Self::Ordered(_, limit), Found::Bytes(bytes)) if limit.number.is_none() => {
-                self.holds(Found::Text(bytes))
-            }
+            (Self::Ordered(_, limit), Found::Bytes(bytes)) if limit.number.is_none() => self.holds(Found::Text(bytes)),
             // The digits of a UUID have no case.
             (Self::Equals(wanted), Found::Bytes(bytes)) => {
-                bytes == wanted.text.as_bytes() || binary::guess(bytes).is_some_and(|text| text.eq_ignore_ascii_case(&wanted.text))
+                bytes == wanted.text.as_bytes()
+                    || binary::guess(bytes).is_some_and(|text| text.eq_ignore_ascii_case(&wanted.text))
             }
             (_, Found::Bytes(bytes)) => {
                 self.holds(Found::Text(bytes))

@@ -151,7 +151,9 @@ impl Condition {
     fn only_keys(&self) -> Option<Vec<Vec<u8>>> {
         match self {
             // `key = null` also selects records without a key.
-            Self::Compare(Field::Key(path), Comparison::Equals(Right { text: key, .. }), _) if path.is_empty() && key != "null" => {
+            Self::Compare(Field::Key(path), Comparison::Equals(Right { text: key, .. }), _)
+                if path.is_empty() && key != "null" =>
+            {
                 let lower_case = key.to_ascii_lowercase();
                 Some(std::iter::once(key.as_bytes().to_vec()).chain(binary::guessed_as(&lower_case)).collect())
             }

@@ -106,8 +106,8 @@ fn nanos(text: &str) -> Option<i128> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::filter::comparison::Right;
     use crate::filter::Verdict::{Match, NoMatch, NotDecoded};
+    use crate::filter::comparison::Right;
 
     const NOW_MS: i64 = 1_723_542_120_000;
     const NOW: &str = "2024-08-13T09:42:00.000Z";
@@ -145,7 +145,8 @@ mod tests {
 
     #[test]
     fn time_is_not_ordered_against_something_else() {
-        let after = |field, right: &str| verdict(field, &Comparison::Ordered(Ordering::is_gt, Right::new(right.to_owned())));
+        let after =
+            |field, right: &str| verdict(field, &Comparison::Ordered(Ordering::is_gt, Right::new(right.to_owned())));
         for right in ["yesterday", "-1M", "1h", "09:00:00", "éé:é"] {
             assert_eq!(after(NOW, right), Some(NotDecoded), "{right}");
         }
