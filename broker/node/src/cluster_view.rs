@@ -157,10 +157,21 @@ pub struct Watcher {
     /// Id of the last forced recovery of the metadata log that this watcher has seen. When the id changes, the client
     /// is sent the full metadata again.
     recovery: i64,
-    /// Leader and leader epoch of each partition, as last sent to the watching client.
-    leaders: HashMap<TopicPartition, (Option<BrokerId>, LeaderEpoch)>,
+    /// The topics as the watching client knows them.
+    known: HashMap<TopicId, KnownTopic>,
+    /// Number of partitions of `known`.
+    partitions: usize,
     /// Brokers that were considered dead when the last metadata update was sent to the watching client.
     dead: HashSet<BrokerId>,
+}
+
+/// A topic at a watcher's last look.
+#[derive(Debug)]
+struct KnownTopic {
+    /// While this reference is kept, any change of the topic, even of a leader, gives the table another `Arc`.
+    topic: Arc<Topic>,
+    /// Leader and leader epoch of each partition, as last sent to the watching client.
+    leaders: Vec<(Option<BrokerId>, LeaderEpoch)>,
 }
 
 /// Changes of the cluster metadata since the previous update that was sent to a watching client.
@@ -184,7 +195,8 @@ impl Watcher {
             include_internal,
             told: None,
             recovery: 0,
-            leaders: HashMap::new(),
+            known: HashMap::new(),
+            partitions: 0,
             dead: HashSet::new(),
         }
     }
@@ -195,25 +207,33 @@ impl Watcher {
         loop {
             if self.told.is_some() {
                 // Changes often come together. The pause combines them into one update.
-                tokio::time::sleep(pause_between_looks(self.leaders.len())).await;
+                tokio::time::sleep(pause_between_looks(self.partitions)).await;
             }
             self.changes.borrow_and_update();
-            self.replicas.borrow_and_update();
-            self.disk_hangs.borrow_and_update();
-            if let Some(update) = self.update() {
+            let have_replicas_changed = self.replicas.borrow_and_update().has_changed();
+            let has_disk_changed = self.disk_hangs.borrow_and_update().has_changed();
+            if let Some(update) = self.update(have_replicas_changed || has_disk_changed) {
                 return Some(update);
             }
             tokio::select! {
                 changed = self.changes.changed() => changed.ok()?,
-                changed = self.replicas.changed() => changed.ok()?,
-                changed = self.disk_hangs.changed() => changed.ok()?,
+                // The next look must still see these changes.
+                changed = self.replicas.changed() => {
+                    changed.ok()?;
+                    self.replicas.mark_changed();
+                }
+                changed = self.disk_hangs.changed() => {
+                    changed.ok()?;
+                    self.disk_hangs.mark_changed();
+                }
                 changed = self.permissions.changed() => changed.ok()?,
             }
         }
     }
 
     /// Returns the metadata changes since the last update sent to the watching client, or `None` if there are none.
-    fn update(&mut self) -> Option<Update> {
+    /// `has_local_change` says whether this broker's replicas or its disk have changed since the last call.
+    fn update(&mut self, has_local_change: bool) -> Option<Update> {
         let recovery = self.node.table.with(MetadataTable::recovery);
         if std::mem::replace(&mut self.recovery, recovery) != recovery {
             self.told = None;
@@ -230,22 +250,29 @@ impl Watcher {
         let deleted = if self.told.is_some() { deleted } else { None };
         let whole = deleted.is_none();
         let mut topics = Vec::new();
-        let mut leaders = HashMap::new();
         // Clients that read from the nearest replica need to know which replicas are alive.
         let turned: HashSet<BrokerId> = view.dead.symmetric_difference(&self.dead).copied().collect();
+        // Most changes of the metadata concern one topic or none, and leave the leaders of the others as they are.
+        let may_concern_all = whole || !turned.is_empty() || has_local_change;
+        let mut known = HashMap::with_capacity(self.known.len());
         for topic in view.topics(&self.caller, self.include_internal) {
-            let mut changed = whole || topic.changed_at > since;
-            for (tp, entry) in topic.entries() {
-                let now = view.leader(&self.node, tp, entry);
-                changed |= self.leaders.get(&tp) != Some(&now);
-                changed |= !turned.is_empty() && entry.replicas().iter().any(|place| turned.contains(&place.broker));
-                leaders.insert(tp, now);
-            }
-            if changed {
-                topics.push(Arc::clone(topic));
-            }
+            let now = match self.known.remove(&topic.id) {
+                Some(before) if !may_concern_all && Arc::ptr_eq(&before.topic, topic) => before,
+                before => {
+                    let leaders = Vec::from_iter(topic.entries().map(|(tp, entry)| view.leader(&self.node, tp, entry)));
+                    let mut places = topic.entries().flat_map(|(_, entry)| entry.replicas());
+                    let has_turned = !turned.is_empty() && places.any(|place| turned.contains(&place.broker));
+                    let has_other_leaders = before.is_none_or(|before| before.leaders != leaders);
+                    if whole || topic.changed_at > since || has_other_leaders || has_turned {
+                        topics.push(Arc::clone(topic));
+                    }
+                    KnownTopic { topic: Arc::clone(topic), leaders }
+                }
+            };
+            known.insert(topic.id, now);
         }
-        self.leaders = leaders;
+        self.partitions = known.values().map(|known| known.leaders.len()).sum();
+        self.known = known;
         self.dead.clone_from(&view.dead);
         self.told = Some(view.applied);
         let deleted = deleted.unwrap_or_default();

@@ -191,6 +191,11 @@ impl LocalReplicas {
         self.slots.read().iter().map(|(tp, slot)| (*tp, slot.clone())).collect()
     }
 
+    /// Returns the partitions of all replicas, in no particular order.
+    pub(super) fn partitions(&self) -> Vec<TopicPartition> {
+        self.slots.read().keys().copied().collect()
+    }
+
     /// Returns the open replicas of one topic, in the order of their partitions.
     pub fn open_of(&self, topic: &Topic) -> Vec<Arc<OpenPartition>> {
         let slots = self.slots.read();

@@ -415,12 +415,14 @@ impl Reconciler {
                 let is_here = |entry: &PartitionEntry| entry.places().any(|place| place.directory == self.directory);
                 looked_at.contains(&tp.topic) && !table.partition(tp).is_some_and(is_here)
             };
-            let here = || self.replicas.all().into_iter().map(|(tp, _)| tp).filter(|tp| tp.topic != METADATA_TOPIC_ID);
-            let gone = if looked_at.is_empty() && deleted.as_ref().is_some_and(HashSet::is_empty) {
-                Vec::new()
+            // Only a deletion needs a look at all replicas, because the table no longer has the topic's partitions.
+            let mut gone: Vec<TopicPartition> = if deleted.as_ref().is_some_and(HashSet::is_empty) {
+                let partitions = changed.iter().flat_map(|wanted| wanted.topic.entries()).map(|(tp, _)| tp);
+                partitions.filter(|tp| self.replicas.get(*tp).is_some()).collect()
             } else {
-                here().filter(|tp| is_deleted(tp.topic) || has_no_place(*tp)).collect()
+                self.replicas.partitions()
             };
+            gone.retain(|tp| tp.topic != METADATA_TOPIC_ID && (is_deleted(tp.topic) || has_no_place(*tp)));
             Differences { applied: table.applied(), recovery, queues, wanted: changed, gone, removal: Removal::Deleted }
         })
     }
