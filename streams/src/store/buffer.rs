@@ -12,12 +12,12 @@ use super::Entries;
 
 /// Memory that an entry takes in the indexes, and while it is sorted.
 const INDEX_BYTES: usize = 56;
-/// Least waste that is worth a new buffer.
+/// Least waste that is worth removing.
 const WASTE_BYTES_MIN: usize = 64 << 10;
 
 /// Writes are appended, and found by their hashes. Only keys that are scanned are also sorted, when they are.
 ///
-/// Entries that are mostly waste are copied without it. So state that lives only for a short time never fills a buffer.
+/// Once half of the entries are waste, that is removed. So state that lives only for a short time never fills a buffer.
 #[derive(Default)]
 pub(super) struct Buffer {
     entries: Entries,
@@ -26,6 +26,8 @@ pub(super) struct Buffer {
     hasher: RandomState,
     /// By the first byte of the keys.
     orders: BTreeMap<u8, Order>,
+    /// The most memory that entries and indexes have taken. They keep it when the waste goes.
+    bytes: usize,
     /// The size of the entries that have been replaced, and of the tombstones that have replaced one.
     waste_bytes: usize,
     /// The tombstones before this index are known to hide a key below the buffer.
@@ -51,15 +53,20 @@ impl Buffer {
     /// Adds entries. `is_below` tells whether the store may have a key outside of the buffer.
     pub(super) fn write(&mut self, entries: &Entries, is_below: &dyn Fn(&[u8]) -> bool) {
         self.since.get_or_insert_with(Instant::now);
-        entries.iter().for_each(|(key, value)| self.push(key, value));
-        if self.waste_bytes > WASTE_BYTES_MIN.max(self.entries.bytes() / 3 * 2) {
-            *self = self.without_waste(is_below);
+        for (key, value) in entries.iter() {
+            self.entries.push(key, value);
+            self.list(self.entries.len() - 1);
+        }
+        self.bytes = self.bytes.max(self.entries.bytes() + self.newest.len() * INDEX_BYTES);
+        if self.waste_bytes > WASTE_BYTES_MIN.max(self.entries.bytes() / 2) {
+            self.remove_waste(is_below);
         }
     }
 
-    fn push(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let (hash, index) = (self.hasher.hash_one(key) as u32, self.entries.len());
-        self.entries.push(key, value);
+    /// Makes an entry the newest of its key.
+    fn list(&mut self, index: usize) {
+        let (key, value) = self.entries.get(index);
+        let hash = self.hasher.hash_one(key) as u32;
         let is_it = |(known, at): &(u32, u32)| *known == hash && self.entries.get(*at as usize).0 == key;
         let entry = self.newest.entry(spread(hash), is_it, |(hash, _)| spread(*hash));
         if let Entry::Occupied(replaced) = &entry {
@@ -69,15 +76,18 @@ impl Buffer {
         entry.insert((hash, index as u32));
     }
 
-    fn without_waste(&self, is_below: &dyn Fn(&[u8]) -> bool) -> Self {
-        let mut kept = Self { newest: HashTable::with_capacity(self.newest.len()), ..Self::default() };
-        for index in self.newest_indexes() {
-            let (key, value) = self.entries.get(index);
-            if value.is_some() || index < self.checked || is_below(key) {
-                kept.push(key, value);
-            }
-        }
-        Self { checked: kept.entries.len(), since: self.since.filter(|_| !kept.entries.is_empty()), ..kept }
+    fn remove_waste(&mut self, is_below: &dyn Fn(&[u8]) -> bool) {
+        let is_needed = |index: &usize| {
+            let (key, value) = self.entries.get(*index);
+            value.is_some() || *index < self.checked || is_below(key)
+        };
+        let needed: Vec<usize> = self.newest_indexes().filter(is_needed).collect();
+        self.entries.keep(&needed);
+        self.newest.clear();
+        self.orders.clear();
+        (0..needed.len()).for_each(|index| self.list(index));
+        (self.waste_bytes, self.checked) = (0, needed.len());
+        self.since = self.since.filter(|_| !needed.is_empty());
     }
 
     /// Returns the index of each key's newest entry, in the order of writing.
@@ -112,7 +122,7 @@ impl Buffer {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.entries.bytes() + self.newest.len() * INDEX_BYTES
+        self.bytes
     }
 }
 

@@ -136,8 +136,8 @@ impl Space {
     fn flush(&self, buffer: &mut Buffer) -> fjall::Result<()> {
         if buffer.since.is_some() {
             self.write_table(buffer.sorted())?;
-            *buffer = Buffer::default();
         }
+        *buffer = Buffer::default();
         self.buffer_bytes.store(0, Ordering::Relaxed);
         Ok(())
     }

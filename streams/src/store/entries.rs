@@ -66,6 +66,19 @@ impl Entries {
         key.len() + value.map_or(0, <[u8]>::len) + size_of::<Place>()
     }
 
+    /// Keeps the entries with these ascending indexes, and the memory of the others. They must not have been sorted.
+    pub(crate) fn keep(&mut self, indexes: &[usize]) {
+        let mut at = 0;
+        for (to, &from) in indexes.iter().enumerate() {
+            let (place, bytes) = (self.places[from], self.bytes_of(from) - size_of::<Place>());
+            self.bytes.copy_within(place.at..place.at + bytes, at);
+            self.places[to] = Place { at, ..place };
+            at += bytes;
+        }
+        self.bytes.truncate(at);
+        self.places.truncate(indexes.len());
+    }
+
     /// Returns indexes of entries in the order of their keys. Equal keys keep their order.
     pub(crate) fn sorted(&self, indexes: impl Iterator<Item = usize>) -> Vec<u32> {
         // Most comparisons need only the first bytes, which then lie side by side.
