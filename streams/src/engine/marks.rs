@@ -62,6 +62,12 @@ impl Marks {
         })
     }
 
+    /// Returns the only shuffle that gets marks, and the firm time for it. No lookup may wait for that shuffle.
+    pub(super) fn only(&self) -> Option<(InputId, i64)> {
+        let [Marked { shuffle, is_awaited: false, settled, .. }] = &self.marked[..] else { return None };
+        Some((*shuffle, settled.firm))
+    }
+
     pub(super) fn hurry(&mut self) {
         self.next_at = i64::MIN;
     }

@@ -11,8 +11,8 @@ use super::input::Input;
 use super::marks::{Marks, Writers};
 use super::shuffle::{self, Mark};
 use super::{
-    CacheBudget, Changelog, Code, Extent, Fetch, InputRecord, Moment, Origin, Outbox, Raw, Scope, Standing, Start,
-    State, StoreRecord, Tick, Timeline, Times, limit, start,
+    CacheBudget, Changelog, Code, Extent, Fetch, InputRecord, Moment, Origin, Outbox, Pace, Raw, Scope, Standing,
+    Start, State, StoreRecord, Tick, Timeline, Times, limit, start,
 };
 use crate::error::{Error, ErrorKind, FailedSum, Result, panic_message};
 use crate::key;
@@ -155,6 +155,15 @@ impl Task {
     pub(crate) fn time(&self) -> Option<i64> {
         let timed = self.inputs.iter().filter(|input| self.scope.layout.plan.inputs[input.id].holds_results);
         timed.map(|input| self.scope.timeline.inputs[input.id].provisional).min().filter(|time| *time > NO_TIME)
+    }
+
+    /// Returns how far the task has come, if it passes one source and its time on to one shuffle.
+    pub(crate) fn pace(&self) -> Option<Pace> {
+        let (layout, (shuffle, time)) = (&self.scope.layout, self.marks.only()?);
+        let [input] = &self.inputs[..] else { return None };
+        let stage = layout.stages.iter().position(|stage| stage.inputs.contains(&shuffle))?;
+        let fetched_at = (input.lag() > 0).then_some(input.active_at);
+        (!layout.plan.inputs[input.id].is_shuffle()).then_some(Pace { stage, time, fetched_at })
     }
 
     /// Returns how many records have come too late, up to the last commit.

@@ -23,7 +23,7 @@ use super::commit::Committer;
 use super::orders::{Claims, Orders};
 use super::shares::Shares;
 use super::slot::{Following, Found, Phase, Slot};
-use crate::engine::{CacheBudget, Changelog, Code, Extent};
+use crate::engine::{CacheBudget, Changelog, Code, Extent, Slowest, Task};
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::{Layout, TaskId};
 use crate::locked;
@@ -266,8 +266,11 @@ fn poll_work(slots: &mut BTreeMap<TaskId, Slot>, bytes_max: usize, context: &mut
     let (now, mut has_worked) = (Timestamp::now().0, false);
     let changed: usize = slots.values().filter_map(Slot::task).map(|task| task.changed_bytes()).sum();
     let left = bytes_max.saturating_sub(changed).div_ceil(slots.len().max(1)).max(bytes_max / 64);
+    let slowest = Slowest::of(slots.values().filter_map(Slot::task).filter_map(Task::pace), now);
     for running in slots.values_mut().filter_map(Slot::running) {
-        has_worked |= running.task.run(now, running.task.changed_bytes() + left, context)?;
+        let is_ahead = running.task.pace().is_some_and(|pace| slowest.holds_up(pace));
+        let bytes_max = if is_ahead { 0 } else { running.task.changed_bytes() + left };
+        has_worked |= running.task.run(now, bytes_max, context)?;
     }
     if has_worked { Poll::Ready(Ok(())) } else { Poll::Pending }
 }
