@@ -125,7 +125,7 @@ pub fn quoted(text: &str) -> String {
 }
 
 /// Appends `text` as a JSON string.
-#[inline]
+#[inline(always)]
 pub(crate) fn push_quoted(out: &mut String, text: &str) {
     if syntax::skip_plain(text.as_bytes(), 0) < text.len() {
         return out.push_str(&quoted(text));

@@ -214,7 +214,7 @@ fn malformed((offset, what): Malformed) -> RecordError {
 }
 
 /// Returns the type and the end of the number at `start`.
-#[inline]
+#[inline(always)]
 fn number(text: &str, start: usize) -> Result<(Types, usize), Malformed> {
     let (whole_end, end) = syntax::number(text.as_bytes(), start)?;
     let is_integer = match &text.as_bytes()[whole_end..end] {

@@ -127,7 +127,7 @@ impl Writer<'_> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn member(&mut self, field: &Field, values: &[Value<'_>], levels_left: usize) {
         self.comma();
         self.out.push_str(&field.json_lead);
@@ -141,20 +141,22 @@ impl Writer<'_> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn field(&mut self, field: &Field, values: &[Value<'_>], levels_left: usize) {
         match field.target {
             Target::Message(entry) if field.is_map => self.map(&self.types[entry], values, levels_left),
-            _ if field.is_repeated() => {
-                self.out.push('[');
-                for value in values.chunks(1) {
-                    self.comma();
-                    self.single(field, value, levels_left);
-                }
-                self.out.push(']');
-            }
+            _ if field.is_repeated() => self.list(field, values, levels_left),
             _ => self.single(field, values, levels_left),
         }
+    }
+
+    fn list(&mut self, field: &Field, values: &[Value<'_>], levels_left: usize) {
+        self.out.push('[');
+        for value in values.chunks(1) {
+            self.comma();
+            self.single(field, value, levels_left);
+        }
+        self.out.push(']');
     }
 
     fn map(&mut self, entry: &Message, entries: &[Value<'_>], levels_left: usize) {
@@ -261,7 +263,7 @@ pub(super) fn scalar(types: &Types, field: &Field, value: Value<'_>, longs: Long
 }
 
 /// Returns false if the value is a string that is not UTF-8.
-#[inline]
+#[inline(always)]
 fn push_scalar(out: &mut String, types: &Types, field: &Field, value: Value<'_>, longs: Longs) -> bool {
     let (bits, mut digits) = (value.number(), itoa::Buffer::new());
     if let Some(it) = types.enum_of(field.target) {

@@ -23,39 +23,45 @@ pub(super) struct Values<'a> {
 impl<'a> Values<'a> {
     /// Reads a message that is encoded in `parts`, which are merged. Unknown fields, values of another wire type, and
     /// what follows a fault are skipped. Of each `oneof`, the last field stays.
-    #[inline]
+    #[inline(always)]
     pub(super) fn read(message: &Message, parts: &[Value<'a>]) -> Self {
-        let (mut all, mut has_oneofs) = (Self::default(), false);
+        // Filled in its place, because it is too large to be returned quickly.
+        let mut all = Self::default();
+        all.fill(message, parts);
+        all
+    }
+
+    fn fill(&mut self, message: &Message, parts: &[Value<'a>]) {
+        let mut has_oneofs = false;
         for part in parts {
             let mut reader = Reader::new(part.bytes());
             while !reader.rest.is_empty() {
                 let Some((number, wire, value)) = reader.next() else {
-                    all.has_skipped = true;
+                    self.has_skipped = true;
                     break;
                 };
                 let Some(index) = message.index_of(number) else {
-                    all.has_skipped = true;
+                    self.has_skipped = true;
                     continue;
                 };
                 let field = &message.fields[index];
                 if wire == field.wire {
                     has_oneofs |= field.oneof.is_some();
-                    all.push(index as u32, value);
+                    self.push(index as u32, value);
                 } else if field.accepts_packed(wire) {
-                    all.has_skipped |= all.push_packed(index as u32, field, value.bytes()).is_err();
+                    self.has_skipped |= self.push_packed(index as u32, field, value.bytes()).is_err();
                 } else {
-                    all.has_skipped = true;
+                    self.has_skipped = true;
                 }
             }
         }
         // Libraries write the fields in the order of their numbers, so this is rare without a `oneof`.
-        if has_oneofs || !all.indexes.is_sorted() {
-            all.tidy(message);
+        if has_oneofs || !self.indexes.is_sorted() {
+            self.tidy(message);
         }
-        all
     }
 
-    #[inline]
+    #[inline(always)]
     fn push(&mut self, index: u32, value: Value<'a>) {
         self.indexes.push(index);
         self.values.push(value);

@@ -91,6 +91,7 @@ impl Leaf {
     }
 
     /// Returns the bytes of memory that the entries take.
+    #[inline]
     pub(crate) fn size(&self) -> usize {
         let values = match &self.values {
             Values::Integers(all) => 8 * all.len(),
