@@ -163,7 +163,7 @@ impl ProducerBuilder {
     /// Sets the size at which a batch is full, in bytes before compression.
     ///
     /// By default that is 1 000 000. But if a topic has one replica and `flowstone.flush=relaxed`, large batches only
-    /// add latency. The producer may then close them from 160 KiB on, unless this size, a longer
+    /// add latency. The producer may then close them from 256 KiB on, unless this size, a longer
     /// [`linger`](Self::linger) or [`compression`](Self::compression) is set.
     pub fn batch_bytes(mut self, bytes: usize) -> Self {
         self.batch_bytes = Some(bytes);

@@ -1487,7 +1487,7 @@ mod tests {
     async fn only_batches_with_a_direct_route_are_closed_early_and_count_at_once() {
         let direct = Route::Direct { broker: 1 };
         for (route, batch_bytes, records, counts) in
-            [(direct, 1_000_000, 16, true), (Route::Queued, 1_000_000, 99, true), (Route::Queued, 1 << 18, 26, false)]
+            [(direct, 1_000_000, 26, true), (Route::Queued, 1_000_000, 99, true), (Route::Queued, 1 << 18, 26, false)]
         {
             let pacer = Arc::new(Pacer::new(tokio::runtime::Handle::current(), false));
             let Bench { batches, now, .. } = Bench::new(BatchSettings { batch_bytes, ..settings() });

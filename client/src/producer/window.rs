@@ -20,21 +20,19 @@
 //! [direct route](Route::Direct) waits for neither. While all batches take such routes, the window is *short*:
 //!
 //! ```text
-//! acknowledged bytes per second * allowed latency, but at least 640 KiB
+//! acknowledged bytes per second * allowed latency, but at least 1 MiB
 //! ```
 //!
 //! The allowed latency then follows from the broker's least round trip since the last measurement began, and is at
 //! least [`ALLOWED_MIN_IF_SHORT`]. Batches are closed at a quarter of a broker's share of the window, but not below
-//! 160 KiB, so that client, link and broker each have one to work on.
-//! On a fast link even the least window is a queue, so the measurement sends one batch at a time, for [`SINGLY_FOR`].
+//! 256 KiB, so that client, link and broker each have one to work on.
+//! On a fast link even 1 MiB is a queue, so the measurement sends one batch at a time, for [`SINGLY_FOR`].
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 /// Smallest window. It admits two batches of the default size: one is filled while the other is sent.
 const BYTES_MIN: usize = 1 << 20;
-/// The same for a short window.
-const BYTES_MIN_IF_SHORT: usize = 640 << 10;
 /// Latency without a queue from which a disk or network counts as slow.
 const SLOW_FROM: Duration = Duration::from_millis(4);
 /// Least allowed latency. A shorter queue runs empty whenever one of the threads on the way has to wait for a core.
@@ -44,7 +42,7 @@ pub(crate) const ALLOWED_MIN: Duration = Duration::from_micros(7_500);
 /// transaction. In return, a commit at full load waits for that queue.
 pub(crate) const ALLOWED_MIN_IN_TRANSACTIONS: Duration = Duration::from_millis(50);
 /// The same for a short window. It bridges the time that a woken thread needs to get a core.
-const ALLOWED_MIN_IF_SHORT: Duration = Duration::from_millis(1);
+const ALLOWED_MIN_IF_SHORT: Duration = Duration::from_micros(1_500);
 /// Interval between measurements of the latency without a queue.
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
 /// Number of acknowledged bytes over which that latency is averaged.
@@ -167,15 +165,11 @@ impl Window {
             return usize::MAX;
         }
         // A larger window must reach more brokers at once. With only larger batches, it would wait longer for as few.
-        (self.limit_now() / self.least.len().max(1)).max(BYTES_MIN_IF_SHORT) / SHORT_BATCHES
+        (self.limit_now() / self.least.len().max(1)).max(BYTES_MIN) / SHORT_BATCHES
     }
 
     fn limit_now(&self) -> usize {
-        if self.measuring.is_some() { self.bytes_min() } else { (self.limit as usize).max(self.bytes_min()) }
-    }
-
-    fn bytes_min(&self) -> usize {
-        if self.is_short { BYTES_MIN_IF_SHORT } else { BYTES_MIN }
+        if self.measuring.is_some() { BYTES_MIN } else { self.limit as usize }
     }
 
     /// Returns whether a measurement is in progress, and the queue from before it is gone.
@@ -253,8 +247,9 @@ impl Window {
             None if !ticket.measures => {
                 let per_second = (self.acknowledged - ticket.acknowledged_before) as f64 / seconds;
                 let wanted = match least {
-                    Some(least) => (per_second * allowed(least).max(ALLOWED_MIN_IF_SHORT).as_secs_f64())
-                        .max(BYTES_MIN_IF_SHORT as f64),
+                    Some(least) => {
+                        (per_second * allowed(least).max(ALLOWED_MIN_IF_SHORT).as_secs_f64()).max(BYTES_MIN as f64)
+                    }
                     None => per_second * allowed(self.unloaded).max(self.allowed_min).as_secs_f64() + BYTES_MIN as f64,
                 };
                 // The limit reaches the wanted value in about one round trip, however many batches that has.
