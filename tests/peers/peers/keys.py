@@ -28,7 +28,7 @@ CALL_ROWS = ("append", "writers", "get", "history")
 ROWS = (*CALL_ROWS, "writes", "large")
 # Sizes at scale 1.
 KEYS, MANY_KEYS, HISTORY_KEYS, WRITE_MEGABYTES = 1_000_000, 10_000_000, 1000, 500
-APPENDS, PARALLEL_APPENDS, GETS, HISTORIES = 2000, 40_000, 10_000, 1000
+APPENDS, PARALLEL_APPENDS, GETS, PARALLEL_GETS, HISTORIES = 2000, 40_000, 10_000, 100_000, 1000
 WRITERS = 64
 # The default of `limits.key_index_bytes`.
 INDEX_MIB = 128
@@ -44,7 +44,7 @@ It takes about 6 minutes on two cores, after the first run has built NATS. It ne
 rows, with their sizes at scale 1:
   append    conditional appends, one by one. Each goes to another one of a million keys, and is flushed.
   writers   the same from {WRITERS} writers. They share one connection, except with PostgreSQL.
-  get       the newest event of one of a million keys, one by one.
+  get       the newest event of one of a million keys, one by one and from {WRITERS} callers.
   history   all {HISTORY_EVENTS} events of one of {HISTORY_KEYS} keys, whose events are interleaved. \
 They were appended one by one,
             or written in batches of 16 KiB.
@@ -86,6 +86,11 @@ class Table:
                 yield Row("get", "`get`, p50, us", us["p50"], "NATS", of_nats["p50"], at_most(1.5))
                 yield Row("", "the same", us["p50"], "PostgreSQL", of_postgres["p50"])
                 yield Row("", "the same, p99, us", us["p99"], "NATS", of_nats["p99"])
+                yield Row("", "the same, 1000/s", us["k/s"], "PostgreSQL", of_postgres["k/s"], at_least(2))
+                us, of_nats, of_postgres = compare("get", PARALLEL_GETS, WRITERS)
+                what = f"`get` of {WRITERS} callers, 1000/s"
+                yield Row("get", what, us["k/s"], "PostgreSQL", of_postgres["k/s"], at_least(2))
+                yield Row("", "the same", us["k/s"], "NATS", of_nats["k/s"])
             if "history" in rows:
                 yield from self._history(ours, postgres, history_keys)
             if "append" in rows:
