@@ -38,6 +38,7 @@ const SETTINGS: [(&str, &str); 14] = [
 pub struct Connection {
     wire: Wire,
     server_version: u32,
+    is_over_tcp: bool,
 }
 
 /// What the statements of one query have returned.
@@ -74,7 +75,8 @@ impl Connection {
     }
 
     async fn open_at(target: &Target, host: &Host, is_replication: bool) -> Result<Self, Error> {
-        let mut this = Self { wire: log_in(target, host, is_replication).await?, server_version: 0 };
+        let wire = log_in(target, host, is_replication).await?;
+        let mut this = Self { wire, server_version: 0, is_over_tcp: !host.is_socket() };
         this.answers(0).await?;
         let mut sql =
             "select pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('server_version_num')".to_owned();
@@ -98,6 +100,11 @@ impl Connection {
     /// Returns the server's major version, such as 15.
     pub fn server_version(&self) -> u32 {
         self.server_version
+    }
+
+    /// Returns whether the session uses TCP, and no Unix socket.
+    pub fn is_over_tcp(&self) -> bool {
+        self.is_over_tcp
     }
 
     /// Runs one or more statements, and returns the rows of all.

@@ -99,10 +99,18 @@ impl Wire {
         if self.received.capacity() - self.received.len() < READ_BYTES / 4 {
             self.received.reserve(READ_BYTES);
         }
-        match ready!(pin!(self.stream.read_buf(&mut self.received)).poll(context))? {
-            0 => Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server has closed it"))),
-            _ => Poll::Ready(Ok(())),
+        if ready!(self.poll_read(context))? == 0 {
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server has closed it")));
         }
+        // TLS returns a few kilobytes at a time. A failure here shows again after the messages before it.
+        while self.received.len() < self.received.capacity() && matches!(self.poll_read(context), Poll::Ready(Ok(1..)))
+        {
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        pin!(self.stream.read_buf(&mut self.received)).poll(context)
     }
 }
 

@@ -20,7 +20,10 @@ const BATCHES_MAX: usize = 4;
 /// PostgreSQL sends each change alone, and waking up for each costs both sides more than the change does. So in a
 /// backlog, a pause follows each read that was smaller than this.
 const READ_BYTES_MIN: usize = 64 << 10;
-const BACKLOG_PAUSE: Duration = Duration::from_millis(1);
+/// In a pause of this length, the server's TCP gathers the changes into large segments.
+const TCP_PAUSE: Duration = Duration::from_millis(10);
+/// A Unix socket is full after a few hundred changes.
+const UNIX_PAUSE: Duration = Duration::from_millis(1);
 
 /// What the decoder, the feed and the writer tell each other.
 #[derive(Debug)]
@@ -97,6 +100,7 @@ async fn read(mut connection: Connection, batches: mpsc::Sender<Vec<Bytes>>, pro
     let status = || replication::status(progress.committed(), now().as_micros() as i64, true);
     let mut statuses = tokio::time::interval(STATUS_EVERY);
     statuses.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let pause = if connection.is_over_tcp() { TCP_PAUSE } else { UNIX_PAUSE };
     let mut batch: Vec<Bytes> = Vec::new();
     loop {
         tokio::select! {
@@ -107,7 +111,7 @@ async fn read(mut connection: Connection, batches: mpsc::Sender<Vec<Bytes>>, pro
                 let is_small = batch.iter().map(Bytes::len).sum::<usize>() < READ_BYTES_MIN;
                 room.send(std::mem::take(&mut batch));
                 if is_small && progress.is_in_backlog.load(Ordering::Relaxed) {
-                    tokio::time::sleep(BACKLOG_PAUSE).await;
+                    tokio::time::sleep(pause).await;
                 }
             }
             frame = connection.next_copied(), if batch.is_empty() => {
