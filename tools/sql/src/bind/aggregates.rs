@@ -75,7 +75,11 @@ impl Binder<'_> {
                 _ => Expr::call(Function::Mean, vec![result, count.clone()], Type::Double),
             };
         }
-        // A sum stays zero when the last value has left its group, and must be null then.
+        // A sum stays zero when the last value has left its group, and must be null then. In a query that runs once,
+        // none leaves.
+        if self.mode == Mode::Once {
+            return Ok(result);
+        }
         let kind = result.kind.clone();
         Ok(Expr::new(Op::Case, vec![is_positive(count), result, Expr::null(kind.clone())], kind))
     }
