@@ -88,10 +88,14 @@ fn text(string: &str, out: &mut Vec<u8>) {
     let (start, mut rest) = (out.len(), string.as_bytes());
     out.push(b'"');
     while !rest.is_empty() {
-        if let Some((block, after)) = rest.split_first_chunk::<32>().filter(|(block, _)| is_plain(block)) {
+        if let Some((block, after)) = rest.split_first_chunk::<BLOCK_BYTES>().filter(|(block, _)| is_plain(block)) {
             out.extend_from_slice(block);
             rest = after;
             continue;
+        }
+        if rest.len() < BLOCK_BYTES && rest.iter().all(|byte| WIDTHS[usize::from(*byte)] == 1) {
+            out.extend_from_slice(rest);
+            break;
         }
         let (chunk, after) = rest.split_at(rest.len().min(CHUNK_BYTES));
         let (mut escaped, mut length) = ([b'\\'; 256], 0_u16);
@@ -115,6 +119,9 @@ fn text(string: &str, out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
+/// Number of bytes that are tested for escapes at once.
+const BLOCK_BYTES: usize = 32;
+
 /// The length of each byte in a JSON string. A control character overflows the buffer of [`text`], and so is left to
 /// the library.
 static WIDTHS: [u16; 256] = {
@@ -128,7 +135,7 @@ static WIDTHS: [u16; 256] = {
 };
 
 /// Returns whether no byte needs an escape. It does not stop early, so that the compiler tests many bytes at once.
-fn is_plain(block: &[u8; 32]) -> bool {
+fn is_plain(block: &[u8; BLOCK_BYTES]) -> bool {
     !block.iter().fold(false, |found, &byte| found | (byte == b'"') | (byte == b'\\') | (byte < b' '))
 }
 
