@@ -186,8 +186,11 @@ impl Merge {
         let width = lane.width.min(needed).min(end.abs_diff(start)) as i64;
         let offsets = if self.is_backwards { end - width..end } else { start..start + width };
         let (partition, keeps_one) = (lane.partition, index == first && lane.is_next_too_large);
-        let window = Window { offsets: offsets.clone(), keeps_one, ..Window::default() };
-        self.change(index, |lane| lane.window = Some(window));
+        self.change(index, |lane| {
+            // It is empty, and has the capacity that the last window needed.
+            let found = std::mem::take(&mut lane.found);
+            lane.window = Some(Window { offsets: offsets.clone(), keeps_one, found, ..Window::default() });
+        });
         self.open.insert(index);
         Some((partition, offsets))
     }
