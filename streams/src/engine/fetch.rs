@@ -23,6 +23,8 @@ pub(crate) type Header = (Vec<u8>, Option<Vec<u8>>);
 
 /// The header with which brokers mark the tombstone of an erasure.
 pub(crate) const ERASED: &[u8] = b"flowstone-erased";
+/// The header of a value in a shuffle that comes from such a tombstone. Only brokers may write [`ERASED`].
+pub(super) const ERASURE: &[u8] = b"flowstone.erasure";
 
 /// A record that owns its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

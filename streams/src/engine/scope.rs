@@ -8,9 +8,8 @@ use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
 
-use super::fetch::{ERASED, Records};
+use super::fetch::{ERASED, ERASURE, Records};
 use super::notices::Notices;
-use super::shuffle::ERASURE;
 use super::{AsOf, CORRECTION, Header, Moment, Notice, Operator, Outbox, OwnedRecord, Standing, Timeline, Times};
 use crate::error::{BoxError, Error, ErrorKind, Result, Stop};
 use crate::layout::Layout;

@@ -9,6 +9,7 @@
 //!
 //! A withdrawn value is in a header, as in an output: of its correction, or else of a tombstone.
 
+use super::fetch::ERASURE;
 use super::{Destination, Moment, Outlet, RECORD_BYTES_MAX, Raw, Scope, Standing, Times, header_bytes};
 use crate::error::{BoxError, Result};
 use crate::key::{self, Key};
@@ -17,9 +18,6 @@ use crate::plan::InputId;
 use crate::store::KEY_BYTES_MAX;
 use crate::timestamp::NO_TIME;
 use crate::topic::{Data, short_name};
-
-/// The header of a value that comes from the tombstone of an erasure. Only brokers may write that one's own.
-pub(super) const ERASURE: &[u8] = b"flowstone.erasure";
 
 const VALUE: u8 = 0;
 const MARK: u8 = 1;
