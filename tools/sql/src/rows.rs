@@ -37,7 +37,7 @@ pub struct Limits {
     /// The size of that folder. By default there is no limit.
     pub disk_bytes: Option<u64>,
     /// The texts and lists that expressions make of one record; 128 MiB by default. If it is set, all rows that a record
-    /// finds in a join may have twice as many bytes.
+    /// finds in a join may have twice as many bytes, and the record's own lists and structs about as many.
     pub record_bytes: Option<usize>,
     /// The threads that compute. By default there is one for each core.
     pub threads: Option<usize>,

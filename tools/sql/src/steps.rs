@@ -121,7 +121,7 @@ impl<'a> Builder<'a> {
 
     fn scan(&mut self, index: usize, first: ColumnId) -> Flow {
         let (app, source) = (self.app, &self.plan.sources[index]);
-        let (decoded, reader) = (source.decoded(), Reader::new(source));
+        let (decoded, reader) = (source.decoded(), Reader::new(source, self.record_bytes));
         let topic = Topic::raw(&source.topic).with_value_schemas();
         app.call_steps(&format!("`FROM {}`", source.name));
         let input = if source.is_table() {

@@ -35,8 +35,12 @@ fn sent<'a>(topic: &'a str, key: &'a str, value: &'a str) -> Sent<'a> {
 }
 
 fn once(query: &Query, records: &[Sent<'_>]) -> Result<Vec<Row>, Error> {
+    once_within(query, records, Limits::default())
+}
+
+fn once_within(query: &Query, records: &[Sent<'_>], limits: Limits) -> Result<Vec<Row>, Error> {
     let app = App::new("query");
-    let (results, mut ending) = rows::results(&app, &query.plan, Limits::default(), 1 << 20);
+    let (results, mut ending) = rows::results(&app, &query.plan, limits, 1 << 20);
     let mut test = app.test_once(PARTITIONS, results);
     for (time, Sent { topic, partition, key, value }) in (START..).zip(records) {
         test.send(topic, *partition, Timestamp(time), key.map(str::as_bytes), value.map(str::as_bytes));

@@ -8,14 +8,22 @@ use crate::value::datum::{Datum, Fault, Parts, shortened};
 use crate::value::types::{Column, Type};
 use crate::value::{cast, number, time};
 
+/// How one record is read.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Reading {
+    pub(crate) parts: Parts,
+    /// Whether it is an envelope without a schema. Debezium has several units for times, and base64 for decimals.
+    pub(crate) lacks_units: bool,
+}
+
 /// Fills the start of `row` with one value for each column. The row must have nulls there.
 #[inline]
-pub(crate) fn record(bytes: &[u8], columns: &[Column], row: &mut [Datum]) -> Result<(), Fault> {
+pub(crate) fn record(bytes: &[u8], columns: &[Column], row: &mut [Datum], mut read: Reading) -> Result<(), Fault> {
     let json = without_mark(bytes);
     if !json.trim_ascii_start().starts_with(b"{") {
         return Err(format!("`{}` is no JSON object", shortened(&String::from_utf8_lossy(bytes))));
     }
-    fields(json, columns, row, &mut Parts::default())
+    fields(json, columns, row, &mut read)
 }
 
 /// Reads a whole text as one value.
@@ -24,10 +32,10 @@ pub(crate) fn whole(bytes: &[u8], kind: &Type) -> Result<Datum, Fault> {
     if !is_valid(json) {
         return Err(malformed(json));
     }
-    value(json.trim_ascii(), kind, &mut whole, &mut Parts::default()).map(|()| whole)
+    value(json.trim_ascii(), kind, &mut whole, &mut Reading::default()).map(|()| whole)
 }
 
-fn fields(object: &[u8], columns: &[Column], row: &mut [Datum], read: &mut Parts) -> Result<(), Fault> {
+fn fields(object: &[u8], columns: &[Column], row: &mut [Datum], read: &mut Reading) -> Result<(), Fault> {
     let blame = |index: usize, fault: Fault| format!("field `{}`: {fault}", columns[index].name);
     // A name in other case counts only if the exact one does not follow. So its value is read at the end.
     let (mut others, mut nulls, mut next, mut first_fault) = (Vec::new(), Vec::new(), 0, None);
@@ -79,7 +87,7 @@ fn column_of(name: &[u8], columns: &[Column], next: usize) -> Option<(usize, boo
 
 /// Reads a valid value into its place. Returning it from a call would take longer than reading a number does.
 #[inline(always)]
-fn value(json: &[u8], kind: &Type, place: &mut Datum, read: &mut Parts) -> Result<(), Fault> {
+fn value(json: &[u8], kind: &Type, place: &mut Datum, read: &mut Reading) -> Result<(), Fault> {
     match (json[0], kind) {
         (_, Type::BigInt) if let Some(integer) = small_integer(json) => *place = Datum::Int(integer),
         (b'n', _) => *place = Datum::Null,
@@ -88,12 +96,18 @@ fn value(json: &[u8], kind: &Type, place: &mut Datum, read: &mut Parts) -> Resul
             let text = pieces::text(json).ok_or(NO_UTF8)?.into_owned();
             *place = Datum::Text(String::from_utf8(text).map_err(|_| NO_UTF8)?);
         }
+        (b'-' | b'0'..=b'9', Type::Timestamp) if read.lacks_units => {
+            return Err("no schema names its unit; declare it as `BIGINT`, and use `make_timestamp` or `epoch_ms`".into());
+        }
+        (b'"', Type::Decimal { .. }) if read.lacks_units && may_be_base64(json) => {
+            return Err("no schema tells digits from base64; if it has digits, declare it as `TEXT`, and cast it".into());
+        }
         (b'"', _) if let Some(value) = pieces::text(json).and_then(|text| of_text(&text, kind)) => *place = value,
         (first @ (b't' | b'f'), Type::Boolean) => *place = Datum::Bool(first == b't'),
         (b'-' | b'0'..=b'9', _) if let Some(value) = of_number(json, kind) => *place = value,
         (b'[', Type::List(item)) => *place = Datum::List(items(json, item, read)?),
         (b'{', Type::Struct(columns)) => {
-            read.add(columns.len())?;
+            read.parts.add(columns.len())?;
             let mut values = vec![Datum::Null; columns.len()];
             fields(json, columns, &mut values, read)?;
             *place = Datum::List(values);
@@ -103,10 +117,15 @@ fn value(json: &[u8], kind: &Type, place: &mut Datum, read: &mut Parts) -> Resul
     Ok(())
 }
 
-fn items(array: &[u8], kind: &Type, read: &mut Parts) -> Result<Vec<Datum>, Fault> {
+/// Returns whether a string, if it reads as a decimal, also reads as base64. `"1234"` does.
+fn may_be_base64(string: &[u8]) -> bool {
+    string.len() % 4 == 2 && !string.iter().any(|byte| matches!(byte, b'.' | b'-'))
+}
+
+fn items(array: &[u8], kind: &Type, read: &mut Reading) -> Result<Vec<Datum>, Fault> {
     let mut items = Vec::new();
     for json in pieces::items(array) {
-        read.add(1)?;
+        read.parts.add(1)?;
         value(json, kind, items.push_mut(Datum::Null), read)?;
     }
     Ok(items)

@@ -6,7 +6,7 @@ use super::placeholders::was_placeholder;
 use super::shapes::Decoder;
 use super::topic::{Fixed, Source};
 use crate::json::read;
-use crate::value::datum::{Datum, Fault, shortened};
+use crate::value::datum::{Datum, Fault, Parts, shortened};
 use crate::value::packing::{Key, Tuple, key_of};
 use crate::value::time;
 use crate::value::types::{Column, Type};
@@ -31,12 +31,16 @@ pub(crate) struct Reader {
     /// The columns after the fields.
     fixed: Vec<Fixed>,
     keys: Decoder,
+    /// A pipe's keys name no schema. If their columns have units, they are read as the `after` of an envelope.
+    keys_as_rows: Option<Decoder>,
     /// Where the row has the columns of its key.
     key: Vec<usize>,
 }
 
 impl Reader {
-    pub(crate) fn new(source: &Source) -> Self {
+    /// `record_bytes` bounds the memory of one record's lists and structs.
+    pub(crate) fn new(source: &Source, record_bytes: Option<usize>) -> Self {
+        let parts = record_bytes.map(Parts::within).unwrap_or_default();
         let decoded = source.decoded();
         let fixed: Vec<_> = decoded.iter().filter_map(|at| source.fixed(*at)).collect();
         let field_count = decoded.len() - fixed.len();
@@ -44,12 +48,15 @@ impl Reader {
         if source.is_envelope == Some(true) {
             fields = vec![Column::new("op", Type::Text), Column::new("after", Type::Struct(fields))];
         }
+        let after = vec![Column::new("after", Type::Struct(source.columns_at(&source.key)))];
+        let keys_as_rows = Some(Decoder::new(after, source.latest.clone(), parts));
         Self {
-            values: Decoder::new(fields, source.latest.clone()),
+            keys_as_rows: keys_as_rows.filter(|keys| source.is_envelope == Some(true) && keys.needs_latest()),
+            values: Decoder::new(fields, source.latest.clone(), parts),
             is_envelope: source.is_envelope,
             field_count,
             fixed,
-            keys: Decoder::new(source.columns_at(&source.key), None),
+            keys: Decoder::new(source.columns_at(&source.key), None, parts),
             key: source.key.iter().filter_map(|at| decoded.iter().position(|it| it == at)).collect(),
         }
     }
@@ -108,7 +115,10 @@ impl Reader {
         if !row.is_empty() {
             match record.value_schema()? {
                 Some(written) => self.values.read(written, &mut row)?,
-                None => read::record(bytes, &self.values.columns, &mut row)?,
+                None => {
+                    let reading = read::Reading { parts: self.values.parts, lacks_units: self.is_envelope == Some(true) };
+                    read::record(bytes, &self.values.columns, &mut row, reading)?;
+                }
             }
         }
 
@@ -150,7 +160,15 @@ impl Reader {
         let mut values = vec![Datum::Null; columns.len()];
         let read = match record.key_schema()? {
             Some(written) => self.keys.read(written, &mut values),
-            None if bytes.starts_with(b"{") => read::record(bytes, columns, &mut values),
+            None if let Some(keys) = self.keys_as_rows.as_ref().filter(|_| bytes.starts_with(b"{")) => {
+                let mut after = [Datum::Null];
+                let read = keys.read_as_latest(&[&br#"{"after":"#[..], bytes, &b"}"[..]].concat(), &mut after);
+                if let [Datum::List(fields)] = after {
+                    values = fields;
+                }
+                read
+            }
+            None if bytes.starts_with(b"{") => read::record(bytes, columns, &mut values, read::Reading::default()),
             None => {
                 let kind = &columns[0].kind;
                 let bare = || if *kind == Type::Text { key_text(bytes).ok() } else { read::of_text(bytes, kind) };

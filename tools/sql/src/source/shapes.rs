@@ -55,6 +55,8 @@ fn type_of(shape: &Shape, declared: Option<Declared>) -> Type {
 pub(super) struct Decoder {
     pub(super) columns: Vec<Column>,
     latest: Option<Schema>,
+    /// What one record may have.
+    pub(super) parts: Parts,
     /// The lock is held for one entry.
     known: RwLock<HashMap<Variant, Arc<Written>>>,
 }
@@ -73,8 +75,8 @@ struct Written {
 }
 
 impl Decoder {
-    pub(super) fn new(columns: Vec<Column>, latest: Option<Schema>) -> Self {
-        Self { columns, latest, known: RwLock::default() }
+    pub(super) fn new(columns: Vec<Column>, latest: Option<Schema>, parts: Parts) -> Self {
+        Self { columns, latest, parts, known: RwLock::default() }
     }
 
     /// Fills the start of `row`, which has nulls.
@@ -99,6 +101,19 @@ impl Decoder {
         Ok(())
     }
 
+    /// Returns whether the latest schema is a JSON Schema that gives a column a unit or an encoding.
+    pub(super) fn needs_latest(&self) -> bool {
+        let shape = self.latest.as_ref().filter(|latest| latest.format() == Format::Json).and_then(first_shape);
+        shape.is_some_and(|shape| needs_schema(&shape, &Type::Struct(self.columns.clone())))
+    }
+
+    /// As [`read`](Self::read), for JSON that names no schema, and that [needs the latest](Self::needs_latest).
+    pub(super) fn read_as_latest(&self, json: &[u8], row: &mut [Datum]) -> Result<(), Fault> {
+        let (latest, payload) = (self.latest.as_ref().expect("a schema that is needed"), Payload::new(json));
+        let unfit = |error: RecordError| format!("it does not fit the latest schema: {error}");
+        self.read_in(&*self.known(None, latest, payload).map_err(unfit)?, (latest, payload), row, unfit)
+    }
+
     fn known(&self, id: Option<SchemaId>, schema: &Schema, payload: Payload<'_>) -> Result<Arc<Written>, RecordError> {
         let variant = (id, if schema.format() == Format::Json { 0 } else { schema.variant(payload)? });
         if let Some(written) = self.known.read().unwrap_or_else(PoisonError::into_inner).get(&variant) {
@@ -117,12 +132,12 @@ impl Decoder {
         unreadable: impl Fn(RecordError) -> Fault,
     ) -> Result<(), Fault> {
         if written.is_plain {
-            return read::record(payload.body, &self.columns, row);
+            return read::record(payload.body, &self.columns, row, read::Reading { parts: self.parts, lacks_units: false });
         }
 
         let mut tokens = Tokens::default();
         schema.read(&written.shape, payload, &mut tokens).map_err(unreadable)?;
-        let mut cursor = Cursor { rest: &tokens.list, bytes: &tokens.bytes, read: Parts::default() };
+        let mut cursor = Cursor { rest: &tokens.list, bytes: &tokens.bytes, read: self.parts };
         match &written.named {
             Shape::Struct(members) if *cursor.take() != Token::Null => cursor.fields(members, &self.columns, row),
             Shape::Struct(_) => Ok(()),

@@ -203,6 +203,22 @@ async fn envelopes_of_a_pipe_are_a_table_that_a_query_follows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn key_of_an_envelope_has_the_units_of_its_row() {
+    let cluster = Cluster::with(&["days"]).await;
+    let row = r#"{"type": ["object", "null"], "properties": {"day": {"type": "integer", "title": "io.debezium.time.Date"}}}"#;
+    let schema = format!(
+        r#"{{"type": "object", "properties": {{"before": {row}, "after": {row}, "op": {{"type": "string"}}}}}}"#
+    );
+    let id = wire::prefix(cluster.register("days", Format::Json, &schema).await);
+    let of = |day: i32| Record::to("days").key(format!(r#"{{"day":{day}}}"#));
+    let created = |day: i32| {
+        of(day).value(format!(r#"{{"after":{{"day":{day}}},"op":"c"}}"#)).header(wire::VALUE_HEADER, id.to_vec())
+    };
+    cluster.send([created(1), created(2), of(1)]).await;
+    assert_eq!(cluster.answer("SELECT * FROM days").await, r#"{"day":"1970-01-03T00:00:00Z"}"#);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn pipe_writes_in_the_schema_of_its_topic_and_refuses_a_changed_query() {
     let cluster = Cluster::with(&["s", "out"]).await;
     let schema = r#"{"type": "record", "name": "R", "fields": [{"name": "k", "type": "string"}, {"name": "n", "type": "long"}]}"#;

@@ -1,8 +1,8 @@
 //! How records become rows, and rows become JSON.
 
-use super::{Sent, answer, sent};
-use crate::Type;
+use super::{Sent, answer, declared, once_within, sent};
 use crate::json::infer::Inference;
+use crate::{Limits, Mode, Type};
 
 #[track_caller]
 fn assert_has(found: &str, part: &str) {
@@ -135,6 +135,27 @@ fn envelopes_are_a_table_or_a_stream_of_changes() {
     }
     assert_eq!(updated("INT[]", "[95,95,100]"), r#"{"v":[95,95,100]}"#);
     assert_eq!(updated("INT[]", "[]"), r#"{"v":[]}"#);
+}
+
+#[test]
+fn envelope_without_a_schema_has_no_value_that_needs_one() {
+    let read = |kind: &str, json: &str| {
+        let table = format!("CREATE TABLE c (v {kind}) WITH (format = 'debezium'); SELECT v FROM c");
+        answer(&table, &[sent("c", "", &format!(r#"{{"after":{{"v":{json}}},"op":"c"}}"#))])
+    };
+    assert_has(&read("TIMESTAMP", "20000"), "no schema names its unit");
+    assert_has(&read("DECIMAL(9,2)", r#""1234""#), "base64");
+    assert_eq!(read("DECIMAL(9,2)", r#""12.5""#), r#"{"v":12.50}"#);
+    assert_eq!(read("TIMESTAMP", r#""2024-03-01T00:00:00Z""#), r#"{"v":"2024-03-01T00:00:00Z"}"#);
+}
+
+#[test]
+fn lists_of_a_record_stay_within_its_limit() {
+    let query = declared("CREATE TABLE s (v INT[]); SELECT length(v) FROM s", Mode::Once).expect("a query");
+    let limits = Limits { record_bytes: Some(64 << 10), ..Limits::default() };
+    let read = |count: usize| once_within(&query, &[sent("s", "", &format!(r#"{{"v":{:?}}}"#, vec![0; count]))], limits);
+    assert!(read(500).is_ok());
+    assert!(read(5000).is_err_and(|error| error.to_string().contains("lists and structs have more than")));
 }
 
 #[test]

@@ -71,17 +71,29 @@ pub(crate) fn memory_bytes(values: &[Datum]) -> usize {
 }
 
 /// Counts the items and fields that are read from one record. `{}` can stand for a thousand nulls.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Parts(usize);
+#[derive(Clone, Copy)]
+pub(crate) struct Parts {
+    count: usize,
+    max: usize,
+}
+
+impl Default for Parts {
+    fn default() -> Self {
+        Self { count: 0, max: 1 << 20 }
+    }
+}
 
 impl Parts {
-    const MAX: usize = 1 << 20;
+    /// Allows as many as fit into about this much memory. A list may have space for twice its items.
+    pub(crate) fn within(bytes: usize) -> Self {
+        Self { count: 0, max: Self::default().max.min(bytes / (2 * size_of::<Datum>())) }
+    }
 
     #[inline]
     pub(crate) fn add(&mut self, count: usize) -> Result<(), Fault> {
-        self.0 += count;
-        if self.0 > Self::MAX {
-            Err(format!("its lists and structs have more than {} values", Self::MAX))
+        self.count += count;
+        if self.count > self.max {
+            Err(format!("its lists and structs have more than {} values", self.max))
         } else {
             Ok(())
         }
