@@ -332,7 +332,8 @@ pub(crate) async fn get(shared: &Shared, key: &[u8], is_current: bool) -> Result
             Ok(Newest { record, version, complete_from: losses.limit(complete_from), losses })
         };
         let Some(entry) = found.live(log_start.max(erased_to)) else { return answer(None) };
-        let source = early.filter(|(early, _)| *early == entry).map_or_else(|| call.source(entry), |(_, source)| source);
+        let source =
+            early.filter(|(early, _)| *early == entry).map_or_else(|| call.source(entry), |(_, source)| source);
         let offsets = entry.offset()..entry.offset().next();
         let picked = match source {
             Source::Cache(opened) => Some(call.pick_kept(opened, Pick { key: key.clone(), entry, offsets }).await?),

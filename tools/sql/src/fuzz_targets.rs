@@ -43,7 +43,10 @@ pub fn sql_record(data: &[u8]) {
     };
     let Ok(row) = read(data) else {
         let is_object = serde_json::from_slice::<serde_json::Value>(data).is_ok_and(|value| value.is_object());
-        return assert!(!is_object || read::record(data, &[], &mut [], read::Reading::default()).is_ok(), "valid JSON is refused");
+        return assert!(
+            !is_object || read::record(data, &[], &mut [], read::Reading::default()).is_ok(),
+            "valid JSON is refused"
+        );
     };
     let mut json = Vec::new();
     write::object(&row, &columns, &mut json);

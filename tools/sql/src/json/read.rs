@@ -97,10 +97,14 @@ fn value(json: &[u8], kind: &Type, place: &mut Datum, read: &mut Reading) -> Res
             *place = Datum::Text(String::from_utf8(text).map_err(|_| NO_UTF8)?);
         }
         (b'-' | b'0'..=b'9', Type::Timestamp) if read.lacks_units => {
-            return Err("no schema names its unit; declare it as `BIGINT`, and use `make_timestamp` or `epoch_ms`".into());
+            return Err(
+                "no schema names its unit; declare it as `BIGINT`, and use `make_timestamp` or `epoch_ms`".into()
+            );
         }
         (b'"', Type::Decimal { .. }) if read.lacks_units && may_be_base64(json) => {
-            return Err("no schema tells digits from base64; if it has digits, declare it as `TEXT`, and cast it".into());
+            return Err(
+                "no schema tells digits from base64; if it has digits, declare it as `TEXT`, and cast it".into()
+            );
         }
         (b'"', _) if let Some(value) = pieces::text(json).and_then(|text| of_text(&text, kind)) => *place = value,
         (first @ (b't' | b'f'), Type::Boolean) => *place = Datum::Bool(first == b't'),

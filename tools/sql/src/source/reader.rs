@@ -116,7 +116,8 @@ impl Reader {
             match record.value_schema()? {
                 Some(written) => self.values.read(written, &mut row)?,
                 None => {
-                    let reading = read::Reading { parts: self.values.parts, lacks_units: self.is_envelope == Some(true) };
+                    let reading =
+                        read::Reading { parts: self.values.parts, lacks_units: self.is_envelope == Some(true) };
                     read::record(bytes, &self.values.columns, &mut row, reading)?;
                 }
             }

@@ -132,7 +132,12 @@ impl Decoder {
         unreadable: impl Fn(RecordError) -> Fault,
     ) -> Result<(), Fault> {
         if written.is_plain {
-            return read::record(payload.body, &self.columns, row, read::Reading { parts: self.parts, lacks_units: false });
+            return read::record(
+                payload.body,
+                &self.columns,
+                row,
+                read::Reading { parts: self.parts, lacks_units: false },
+            );
         }
 
         let mut tokens = Tokens::default();

@@ -205,7 +205,8 @@ async fn envelopes_of_a_pipe_are_a_table_that_a_query_follows() {
 #[tokio::test(flavor = "multi_thread")]
 async fn key_of_an_envelope_has_the_units_of_its_row() {
     let cluster = Cluster::with(&["days"]).await;
-    let row = r#"{"type": ["object", "null"], "properties": {"day": {"type": "integer", "title": "io.debezium.time.Date"}}}"#;
+    let row =
+        r#"{"type": ["object", "null"], "properties": {"day": {"type": "integer", "title": "io.debezium.time.Date"}}}"#;
     let schema = format!(
         r#"{{"type": "object", "properties": {{"before": {row}, "after": {row}, "op": {{"type": "string"}}}}}}"#
     );

@@ -164,7 +164,8 @@ fn judge(case: &Case, query: &Query, mode: Mode, found: Result<Vec<String>, (Err
 
 fn cells(query: &Query, json: &str) -> Cells {
     let mut values = vec![Datum::Null; query.columns().len()];
-    read::record(json.as_bytes(), query.columns(), &mut values, read::Reading::default()).expect("a result fits its columns");
+    read::record(json.as_bytes(), query.columns(), &mut values, read::Reading::default())
+        .expect("a result fits its columns");
     let row = Row::new(&query.plan, Key::default(), Some(Tuple(values)));
     (0..query.columns().len()).map(|column| row.text(column)).collect()
 }

@@ -153,7 +153,8 @@ fn envelope_without_a_schema_has_no_value_that_needs_one() {
 fn lists_of_a_record_stay_within_its_limit() {
     let query = declared("CREATE TABLE s (v INT[]); SELECT length(v) FROM s", Mode::Once).expect("a query");
     let limits = Limits { record_bytes: Some(64 << 10), ..Limits::default() };
-    let read = |count: usize| once_within(&query, &[sent("s", "", &format!(r#"{{"v":{:?}}}"#, vec![0; count]))], limits);
+    let read =
+        |count: usize| once_within(&query, &[sent("s", "", &format!(r#"{{"v":{:?}}}"#, vec![0; count]))], limits);
     assert!(read(500).is_ok());
     assert!(read(5000).is_err_and(|error| error.to_string().contains("lists and structs have more than")));
 }
