@@ -221,7 +221,7 @@ def members(count: int) -> None:
     new = [NewMember(member.kafka, number) for number, member in enumerate(classic)]
 
     def has_settled() -> bool:
-        # Side by side, as real members do. A join waits for its assignment, so one after another each would get its own.
+        # Side by side, as real members do. Joins that follow each other would each wait for a rebalance.
         for member in new:
             member.ask()
         for member in new:
