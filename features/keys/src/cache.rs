@@ -23,6 +23,8 @@ use crate::requests::Searched;
 const KEPT_BYTES_MIN: usize = 8 << 10;
 /// Size up to which an uncompressed batch is kept. It is a second copy beside the page cache.
 const PLAIN_BYTES_MAX: usize = 64 << 10;
+/// A full cache takes one in so many uncompressed batches. Keeping each would slow the reads of a larger log by a fifth.
+const PLAIN_EVERY_IF_FULL: u64 = 16;
 /// Memory of an item besides its contents.
 const ITEM_BYTES: usize = 256;
 
@@ -45,9 +47,18 @@ struct Items {
     named: unsync::Cache<(u64, Name), Item, Memory>,
     /// The owner and the first offset of each batch in `named`, and of some that it has dropped.
     bases: BTreeSet<(u64, Offset)>,
+    /// Number of uncompressed batches that calls have offered.
+    offers: u64,
 }
 
 impl Items {
+    /// Returns whether the next uncompressed batch is kept.
+    fn takes_plain(&mut self) -> bool {
+        self.offers += 1;
+        let is_full = self.named.weight() >= self.named.capacity() / 16 * 15;
+        !is_full || self.offers.is_multiple_of(PLAIN_EVERY_IF_FULL)
+    }
+
     /// Removes the bases of dropped batches, once they are the majority.
     fn tidy(&mut self) {
         if self.bases.len() > 2 * self.named.len() {
@@ -86,7 +97,7 @@ impl Weighter<(u64, Name), Item> for Memory {
 impl Cache {
     pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
         let named = unsync::Cache::with_weighter(bytes_max as u64, Memory);
-        let items = Mutex::new(Items { named, bases: BTreeSet::new() });
+        let items = Mutex::new(Items { named, bases: BTreeSet::new(), offers: 0 });
         Arc::new(Self { items, owners: AtomicU64::new(0), decompressed: AtomicU64::new(0) })
     }
 
@@ -152,7 +163,8 @@ impl Own {
         erasures: &Erasures,
     ) -> Result<Arc<Opened>, BatchError> {
         let is_plain = header.attributes.compression()? == Compression::None;
-        let may_keep = !is_plain || (keeps_plain && (KEPT_BYTES_MIN..=PLAIN_BYTES_MAX).contains(&batch.len()));
+        let is_offered = keeps_plain && (KEPT_BYTES_MIN..=PLAIN_BYTES_MAX).contains(&batch.len());
+        let may_keep = !is_plain || (is_offered && self.cache.items.lock().takes_plain());
         // The batch may be a slice of a larger buffer, or of a mapped file.
         let batch = if is_plain && may_keep { Bytes::copy_from_slice(&batch) } else { batch };
         let records = records_through(batch, last, DECOMPRESSED_BYTES_MAX)?;

@@ -121,6 +121,22 @@ fn newest_record_of_a_kept_batch_needs_no_read() {
 }
 
 #[test]
+fn full_cache_takes_an_uncompressed_batch_only_after_many_reads() {
+    let world = World::with(1, |parts| {
+        (parts.budget, parts.settings.table_log_bytes) = (Budget::new(1 << 20, 300_000), u64::MAX);
+    });
+    // Key `k(339 - n)` is newest in batch `n`, which has about 10 kB. Together they are more than the cache takes.
+    (0..40).for_each(|batch| write_batch(&world, Compression::None, 340 - batch));
+    let is_read = |key: usize| {
+        let before = world.partition.requests.load(Relaxed);
+        assert!(world.get(&format!("k{key}")).is_some());
+        world.partition.requests.load(Relaxed) - before > 1
+    };
+    let reads = Vec::from_iter((300..340).map(|key| (0..100).take_while(|_| is_read(key)).count()));
+    assert!(reads[0] == 1 && (16..100).contains(&reads[39]), "{reads:?}");
+}
+
+#[test]
 fn history_from_a_kept_batch_has_the_wanted_records_that_the_log_still_has() {
     let world = roomy_world();
     let keys = Vec::from_iter((0..1000).map(|number| format!("k{}", number % 100)));
