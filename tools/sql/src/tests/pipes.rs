@@ -126,10 +126,9 @@ fn stored_forms_stay() {
 
     let values =
         [Datum::Null, Datum::Bool(true), Datum::Int(-65), Datum::Wide(1), Datum::Double(-0.0), Datum::Text("a".into())];
-    assert_eq!(
-        key_of(&[Datum::List(values.into())]),
-        b"\x02\x07\x0c\x00\x02\x03\x81\x01\x04\x02\x05\0\0\0\0\0\0\0\0\x06\x02a"
-    );
+    let mut bytes = Vec::new();
+    flowstone_streams::Key::encode(&key_of(&[Datum::List(values.into())]), &mut bytes);
+    assert_eq!(bytes, b"\x02\x07\x0c\x00\x02\x03\x81\x01\x04\x02\x05\0\0\0\0\0\0\0\0\x06\x02a");
 }
 
 #[test]
