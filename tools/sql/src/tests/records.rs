@@ -121,9 +121,10 @@ fn envelopes_are_a_table_or_a_stream_of_changes() {
         answer(&table, &[sent("c", "1", &format!(r#"{{"after":{{"v":{json}}},"op":"u"}}"#))])
     };
     let numbers = format!("{:?}", b"__debezium_unavailable_value");
-    for kind in ["INT[]", "DOUBLE[]", "DECIMAL(5,2)[]", "TIMESTAMP[]", "JSON"] {
+    for kind in ["INT[]", "DOUBLE[]", "DECIMAL(5,2)[]", "JSON"] {
         assert_has(&updated(kind, &numbers), "placeholder");
     }
+    assert_has(&updated("TIMESTAMP[]", &numbers), "no schema names its unit");
     let texts = [
         ("TEXT", r#""X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==""#),
         ("TEXT[]", r#"["__debezium_unavailable_value"]"#),
