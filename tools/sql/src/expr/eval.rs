@@ -38,6 +38,15 @@ impl Made {
 }
 
 impl Expr {
+    /// Computes an expression of constants at once, unless it fails: no row may ever reach it.
+    pub(super) fn folded(self) -> Self {
+        let is_constant = !self.args.is_empty() && self.args.iter().all(|arg| arg.constant().is_some());
+        match is_constant.then(|| self.owned(&[], &Made::up_to(MADE_BYTES_MAX))) {
+            Some(Ok(value)) => Self { op: Op::Literal(value), args: Vec::new(), ..self },
+            _ => self,
+        }
+    }
+
     /// Returns whether a condition is true, and not false or null.
     #[inline]
     pub(crate) fn holds(&self, row: &[Datum], made: &Made) -> Result<bool, Fault> {

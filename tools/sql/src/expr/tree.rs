@@ -3,7 +3,6 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use super::eval::{MADE_BYTES_MAX, Made};
 use super::function::Function;
 use crate::value::datum::{Datum, memory_bytes};
 use crate::value::types::Type;
@@ -94,15 +93,9 @@ impl PartialEq for Expr {
 }
 
 impl Expr {
-    /// Computes an expression of constants at once, unless it fails: no row may ever reach it.
     pub(crate) fn new(op: Op, args: Vec<Self>, kind: Type) -> Self {
         let text = args.first().and_then(|first| first.text.clone()).filter(|_| matches!(op, Op::Cast));
-        let expr = Self { op, args, kind, text };
-        let is_constant = !expr.args.is_empty() && expr.args.iter().all(|arg| arg.constant().is_some());
-        match is_constant.then(|| expr.owned(&[], &Made::up_to(MADE_BYTES_MAX))) {
-            Some(Ok(value)) => Self { op: Op::Literal(value), args: Vec::new(), ..expr },
-            _ => expr,
-        }
+        Self { op, args, kind, text }.folded()
     }
 
     pub(crate) fn column(id: ColumnId, kind: Type) -> Self {
