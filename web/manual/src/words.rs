@@ -50,42 +50,42 @@ fn is_joint(letter: char) -> bool {
 
 /// Passes each word of `text` to `visit`. A name such as `retention.ms` gives itself as a whole, and then its words.
 pub(crate) fn each<'a>(text: &'a str, mut visit: impl FnMut(&'a str)) {
-    let mut name_end = 0;
-    each_run(text, |start, end| {
-        if start >= name_end && text.as_bytes().get(end).is_some_and(|byte| is_joint((*byte).into())) {
-            let mut names = text[start..].split(|letter: char| !letter.is_alphanumeric() && !is_joint(letter));
-            name_end = start + names.next().unwrap_or_default().trim_end_matches(is_joint).len();
-            if name_end > end {
-                visit(&text[start..name_end]);
+    let mut start = skip(text, 0, false);
+    while start < text.len() {
+        let first_end = skip(text, start, true);
+        let mut end = first_end;
+        loop {
+            let next = end + text.as_bytes()[end..].iter().take_while(|byte| is_joint((**byte).into())).count();
+            let next_end = if next > end { skip(text, next, true) } else { next };
+            if next_end == next {
+                break;
             }
+            end = next_end;
         }
-        visit(&text[start..end]);
-    });
+        let name = &text[start..end];
+        visit(name);
+        if end > first_end {
+            name.split(is_joint).filter(|word| !word.is_empty()).for_each(&mut visit);
+        }
+        start = skip(text, end, false);
+    }
 }
 
-/// Passes the start and the end of each run of letters and digits to `visit`. It finds them in a mask of 64 bytes at a
-/// time, because the processor would guess wrongly where a loop over each word ends.
-fn each_run(text: &str, mut visit: impl FnMut(usize, usize)) {
-    let is_other_letter = |at| text[text.floor_char_boundary(at)..].starts_with(char::is_alphanumeric);
-    let (mut start, mut is_inside) = (0, false);
-    for (number, block) in text.as_bytes().chunks(64).enumerate() {
-        let (first, mut letters) = (64 * number, 0_u64);
-        for (at, byte) in block.iter().enumerate().rev() {
-            let is_letter = if byte.is_ascii() { byte.is_ascii_alphanumeric() } else { is_other_letter(first + at) };
-            letters = letters << 1 | u64::from(is_letter);
+/// Returns the offset after the letters and digits at `at`, or after the other characters.
+#[inline(always)]
+fn skip(text: &str, mut at: usize, is_word: bool) -> usize {
+    let bytes = text.as_bytes();
+    loop {
+        while bytes.get(at).is_some_and(|byte| byte.is_ascii() && byte.is_ascii_alphanumeric() == is_word) {
+            at += 1;
         }
-        let mut edges = letters ^ (letters << 1 | u64::from(is_inside));
-        while edges != 0 {
-            let at = first + edges.trailing_zeros() as usize;
-            if is_inside {
-                visit(start, at);
-            }
-            (start, is_inside) = (at, !is_inside);
-            edges &= edges - 1;
+        if bytes.get(at).is_none_or(u8::is_ascii) {
+            return at;
         }
-    }
-    if is_inside {
-        visit(start, text.len());
+        match text[at..].chars().next() {
+            Some(letter) if letter.is_alphanumeric() == is_word => at += letter.len_utf8(),
+            _ => return at,
+        }
     }
 }
 
@@ -214,13 +214,10 @@ mod tests {
     }
 
     #[test]
-    fn names_end_before_their_last_joints_at_any_place() {
-        for spaces in 0..70 {
-            let text = " ".repeat(spaces) + "--a_-größe. · x…y. z- end";
-            let mut words = Vec::new();
-            each(&text, |word| words.push(word));
-            assert_eq!(words, ["a_-größe", "a", "größe", "x", "y", "z", "end"]);
-        }
+    fn names_end_before_their_last_joints() {
+        let mut words = Vec::new();
+        each("--a_-größe. · x…y. z-", |word| words.push(word));
+        assert_eq!(words, ["a_-größe", "a", "größe", "x", "y", "z"]);
     }
 
     #[test]
