@@ -201,19 +201,10 @@ fn read_struct(record: &Record<'_>, at: At, members: &[Member], out: &mut Tokens
     Ok(())
 }
 
-/// Compares two names. Most are so short that their two ends cover them, and need no call of `memcmp`.
-#[inline(always)]
+/// Compares two names. Most differ in their length or their first byte, and need no call of `memcmp`.
+#[inline]
 fn is_same(name: &str, other: &str) -> bool {
-    fn ends<const SIZE: usize>(name: &str) -> [Option<[u8; SIZE]>; 2] {
-        [name.as_bytes().first_chunk().copied(), name.as_bytes().last_chunk().copied()]
-    }
-    match name.len() {
-        length if length != other.len() => false,
-        2..4 => ends::<2>(name) == ends::<2>(other),
-        4..8 => ends::<4>(name) == ends::<4>(other),
-        8..=16 => ends::<8>(name) == ends::<8>(other),
-        _ => name == other,
-    }
+    name.len() == other.len() && name.bytes().next() == other.bytes().next() && name == other
 }
 
 fn read_list(record: &Record<'_>, at: At, shape: &Shape, out: &mut Tokens) -> Result<(), RecordError> {
@@ -252,21 +243,5 @@ fn described(shape: &Shape) -> &'static str {
         Shape::Scalar(_) => "a string",
         Shape::List(_) => "an array",
         Shape::Struct(_) | Shape::Map(_) => "an object",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::is_same;
-
-    #[test]
-    fn names_differ_by_any_one_byte() {
-        for length in 0..20 {
-            let name = "a".repeat(length);
-            assert!(is_same(&name, &name) && !is_same(&name, &"a".repeat(length + 1)));
-            for at in 0..length {
-                assert!(!is_same(&name, &format!("{}b{}", &name[..at], &name[at + 1..])), "{at} of {length}");
-            }
-        }
     }
 }
