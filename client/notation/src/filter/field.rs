@@ -87,7 +87,7 @@ impl Names {
         if self.marks & Self::mark(given) == 0 {
             return None;
         }
-        self.names.iter().find(|name| is_same(name.as_bytes(), given)).map(String::as_str)
+        self.names.iter().map(String::as_str).find(|name| name.as_bytes() == given)
     }
 
     /// Returns one bit, which depends on the name's length and on its last byte.
@@ -209,7 +209,7 @@ impl<'a> Document<'a> {
         let is_wrapper = is_avro && unwrapped(self.json, path.first()).is_some();
         match (self.json.first(), path) {
             (Some(b'{'), [Step::Name(name), rest @ ..]) if !is_wrapper => {
-                let named = self.members.iter().filter(|(given, _)| is_same(given.as_bytes(), name.as_bytes()));
+                let named = self.members.iter().filter(|(given, _)| given == name);
                 any_or_null(named.map(|(_, member)| any_at(member, rest, is_avro, test)), test)
             }
             _ => any_at(self.json, path, is_avro, test),
@@ -251,12 +251,6 @@ fn unwrapped<'a>(json: &'a [u8], next: Option<&Step>) -> Option<&'a [u8]> {
     let (_, value) = members.next()?;
     let is_named = matches!(next, Some(Step::Name(named)) if named == label);
     (!is_named && members.next().is_none()).then_some(value)
-}
-
-/// Compares names. They are short, and `==` would call the C library.
-#[inline(always)]
-fn is_same(one: &[u8], other: &[u8]) -> bool {
-    one.len() == other.len() && one.iter().zip(other).all(|(one, other)| one == other)
 }
 
 /// Returns whether one of the results is true. If there are none, the field is missing.
