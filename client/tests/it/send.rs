@@ -164,6 +164,7 @@ fn leases(client: Client, at: Cursor) {
             reader.add_batches(lease.topic(), lease.partition(), 0..1).await?;
             lease.commit(reader.next().await?.next).await?;
         }
+        holder.commit_all(&[]).await?;
         holder.leave(SOON).await
     });
 }
