@@ -111,7 +111,7 @@ impl LeaseHolder {
 
     /// Commits the positions of those leases that are not lost, in one request. It is no part of this crate's interface.
     #[doc(hidden)]
-    pub async fn commit_all(&self, positions: &[(&Lease, Cursor)]) -> Result<()> {
+    pub fn commit_all(&self, positions: &[(&Lease, Cursor)]) -> impl Future<Output = Result<()>> + use<> {
         let (reply, answered) = oneshot::channel();
         self.member.shared.update(|state| {
             let owned = positions.iter().filter(|(lease, _)| state.owns(&lease.0.part, lease.0.member.serial()));
@@ -122,7 +122,8 @@ impl LeaseHolder {
                 state.commit(offsets, Some(reply));
             }
         });
-        answered.await.unwrap_or_else(|_| Err(Error::closed("group's member")))
+        // A future that kept `self` could not move between threads.
+        async move { answered.await.unwrap_or_else(|_| Err(Error::closed("group's member"))) }
     }
 
     /// Leaves the group, as [`GroupConsumer::close`] does. A static member's partitions stay reserved for it.
