@@ -17,4 +17,5 @@ pub const RELEASES: &[Release] = &[
     Release { name: "0.3.0", level: 4 },
     Release { name: "0.4.0", level: 5 },
     Release { name: "0.5.0", level: 6 },
+    Release { name: "0.6.0", level: 7 },
 ];

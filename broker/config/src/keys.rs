@@ -1092,8 +1092,8 @@ pub const KEYS: &[Key] = &[
         key_index.cache_bytes,
         size,
         size_usize,
-        "Memory for what reads by key have found in the log: decompressed batches, and the ids of requests that are \
-         stored. With less memory, such reads and writes with an `Idempotency-Key` take longer."
+        "Memory for what reads by key have found in the log: batches, and the ids of requests that are stored. With \
+         less memory, such reads and writes with an `Idempotency-Key` take longer."
     ),
     key!(
         "limits.queue_cache_bytes",
