@@ -21,7 +21,8 @@ use crate::own_topic;
 use crate::pipe::Pipe;
 
 const VERSION_MIN: u32 = 14;
-const RESET_ADVICE: &str = "`flowstone pipe reset FILE` starts over, and has all tables emptied and copied again";
+pub(super) const RESET_ADVICE: &str =
+    "`flowstone pipe reset FILE` starts over, and has all tables emptied and copied again";
 /// A commit's markers take milliseconds. A transaction that stays open is that of a runner that was killed.
 const SETTLING_LOOKS: usize = 10;
 const SETTLING_PAUSE: Duration = Duration::from_millis(20);

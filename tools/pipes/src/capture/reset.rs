@@ -5,7 +5,7 @@ use flowstone_postgres::{Connection, TableName, quote_name};
 use super::catalog::Catalog;
 use super::settings::Settings;
 use super::slot::{self, Identity, Slot};
-use super::state::{Choices, Committer, Copying, Position, State, Tables};
+use super::state::{Choices, Committer, Copying, Position, State, Tables, Trail};
 use crate::database;
 use crate::error::{Error, Result};
 use crate::pipe::{Pipe, Reset};
@@ -58,8 +58,8 @@ pub(crate) async fn reset(pipe: &Pipe, settings: &Settings, what: &Reset) -> Res
         ));
     }
     if !what.remove {
-        let claim =
-            Position { lsn: None, is_reset: true, system: identity.system, timeline: identity.timeline, choices };
+        let Identity { system, timeline, .. } = identity;
+        let claim = Position { lsn: None, is_reset: true, system, timeline, choices, trail: Trail::default() };
         committer.store(&claim, &Tables::new()).await?;
         done.push("the next run writes a truncation of each table, and copies it again".to_owned());
     } else if let Some(publication) =

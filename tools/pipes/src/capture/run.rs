@@ -7,7 +7,7 @@ use flowstone_postgres::{Connection, Lsn, TableName, quote_name, quote_text};
 use tokio::time::{Instant, timeout};
 
 use super::catalog::Catalog;
-use super::check::Survey;
+use super::check::{RESET_ADVICE, Survey};
 use super::drift::Shape;
 use super::keys;
 use super::publication;
@@ -77,9 +77,18 @@ async fn start(pipe: &Pipe, settings: &Settings) -> Result<Option<Started>> {
     let findings = survey.findings(pipe, settings, &state, Some(&identity));
     enforce(&findings)?;
 
-    let (lsn, is_reset) = state.position.as_ref().map_or((None, false), |position| (position.lsn, position.is_reset));
+    if let Some((position, slot)) = state.position.as_ref().zip(survey.slot.as_ref())
+        && slot.has_other_past(&mut connection, position).await?
+    {
+        return Err(Error::stop(format!(
+            "the server has other changes before the pipe's position than the topics have, as after a restore from a \
+             copy of its disk; {RESET_ADVICE}"
+        )));
+    }
+
+    let (lsn, is_reset, trail) = state.position.as_ref().map(|it| (it.lsn, it.is_reset, it.trail)).unwrap_or_default();
     let choices = Choices::new(&pipe.name, settings);
-    let mut position = Position { lsn, is_reset, system: identity.system, timeline: identity.timeline, choices };
+    let mut position = Position { lsn, is_reset, system: identity.system, timeline: identity.timeline, choices, trail };
     if state.position.is_none() {
         committer.store(&position, &state.tables).await?;
     }
@@ -101,7 +110,9 @@ async fn start(pipe: &Pipe, settings: &Settings) -> Result<Option<Started>> {
         Some(lsn) => lsn,
         None => {
             let confirmed = Slot::read(&mut connection, slot).await?.and_then(|slot| slot.confirmed);
-            confirmed.ok_or_else(|| Error::passing(format!("the slot {slot} is not ready")))?
+            let lsn = confirmed.ok_or_else(|| Error::passing(format!("the slot {slot} is not ready")))?;
+            position.trail.from = lsn.0;
+            lsn
         }
     };
 

@@ -1,6 +1,7 @@
 //! Reads the replication slot and the server's identity, and judges whether they continue the pipe's position.
 
-use flowstone_postgres::{Connection, Error, Lsn, quote_text};
+use flowstone_postgres::replication::EPOCH_US;
+use flowstone_postgres::{Connection, Error, Lsn, quote_name, quote_text};
 
 use super::state::Position;
 
@@ -50,6 +51,30 @@ impl Slot {
             held: row.get(5).map(str::to_owned),
             oldest_xid: row.parse(6).ok(),
         }))
+    }
+
+    /// Returns whether the server's last transaction before `position` is another one than the pipe has passed on.
+    ///
+    /// A slot comes back together with its server's WAL. So only what the slot has not confirmed can differ, and that
+    /// is decoded once more, without moving the slot.
+    pub(super) async fn has_other_past(&self, connection: &mut Connection, position: &Position) -> Result<bool, Error> {
+        let Some((confirmed, lsn)) = self.confirmed.zip(position.lsn()).filter(|(confirmed, lsn)| confirmed < lsn)
+        else {
+            return Ok(false);
+        };
+        // The message `B` begins a transaction. Its next 16 bytes are the position and the time of the commit.
+        let sql = format!(
+            r#"select max(encode(substring(data from 2 for 16), 'hex') collate "C")
+            from pg_logical_slot_peek_binary_changes({}, '{lsn}', null, 'proto_version', '1', 'publication_names', {})
+            where get_byte(data, 0) = ascii('B') and substring(data from 2 for 8) between int8send({}) and int8send({})"#,
+            quote_text(&position.choices.slot),
+            quote_text(&quote_name(&position.choices.publication)),
+            position.trail.from,
+            lsn.0 - 1,
+        );
+        let passed = position.trail.last.filter(|(commit, _)| *commit >= confirmed.0);
+        let passed = passed.map(|(commit, time_us)| format!("{commit:016x}{:016x}", time_us - EPOCH_US));
+        Ok(connection.query_one(&sql).await?.get(0) != passed.as_deref())
     }
 }
 
@@ -113,12 +138,14 @@ impl Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::capture::state::Trail;
 
     #[test]
     fn position_goes_on_only_on_a_server_that_has_all_of_its_past() {
         let choices = r#"{"database":"d","slot":"s","publication":"p","types":"exact","format":"json"}"#;
         let choices = serde_json::from_str(choices).unwrap();
-        let position = Position { lsn: Some(100), is_reset: false, system: "7".to_owned(), timeline: 2, choices };
+        let (system, trail) = ("7".to_owned(), Trail::default());
+        let position = Position { lsn: Some(100), is_reset: false, system, timeline: 2, choices, trail };
         for (system, timeline, flushed, fork, confirmed, wanted) in [
             ("7", 2, 100, 0, 100, None),
             ("7", 3, 200, 100, 90, None),

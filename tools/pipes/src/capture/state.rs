@@ -36,6 +36,18 @@ pub(super) struct Position {
     pub(super) system: String,
     pub(super) timeline: u32,
     pub(super) choices: Choices,
+    #[serde(default)]
+    pub(super) trail: Trail,
+}
+
+/// What the stream has brought before the position. A server that was put back from a copy of its disk keeps its
+/// timeline, and writes other transactions at the same positions. Only this tells them apart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Trail {
+    /// The position at which the stream has first begun.
+    pub(super) from: u64,
+    /// The position and the time of the last commit, in microseconds since 1970.
+    pub(super) last: Option<(u64, i64)>,
 }
 
 /// The part of the pipe's file that cannot change without a reset.

@@ -19,7 +19,7 @@ use super::chunk::Commit;
 use super::envelope::Envelopes;
 use super::feed::{Feed, Progress, now};
 use super::outbox::{COMMIT_BYTES, Outbox, SPILL_BYTES};
-use super::pgoutput::{self, Message, Operation, Rows};
+use super::pgoutput::{self, Begin, Message, Operation, Rows};
 use super::rules::{Rules, enforce};
 use super::settings::Settings;
 use super::state::{self, Committer, Position, Tables};
@@ -65,7 +65,7 @@ pub(super) struct Stream<'a> {
     frames: VecDeque<Bytes>,
     rows: Rows,
     /// The transaction whose changes are arriving.
-    xid: Option<u32>,
+    arriving: Option<Begin>,
     /// End of the WAL at the last poll.
     wal_end: Lsn,
     next_poll: Instant,
@@ -118,7 +118,7 @@ impl<'a> Stream<'a> {
             progress,
             frames: VecDeque::new(),
             rows: Rows::default(),
-            xid: None,
+            arriving: None,
             wal_end: lsn,
             next_poll: now,
             is_commit_wanted: false,
@@ -130,7 +130,7 @@ impl<'a> Stream<'a> {
     }
 
     pub(super) fn is_between_transactions(&self) -> bool {
-        self.xid.is_none()
+        self.arriving.is_none()
     }
 
     /// Passes on exactly the transactions that have committed before `until`.
@@ -266,11 +266,12 @@ impl<'a> Stream<'a> {
                 )));
             }
             Message::Begin(begin) => {
-                self.xid = Some(begin.xid);
+                self.arriving = Some(begin);
                 self.envelopes.begin(begin.time_us, begin.xid, self.lsn);
             }
             Message::Commit { end } => {
-                (self.xid, self.lsn) = (None, end);
+                let begin = self.arriving.take().ok_or_else(damaged)?;
+                (self.lsn, self.position.trail.last) = (end, Some((begin.commit.0, begin.time_us)));
                 self.outbox.mark();
             }
             Message::Origin { lsn, name } => self.envelopes.set_origin(&name, lsn),
@@ -318,7 +319,7 @@ impl<'a> Stream<'a> {
     /// Compares a table with a catalog that shows the arriving transaction. In a backlog, one serves all tables.
     async fn look_ahead(&mut self, at: usize) -> Result<()> {
         let (table, publication) = (&mut self.tables[at], &self.position.choices.publication);
-        let Some(xid) = self.xid.filter(|_| table.known.copy.is_none()) else { return Ok(()) };
+        let Some(Begin { xid, .. }) = self.arriving.filter(|_| table.known.copy.is_none()) else { return Ok(()) };
         let present;
         let catalog = match &self.looks.waiting {
             Some(catalog) if catalog.shows(xid) => catalog,
@@ -350,7 +351,7 @@ impl<'a> Stream<'a> {
     async fn truncate(&mut self, oid: u32, lsn: Lsn) -> Result<()> {
         let Some(at) = self.decodable(oid).await? else { return Ok(()) };
         let table = &mut self.tables[at];
-        (table.known.truncated_by, self.is_changed) = (self.xid, true);
+        (table.known.truncated_by, self.is_changed) = (self.arriving.map(|begin| begin.xid), true);
         let Some(Decoding::As { layout, .. }) = &table.decoding else { return Ok(()) };
         // The topic may have more partitions by now.
         table.topic = Topic::find(&self.pipe.client, &layout.route.topic).await?.unwrap_or(table.topic);

@@ -1,4 +1,4 @@
-//! A standby that streams from its primary is promoted: each pipe goes on without a gap, or stops.
+//! A standby is promoted, or a server is put back from a copy of its disk: each pipe goes on without a gap, or stops.
 
 use std::process::Command;
 
@@ -9,13 +9,18 @@ use flowstone_test_support::until;
 use super::shop::changes;
 use crate::support::{Running, World, file};
 
+/// Leaves both servers stopped.
+fn copy_files(from: &mut Postgres, to: &mut Postgres) {
+    to.kill();
+    from.stop();
+    std::fs::remove_dir_all(to.data()).unwrap();
+    assert!(Command::new("cp").arg("-a").args([from.data(), to.data()]).status().unwrap().success());
+}
+
 /// Returns a standby that is made from the primary's files. So it has the slots as they are now, and they do not follow.
 fn standby_of(primary: &mut Postgres) -> Postgres {
     let mut standby = Postgres::start().expect("the primary has started");
-    standby.kill();
-    primary.stop();
-    std::fs::remove_dir_all(standby.data()).unwrap();
-    assert!(Command::new("cp").arg("-a").args([primary.data(), standby.data()]).status().unwrap().success());
+    copy_files(primary, &mut standby);
     let settings = format!("primary_conninfo = '{}'\nhot_standby_feedback = on", primary.url("postgres"));
     standby.write_file("postgresql.auto.conf", &settings);
     standby.write_file("standby.signal", "");
@@ -76,4 +81,41 @@ async fn promoted_standby_continues_only_a_pipe_whose_slot_and_past_it_has() {
     new.sql("postgres", "alter table t add n int default 1; insert into t values (6)");
     assert!(behind.ended().await.to_string().contains("lacks changes"));
     assert!(!ids("behind", 4).await.contains(&4));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn server_from_a_copy_of_its_disk_stops_the_pipes_whose_past_differs() {
+    let Some((mut old, mut copy)) = Postgres::start().zip(Postgres::start()) else { return };
+    let world = World::new().await;
+    let start = |name: &str, server: &Postgres| {
+        let text = format!("name = '{name}'\n[from]\npostgres = '{}'\ntables = ['{name}']", server.url("postgres"));
+        Running::start(&world.client, &text)
+    };
+    let catch_up = async |name: &str, server: &Postgres| {
+        let running = start(name, server);
+        running.until("no lag", |status| status.state == State::Running && status.lag_bytes == Some(0)).await;
+        running.stop().await;
+    };
+    for name in ["lost", "skipped"] {
+        old.sql("postgres", &format!("create table {name} (id int primary key)"));
+        catch_up(name, &old).await;
+    }
+    copy_files(&mut old, &mut copy);
+    old.restart();
+    old.sql("postgres", "insert into lost values (1); select pg_switch_wal()");
+    for name in ["lost", "skipped"] {
+        catch_up(name, &old).await;
+    }
+
+    // The copy has the same timeline and slots, and writes beyond both positions.
+    copy.restart();
+    copy.sql("postgres", "insert into skipped values (1)");
+    for _ in 0..3 {
+        copy.sql("postgres", "create table idle (); select pg_switch_wal(); drop table idle");
+    }
+    // A refusal leaves the slot as it is, so the next start is refused too.
+    for name in ["lost", "skipped", "lost"] {
+        let error = start(name, &copy).ended().await.to_string();
+        assert!(error.contains("has other changes") && error.contains("flowstone pipe reset"), "{error}");
+    }
 }
