@@ -69,7 +69,7 @@ class Application:
         producer.finish()
         log = numbered.stored(cluster, self._events)
         numbered.expect_numbers(log, range(self.feeder.count), "log")
-        numbered.expect_same(numbered.acknowledged(producer), log, "acknowledgements")
+        numbered.expect_same(numbered.acknowledged(producer, log), log, "acknowledgements")
         ends = {record.partition: record.offset + 1 for record in log}
         wait_for("the group to commit the end of the log", lambda: cluster.committed(self._readers) == ends)
         leave(*self._members)

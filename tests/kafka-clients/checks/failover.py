@@ -46,7 +46,7 @@ def failover(context, driver):
     numbered.expect_numbers(once, range(feeder.count), "log")
     expect(once == sorted(once, key=lambda record: (record.partition, record.number)), "records changed their order")
     if "sent" in driver.client.features:
-        acknowledged = numbered.acknowledged(producer)
+        acknowledged = numbered.acknowledged(producer, log)
         numbered.expect_numbers(acknowledged, range(feeder.count), "acknowledgements")
         numbered.expect_same(set(acknowledged) - set(log), [], "acknowledgements that are not in the log")
 

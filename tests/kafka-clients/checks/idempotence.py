@@ -24,4 +24,4 @@ def idempotence(context, driver):
     numbered.expect_numbers(log, range(60), "numbers in the log")
     numbered.expect_same(log, [(0, number, number) for number in range(60)], "offsets in the log")
     if "sent" in driver.client.features:
-        numbered.expect_same(numbered.acknowledged(producer), log, "acknowledgements")
+        numbered.expect_same(numbered.acknowledged(producer, log), log, "acknowledgements")

@@ -188,7 +188,7 @@ class Upgrade:
             wait_for("compaction", lambda: len(numbered.stored(self.cluster, topic)) < feeder.count + self.repeated)
         log = [record for record in numbered.stored(self.cluster, topic) if record.number != REPEATED]
         numbered.expect_numbers(log, range(feeder.count), topic)
-        numbered.expect_same(numbered.acknowledged(feeder.producer), log, f"acknowledgements of {topic}")
+        numbered.expect_same(numbered.acknowledged(feeder.producer, log), log, f"acknowledgements of {topic}")
         if topic == "indexed":
             for number in range(0, feeder.count, max(1, feeder.count // 10)):
                 self.expect_indexed(number)

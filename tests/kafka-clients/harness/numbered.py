@@ -34,9 +34,19 @@ def received(*consumers):
     return [_checked(*line.split()[1:]) for consumer in consumers for line in consumer.lines()]
 
 
-def acknowledged(*producers):
-    """Returns the records that producers have reported as stored."""
-    return [Record(*map(int, line.split()[1:])) for producer in producers for line in producer.lines()]
+def acknowledged(producer, log):
+    """Returns the records that the producer has reported as stored.
+
+    If a request fails and the next one succeeds, librdkafka concludes that the first was stored, and reports its
+    records without an offset. Those get theirs from `log`, or -1 if it lacks them.
+    """
+    offsets = {(record.partition, record.number): record.offset for record in log}
+    records = []
+    for line in producer.lines():
+        _, partition, offset, number = line.split()
+        known = offsets.get((int(partition), int(number)), -1) if offset == "None" else int(offset)
+        records.append(Record(int(partition), known, int(number)))
+    return records
 
 
 def without_repeats(records):

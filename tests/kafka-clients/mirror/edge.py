@@ -50,5 +50,5 @@ def edge_with_bad_link(context: Context) -> str:
     copied = numbered.stored(centre, "edge7.sensors")
     expect(feeder.count > SECONDS * 10, f"only {feeder.count} records were written")
     numbered.expect_numbers(copied, range(feeder.count), "records at the centre")
-    numbered.expect_same(copied, numbered.acknowledged(writer), "offsets at the centre and the acknowledged ones")
+    numbered.expect_same(copied, numbered.acknowledged(writer, copied), "offsets at the centre and the acknowledged ones")
     return f"{feeder.count} records, each once; in sync {took:.0f} s after the link came back"
