@@ -127,7 +127,11 @@ pub(super) fn read(record: &Record<'_>, at: At, shape: &Shape, out: &mut Tokens)
         (NULL, _) => out.list.push(Token::Null),
         (_, Shape::Scalar(Scalar::Json)) => out.push_bytes(raw.as_bytes()),
         (BOOLEAN, Shape::Scalar(Scalar::Boolean)) => out.list.push(Token::Integer((raw == "true").into())),
-        (STRING, Shape::Scalar(Scalar::String)) => out.push_bytes(record.text(at).as_bytes()),
+        (STRING, Shape::Scalar(Scalar::String)) => {
+            let text = record.text(at);
+            out.is_partial |= matches!(text, Cow::Owned(_)) && has_half_pair(raw, &text);
+            out.push_bytes(text.as_bytes());
+        }
         (INTEGER, Shape::Scalar(Scalar::Long)) => {
             let value = raw.parse().or_else(|_| Number::new(raw).to_string().parse());
             out.list.push(Token::Integer(value.map_err(|_| RecordError::new("the integer has more than 64 bits"))?));
@@ -144,6 +148,11 @@ pub(super) fn read(record: &Record<'_>, at: At, shape: &Shape, out: &mut Tokens)
         _ => return Err(RecordError::new(format!("expected {}", described(shape)))),
     }
     Ok(())
+}
+
+/// Returns whether `text` has U+FFFD where its JSON has half a surrogate pair, as JavaScript writes a cut emoji.
+fn has_half_pair(json: &str, text: &str) -> bool {
+    text.contains(char::REPLACEMENT_CHARACTER) && serde_json::from_str::<String>(json).is_err()
 }
 
 /// Returns whether `value` is printed as the number that it was read from.
@@ -222,6 +231,7 @@ fn read_map(record: &Record<'_>, at: At, shape: &Shape, out: &mut Tokens) -> Res
     out.list.push(Token::Group(entries.len()));
     for (key, child) in entries {
         out.count_item()?;
+        out.is_partial |= has_half_pair(record.raw(child - 1), &key);
         out.push_bytes(key.as_bytes());
         read(record, child, shape, out)?;
     }

@@ -97,3 +97,16 @@ fn schema_that_doubles_at_each_level_stays_small() {
     table.put(1, &protobuf(&((0..40).map(level).collect::<String>() + "message M40 {}")), &json!({}));
     assert!((1_000..=2_012).contains(&(table.rows.columns().last_id() - 1)), "without `_type`");
 }
+
+#[test]
+fn half_a_surrogate_pair_stays_in_raw() {
+    let text = json!({"type": "string"});
+    let schema = json_schema(json!({"s": text, "m": {"type": "object", "additionalProperties": text}}));
+    for (record, has_raw) in
+        [(r#"{"s":"a\ud83d"}"#, true), (r#"{"m":{"\ud83d":""}}"#, true), (r#"{"s":"\ufffd"}"#, false)]
+    {
+        let mut table = Table::new();
+        table.put_bytes(1, &schema, record.as_bytes()).unwrap();
+        assert_eq!(table.merged()[0]["_raw"].is_string(), has_raw, "{record}");
+    }
+}
