@@ -110,6 +110,13 @@ impl Feed {
         (self.lanes, self.course) = (spans.iter().map(lane).collect(), course);
     }
 
+    /// Drops all that has been fetched, and covers these offsets.
+    pub(super) fn fetch_anew(&mut self, spans: &[Span]) {
+        spans.iter().for_each(|span| self.end_fetch(span.partition));
+        (self.current, self.kept) = (None, self.shelf.nothing_kept());
+        self.cover(spans, self.course);
+    }
+
     /// Takes over what the page before this one has left, if that is still there.
     pub(super) async fn continue_from(&mut self, start: &PageStart) -> Result<(), Failure> {
         let Some(Leftover { kept, pasts }) = self.shelf.take(start) else { return Ok(()) };

@@ -126,6 +126,18 @@ impl Merge {
         Self { limit, ..self }
     }
 
+    /// Drops the records that are not taken yet, so that they are read again. Returns the offsets that are left.
+    pub(super) fn begin_again(&mut self) -> Vec<Span> {
+        let rest = |((partition, offset), lane): ((i32, i64), &Lane)| {
+            let offsets = if self.is_backwards { lane.unread.start..offset } else { offset..lane.unread.end };
+            Span { partition, offsets }
+        };
+        let spans = Vec::from_iter(self.positions().zip(&self.lanes).map(rest));
+        let anew = Self::new(spans.clone(), self.is_backwards, 1, self.held_bytes_max);
+        *self = Self { limit: self.limit, taken: self.taken, ..anew };
+        spans
+    }
+
     /// Returns the next record; `None` if a window must be read first, or at the end.
     pub(super) fn peek(&self) -> Option<&Scanned> {
         self.lanes[self.queue.first()?].found.front()

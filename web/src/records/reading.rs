@@ -18,7 +18,7 @@ use super::scan::{Scanned, Scanner, Tally};
 use super::shelf::{PageStart, Version};
 use super::slots::Slot;
 use super::topic::Topic;
-use super::versions::versions;
+use super::versions::{ErasureWatch, versions};
 use super::windows;
 use crate::failure::Failure;
 
@@ -37,6 +37,7 @@ pub(super) struct Reading {
     is_whole: bool,
     /// The version of each partition, if this is a page that shares batches with the pages around it.
     versions: Option<Vec<Version>>,
+    erasures: ErasureWatch,
     progress: Progress,
     /// Held until the range is read. Following with a filter does not count as a search.
     search: Option<Slot>,
@@ -103,10 +104,11 @@ impl Reading {
         }
         // A mark of a transaction that was undecided may be outdated by the next page.
         let shares = matches!(output, Output::Page { .. }) && !scanner.has_marks && indexed.is_none() && filled > 0;
-        let versions = match erasures {
-            Some(erasures) if shares => versions(&feed.topic, &spans, erasures).await,
+        let versions = match &erasures {
+            Some(erasures) if shares => versions(&feed.topic, &spans, erasures.clone()).await,
             _ => None,
         };
+        let erasures = ErasureWatch::new(&spans, erasures);
         let is_backwards = order == Order::Newest;
         let is_merged = is_backwards || order == Order::Oldest && filled > 1;
         // Without a filter, a partition's share of the limit is mostly enough.
@@ -123,8 +125,20 @@ impl Reading {
         } else {
             Source::Flow(Flow::start(&mut feed, spans, follows, is_whole))
         };
-        let mut reading =
-            Self { source, feed, scanner, isolation, limit, follows, is_whole, versions, progress, search, memory };
+        let mut reading = Self {
+            source,
+            feed,
+            scanner,
+            isolation,
+            limit,
+            follows,
+            is_whole,
+            versions,
+            erasures,
+            progress,
+            search,
+            memory,
+        };
         if let Some(start) = reading.page_start() {
             reading.feed.continue_from(&start).await?;
         }
@@ -164,6 +178,13 @@ impl Reading {
     /// Reads a little further, unless a record is ready. Waits for the brokers until `deadline` at the latest.
     /// `taken` is what the caller still holds.
     pub(super) async fn advance(&mut self, deadline: Instant, taken: &Taken) -> Result<(), Failure> {
+        // A merge holds the records of a partition until their time has come, which may be hours after their fetch.
+        if let Source::Merge(merge) = &mut self.source
+            && self.erasures.is_due()
+            && Box::pin(self.erasures.look(&self.feed.topic)).await
+        {
+            self.feed.fetch_anew(&merge.begin_again());
+        }
         if self.peek().is_some() {
             return Ok(());
         }

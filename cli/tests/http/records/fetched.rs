@@ -1,5 +1,10 @@
 //! Tests that reads fetch each batch about once, and that the batches which they keep change no result.
 
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_test_support::soon;
+use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
 use super::{BASE_MS, cursor, name, numbers, read, topic, write_numbers};
@@ -101,4 +106,29 @@ async fn next_page_lacks_what_was_erased_and_has_what_was_written_since() {
         let records = pages.iter().flat_map(|page| page["records"].as_array().expect("records"));
         assert_eq!(Vec::from_iter(records.filter_map(|record| record["value"].as_str())), expected);
     }
+}
+
+#[tokio::test]
+async fn export_under_way_lacks_what_was_erased_before_its_turn() {
+    const LARGE: usize = 20;
+    let cluster = Cluster::open();
+    let (api, topic) = (cluster.api(1), topic(&cluster.api(1), 2).await);
+    let write = async |records: Value| api.post(&format!("{topic}/records"), json!({"records": records})).await.ok();
+    // These come first, and are more than the connection holds.
+    for _ in 0..LARGE {
+        write(json!([{"partition": 0, "value": "x".repeat(900_000), "timestamp": BASE_MS}])).await;
+    }
+    let later = ["ada", "bob"].map(|key| json!({"partition": 1, "key": key, "value": key, "timestamp": BASE_MS + 1}));
+    write(json!(later)).await;
+
+    let mut body = api.begin("GET", &format!("{topic}/records?format=jsonl"), Bytes::new()).await.into_body();
+    let first = soon("the first record", body.frame()).await.expect("a frame").expect("no error");
+    api.post("erasures", json!({"topics": [name(&topic)], "keys": ["ada"]})).await.ok();
+    // The promise is about time: a read looks for erasures once a second.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let rest = soon("the rest", body.collect()).await.expect("a whole body").to_bytes();
+    let text = String::from_utf8([first.into_data().expect("data"), rest].concat()).expect("text");
+    let keys =
+        Vec::from_iter(text.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")["key"].take()));
+    assert_eq!(keys, [vec![Value::Null; LARGE], vec![json!("bob")]].concat());
 }
