@@ -8,6 +8,10 @@ use crate::expr::eval::Made;
 use crate::expr::tree::{Expr, Op};
 use crate::value::datum::{Datum, Fault, memory_bytes};
 use crate::value::packing::Tuple;
+use crate::value::types::Type;
+
+/// Most texts and lists that a program may copy from a row without a limit of bytes.
+const FREE_COPIES: usize = 4;
 
 /// A step whose expression is [placed](Expr::placed).
 #[derive(Clone)]
@@ -41,7 +45,12 @@ impl Program {
         };
         let mut outputs: Vec<_> = outputs.into_iter().rev().map(with_take).collect();
         outputs.reverse();
-        Self { instructions, outputs, made_bytes_max }
+        let mut program = Self { instructions, outputs, made_bytes_max };
+        if !program.can_fail() {
+            // Its few copies are no larger than the row, and a table has no step that would report the limit.
+            program.made_bytes_max = usize::MAX;
+        }
+        program
     }
 
     pub(crate) fn can_drop(&self) -> bool {
@@ -50,15 +59,19 @@ impl Program {
 
     pub(crate) fn can_fail(&self) -> bool {
         fn can_fail(expr: &Expr) -> bool {
-            matches!(expr.op, Op::Call(_) | Op::Cast | Op::Concat | Op::HasTime) || expr.args.iter().any(can_fail)
+            matches!(expr.op, Op::Call(_) | Op::Cast | Op::TryCast | Op::Concat | Op::HasTime)
+                || expr.args.iter().any(can_fail)
         }
-        let exprs = self.instructions.iter().map(|it| match it {
-            Instruction::Filter(expr)
-            | Instruction::Compute(expr)
-            | Instruction::Unnest(expr)
-            | Instruction::Unmatch(_, expr) => expr,
-        });
-        exprs.chain(self.outputs.iter().map(|(expr, _)| expr)).any(can_fail)
+        let mut copied = Vec::from_iter(self.outputs.iter().filter(|(_, may_take)| !may_take).map(|(expr, _)| expr));
+        for instruction in &self.instructions {
+            match instruction {
+                Instruction::Compute(expr) => copied.push(expr),
+                Instruction::Filter(expr) | Instruction::Unmatch(_, expr) if !can_fail(expr) => {}
+                _ => return true,
+            }
+        }
+        let large = copied.iter().filter(|expr| expr.kind == Type::Text || !expr.kind.is_ordered());
+        large.count() > FREE_COPIES || copied.into_iter().any(can_fail)
     }
 
     #[inline]

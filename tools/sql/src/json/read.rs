@@ -28,11 +28,19 @@ pub(crate) fn record(bytes: &[u8], columns: &[Column], row: &mut [Datum], mut re
 
 /// Reads a whole text as one value.
 pub(crate) fn whole(bytes: &[u8], kind: &Type) -> Result<Datum, Fault> {
-    let (json, mut whole) = (without_mark(bytes), Datum::Null);
+    part(bytes, kind, &mut Parts::default())
+}
+
+/// As [`whole`], for one of a record's texts. `parts` counts the values of all of them.
+pub(crate) fn part(bytes: &[u8], kind: &Type, parts: &mut Parts) -> Result<Datum, Fault> {
+    let (json, mut part) = (without_mark(bytes), Datum::Null);
     if !is_valid(json) {
         return Err(malformed(json));
     }
-    value(json.trim_ascii(), kind, &mut whole, &mut Reading::default()).map(|()| whole)
+    let mut read = Reading { parts: *parts, lacks_units: false };
+    value(json.trim_ascii(), kind, &mut part, &mut read)?;
+    *parts = read.parts;
+    Ok(part)
 }
 
 fn fields(object: &[u8], columns: &[Column], row: &mut [Datum], read: &mut Reading) -> Result<(), Fault> {

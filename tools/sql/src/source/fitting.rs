@@ -38,19 +38,49 @@ pub(super) fn add_names(shape: &mut Shape, latest: &Shape) {
     }
 }
 
-/// Leaves only the wanted fields in the shape of JSON, and reads as plain JSON what needs no schema. A pipe from
-/// PostgreSQL writes values for which its schema has no place, such as NaN.
+/// Gives the shape of JSON exactly the wanted fields, also those that its schema does not name, and reads as plain JSON
+/// what needs no schema. A pipe from PostgreSQL writes values for which its schema has no place, such as NaN.
 pub(super) fn narrow(shape: &mut Shape, kind: &Type) {
-    let (Shape::Struct(members), Type::Struct(columns)) = (shape, kind) else { return };
-    members.retain_mut(|member| {
-        let Some(kind) = position(columns, &member.name).map(|at| &columns[at].kind) else { return false };
-        match member.declared {
-            Some(_) => {}
-            None if needs_schema(&member.shape, kind) => narrow(&mut member.shape, kind),
-            None => member.shape = Shape::Scalar(Scalar::Json),
+    match (shape, kind) {
+        (Shape::List(item), Type::List(kind)) => narrow_part(item, kind),
+        (Shape::Map(value), Type::List(entry))
+            if let Type::Struct(columns) = &**entry
+                && let [_, own] = &columns[..] =>
+        {
+            narrow_part(value, &own.kind)
         }
-        true
-    });
+        (Shape::Struct(members), Type::Struct(columns)) => {
+            let mut unnamed = Vec::from_iter(columns.iter().map(Some));
+            members.retain_mut(|member| {
+                let Some(at) = position(columns, &member.name) else { return false };
+                unnamed[at] = None;
+                match member.declared {
+                    Some(_) => keep_digits(&mut member.shape),
+                    None => narrow_part(&mut member.shape, &columns[at].kind),
+                }
+                true
+            });
+            members.extend(unnamed.into_iter().flatten().map(|it| Member::new(&it.name, Shape::Scalar(Scalar::Json))));
+        }
+        _ => {}
+    }
+}
+
+fn narrow_part(shape: &mut Shape, kind: &Type) {
+    if needs_schema(shape, kind) {
+        narrow(shape, kind);
+    } else {
+        *shape = Shape::Scalar(Scalar::Json);
+    }
+}
+
+/// A decimal that is written as a number would lose digits as a double.
+fn keep_digits(shape: &mut Shape) {
+    match shape {
+        Shape::List(item) => keep_digits(item),
+        Shape::Scalar(scalar @ Scalar::Double) => *scalar = Scalar::Json,
+        _ => {}
+    }
 }
 
 /// Returns whether a shape lacks a wanted field of the latest one, whose default may be other than null. The shape must

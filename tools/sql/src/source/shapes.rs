@@ -158,7 +158,8 @@ impl Decoder {
         let (mut shape, wanted) = (schema.shape(payload)?, Type::Struct(self.columns.clone()));
         let is_json = schema.format() == Format::Json;
         let is_object = matches!(shape, Shape::Struct(_))
-            || (shape == Shape::Scalar(Scalar::Json) && position(&self.columns, ONLY_COLUMN).is_none());
+            || (matches!(shape, Shape::Scalar(Scalar::Json) | Shape::Map(_))
+                && position(&self.columns, ONLY_COLUMN).is_none());
         let is_plain = is_json && is_object && !needs_schema(&shape, &wanted);
         if is_json {
             narrow(&mut shape, &wanted);
@@ -250,6 +251,9 @@ impl<'a> Cursor<'a> {
             };
         }
         let values = match (self.take(), shape, kind) {
+            (Token::Bytes(range), Shape::Scalar(Scalar::Json), _) => {
+                return read::part(&self.bytes[range.clone()], kind, &mut self.read);
+            }
             (token, Shape::Scalar(scalar), _) => return of_token(token, self.bytes, *scalar, kind),
             (_, Shape::Struct(members), Type::Struct(columns)) => {
                 self.read.add(columns.len())?;
@@ -282,7 +286,6 @@ fn of_token(token: &Token, bytes: &[u8], scalar: Scalar, kind: &Type) -> Result<
     let timestamp =
         |micros: i128| time::checked(micros).map(Datum::Int).ok_or("the time is outside the years 1 to 9999");
     let value = match (token, scalar) {
-        (Token::Bytes(range), Scalar::Json) => return read::whole(&bytes[range.clone()], kind),
         (Token::Bytes(range), Scalar::Bytes) => Datum::Text(BASE64_STANDARD.encode(&bytes[range.clone()])),
         (Token::Bytes(range), _) => {
             Datum::Text(str::from_utf8(&bytes[range.clone()]).map_err(|_| "the text is not UTF-8")?.to_owned())

@@ -115,8 +115,13 @@ impl Source {
 
     /// Returns the positions of the columns that a row has, in their order.
     pub(crate) fn decoded(&self) -> Vec<usize> {
-        let is_decoded = |at: &usize| self.used.contains(at) || self.key.contains(at) || self.time == Some(*at);
-        (0..self.columns.len()).filter(is_decoded).collect()
+        let is_needed = |at: &usize| self.used.contains(at) || self.key.contains(at) || self.time == Some(*at);
+        // Without a field whose name differs only in case, the needed one would get that field's value.
+        let folded = |at: usize| self.fields().get(at).map(|field| field.name.to_ascii_lowercase());
+        let names: BTreeSet<_> = (0..self.columns.len()).filter(is_needed).filter_map(folded).collect();
+        (0..self.columns.len())
+            .filter(|at| is_needed(at) || folded(*at).is_some_and(|it| names.contains(&it)))
+            .collect()
     }
 
     pub(super) fn columns_at(&self, positions: &[usize]) -> Vec<Column> {

@@ -177,6 +177,29 @@ async fn value_outside_its_json_schema_fails_only_where_plain_json_would() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn json_schema_gives_units_and_hides_no_field() {
+    let cluster = Cluster::with(&["rows", "counts"]).await;
+    let schema = r#"{"type": "object", "properties": {"price": {"type": "number",
+        "title": "org.apache.kafka.connect.data.Decimal", "connect.parameters": {"scale": "2"}},
+        "m": {"type": "object", "additionalProperties": {"type": "array"}}}}"#;
+    let lists = Vec::from_iter((0..3).map(|key| format!(r#""{key}": [{}{{}}]"#, "{},".repeat(1000))));
+    let json = format!(r#"{{"price": 12.5, "note": "x", "m": {{{}}}}}"#, lists.join(", "));
+    cluster.send_in("rows", Format::Json, schema, &json).await;
+    let fields = Vec::from_iter((0..500).map(|number| format!("f{number} INT"))).join(", ");
+    let columns = format!("price DECIMAL(9,2), note TEXT, m STRUCT(key TEXT, value STRUCT({fields})[])[]");
+    let select = async |what: &str| {
+        cluster.answer(&format!("CREATE TABLE t ({columns}) WITH (topic = 'rows'); SELECT {what} FROM t")).await
+    };
+    assert_eq!(select("price, note").await, r#"{"price":12.50,"note":"x"}"#);
+    // Each of the lists alone is within the limit.
+    assert!(select("length(m)").await.contains("lists and structs have more than"));
+
+    let map = r#"{"type": "object", "additionalProperties": {"type": "integer"}}"#;
+    cluster.send_in("counts", Format::Json, map, r#"{"a": 1, "b": 2}"#).await;
+    assert_eq!(cluster.answer("CREATE TABLE counts (a INT, b INT); SELECT * FROM counts").await, r#"{"a":1,"b":2}"#);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn envelopes_of_a_pipe_are_a_table_that_a_query_follows() {
     let cluster = Cluster::with(&["shop.public.orders"]).await;
     let row = r#"{"type": ["object", "null"], "properties": {"id": {"type": "integer"},

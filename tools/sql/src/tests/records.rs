@@ -70,6 +70,9 @@ fn name_in_other_case_counts_unless_the_exact_one_is_there() {
         ["\u{feff}{\"userId\": 1}\r\n", r#"{"USERID": "x", "userid": 2}"#, r#"{"userid": null, "UserId": 3}"#];
     let found = answer("CREATE TABLE s (userid INT); SELECT USERID FROM s", &records.map(|json| sent("s", "", json)));
     assert_eq!(found, "{\"userid\":1}\n{\"userid\":2}\n{\"userid\":null}");
+
+    let records = [r#"{"t": 1, "T": 2}"#, r#"{"t": 3}"#].map(|json| sent("s", "", json));
+    assert_eq!(answer(r#"CREATE TABLE s (t INT, "T" INT); SELECT count("T") AS n FROM s"#, &records), r#"{"n":1}"#);
 }
 
 #[test]
@@ -204,6 +207,20 @@ fn one_record_cannot_fill_the_memory() {
     let sorted = "SELECT y, substring(x, 1, 200) AS x FROM s, unnest(string_split(x, ',')) AS z(y) ORDER BY y";
     assert_has(&run(sorted), "`ORDER BY` needs more than 1 MiB");
     assert_has(&run(&format!("{sorted} LIMIT 1")), r#"{"y":"","x":"a,"#);
+}
+
+#[test]
+fn row_of_a_table_beyond_the_limit_is_a_bad_record() {
+    let copies = String::from_iter((0..9).map(|number| format!(", coalesce(x, '') AS x{number}")));
+    let text = format!(
+        "CREATE TABLE s (id INT); CREATE TABLE c (id INT PRIMARY KEY, x TEXT);
+        SELECT r.* FROM s JOIN (SELECT id{copies} FROM c) r ON s.id = r.id"
+    );
+    let row = format!(r#"{{"x": "{}"}}"#, "a".repeat(10_000));
+    let limits = Limits { record_bytes: Some(64 << 10), ..Limits::default() };
+    let query = declared(&text, Mode::Once).expect("a query");
+    let rows = once_within(&query, &[sent("c", "1", &row), sent("s", "", r#"{"id": 1}"#)], limits);
+    assert!(rows.is_err_and(|error| error.to_string().contains("texts and lists")));
 }
 
 #[test]
