@@ -17,7 +17,7 @@ use crate::table_mark::TableMark;
 /// The writers of a table are the consumer group that has this before the table's name.
 const TABLE_GROUP: &str = "tables.";
 
-/// What no erasure reaches. "Out of reach" and "Text outside records" in `docs/operate/erasing.md` have the details.
+/// What no erasure reaches. `docs/operate/erasing.md` has the details.
 const NEVER_REACHED: [&str; 6] = [
     "what consumers have stored, also in other topics",
     "freed blocks and snapshots of disks, and the disks of former replicas",

@@ -1,6 +1,6 @@
 //! Kafka settings that have no effect in Flowstone. Tools set them routinely and read them back, so they are stored.
 //!
-//! A setting belongs here only if ignoring it neither loses nor exposes records. `docs/start/coming-from-kafka.md` gives the reason for each.
+//! A setting belongs here only if ignoring it neither loses nor exposes records. `docs/internals/protocol-details.md` gives the reason for each.
 
 use std::ops::RangeInclusive;
 use std::sync::Once;
