@@ -48,7 +48,7 @@ def _options(arguments: list[str]) -> argparse.Namespace:
     loads = "\n".join(f"  {name:10}{text}" for name, text in LOADS.items())
     parser = argparse.ArgumentParser(
         prog="run scale",
-        description="Measures the figures of docs/operate/scaling.md.",
+        description="Measures the figures of docs/reference/performance.md.",
         epilog=f"loads:\n{loads}\n\n$FLOWSTONE is the program (default: target/dist/flowstone).",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
