@@ -25,6 +25,10 @@ fn avro(fields: Value) -> Schema {
     schema(Format::Avro, &json!({"type": "record", "name": "R", "fields": fields}).to_string())
 }
 
+fn json_schema(properties: Value) -> Schema {
+    schema(Format::Json, &json!({"type": "object", "properties": properties}).to_string())
+}
+
 fn protobuf(text: &str) -> Schema {
     schema(Format::Protobuf, &format!("syntax = 'proto3'; {text}"))
 }

@@ -14,10 +14,6 @@ fn drop_column(json: &mut Value, name: &str) {
     }
 }
 
-fn json_schema(properties: Value) -> Schema {
-    schema(Format::Json, &json!({"type": "object", "properties": properties}).to_string())
-}
-
 #[test]
 fn dropped_field_is_in_no_column_and_not_in_raw() {
     let person = json!({"type": "object", "properties": {"card": {"type": "string"}, "n": {"type": "integer"}}});
