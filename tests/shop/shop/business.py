@@ -21,6 +21,8 @@ SETTINGS = {
     "archive.sweep_interval": "1m",
     "autopilot.window": "20s",
     "autopilot.dead_after": "15s",
+    # All brokers share the machine's disk. By default, the autopilot moves no replica to one that is 75 % full.
+    "autopilot.disk_max": "95%",
     # Long enough that two records of the trade `clicks` make a parcel pay.
     "parcels.gather": "1s",
     "parcels.deadline": "5s",
