@@ -209,7 +209,7 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         name: KEY_PARTITIONER,
         default: "murmur2",
         doc: "How Flowstone places and finds keys: `murmur2` as Kafka's Java client, `crc32` as librdkafka, `fnv1a` as \
-              sarama and kafka-go. Changing it moves no record. It cannot be a default of all topics.",
+              sarama and kafka-go's `Hash`. Changing it moves no record. It cannot be a default of all topics.",
         canonical: partitioner,
     },
     TopicKey {
