@@ -40,15 +40,18 @@ def older_disks(shop: Shop) -> None:
     guest = Guest(shop)
     site = shop.primary
     site.destroy()
-    copies = [shutil.copytree(it.data, shop.context.path("disk"), ignore=_sockets) for it in site.brokers]
+    # The archive goes back too. A newer backup would tell the brokers, and they would wait for a recovery.
+    folders = [site.archive, *(broker.data for broker in site.brokers)]
+    copies = [shutil.copytree(folder, shop.context.path("disk"), ignore=_sockets) for folder in folders]
     earlier = copy.deepcopy(shop.ledger)
     site.start()
     _move_on(shop, guest)
 
     site.destroy()
-    for broker, older in zip(site.brokers, copies):
-        shutil.rmtree(broker.data)
-        older.rename(broker.data)
+    for folder, older in zip(folders, copies):
+        shutil.rmtree(folder)
+        older.rename(folder)
+    for broker in site.brokers:
         # Without this file the brokers cannot tell that they have gone back, as on new machines.
         (broker.data / "progress").unlink(missing_ok=True)
     site.start()
