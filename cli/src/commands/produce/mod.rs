@@ -36,9 +36,9 @@ use std::time::{Duration, Instant};
 /// Interval at which acknowledgements are polled while the input is idle. The command polls because awaiting an
 /// acknowledgement would make the producer send its batch before the batch is full.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
-/// How long a batch waits for more records while the input keeps coming. Each batch costs the broker a flush, and keys
-/// spread the records over the batches of all partitions.
-const LINGER: Duration = Duration::from_millis(50);
+/// How long a batch waits for more records of JSON or CSV. They are slower to parse than lines, and so need longer for
+/// batches of the same size. Each batch costs the broker a flush, but each later read by key or by time parses a whole one.
+const PARSED_LINGER: Duration = Duration::from_millis(15);
 /// Time from a pause of the input until all batches are sent.
 const LINGER_AFTER_PAUSE: Duration = Duration::from_millis(5);
 /// Maximum wait, after a transaction has committed, for its markers to reach all partitions. Only a leaderless
@@ -324,8 +324,9 @@ async fn set_up(args: &ProduceArgs, common: &Common, idempotent: bool) -> Outcom
         .acks(args.acks.to_client())
         .idempotent(idempotent)
         .compression(args.compression)
-        .linger(LINGER.min(common.timeout / 10))
         .delivery_timeout(common.timeout);
+    let producer =
+        if args.input == InputForm::Lines { producer } else { producer.linger(PARSED_LINGER.min(common.timeout / 10)) };
     let producer = with_size_limits(producer, message_bytes_max.unwrap_or(0));
     let producer = match &args.transactional_id {
         None => AnyProducer::Plain(producer.build().await?),
