@@ -210,7 +210,7 @@ def compaction(count: int) -> None:
         floor, passes = bare_read(b, "t"), b.metric("compactions_total")
 
         def compact() -> None:
-            b("topic", "alter", "t", "-c", "cleanup.policy=compact", "-c", "min.cleanable.dirty.ratio=0.5")
+            b("topic", "alter", "t", "-c", "cleanup.policy=compact", "-c", "min.cleanable.dirty.ratio=0.5", "--yes")
             until(lambda: b.metric("compactions_total") > passes, "a compaction", pause=0.25)
 
         def is_clean() -> None:
