@@ -115,8 +115,7 @@ impl Input {
     ) -> ReadAhead {
         let (chunks, receiver) = mpsc::channel(CHUNKS_AHEAD);
         let name = self.name.clone();
-        let ahead =
-            ReadAhead { from: name.clone(), is_typed: self.is_terminal, is_file: self.is_file(), chunks: receiver };
+        let ahead = ReadAhead { from: name.clone(), is_typed: self.is_terminal, chunks: receiver };
         std::thread::spawn(move || {
             let read = begin(self).and_then(|(reader, ends)| {
                 let mut lines = Lines::new(reader, ends, line_bytes_max);
@@ -146,16 +145,8 @@ pub(crate) struct ReadAhead {
     pub(crate) from: String,
     /// Whether a user types the input in a terminal.
     pub(crate) is_typed: bool,
-    is_file: bool,
     /// Channel on which the reading thread delivers the input's lines in chunks. A read error is the last item sent.
     pub(crate) chunks: mpsc::Receiver<Result<Chunk, String>>,
-}
-
-impl ReadAhead {
-    /// Returns whether the next lines may take any time to come.
-    pub(crate) fn has_run_dry(&self) -> bool {
-        !self.is_file && self.chunks.is_empty()
-    }
 }
 
 /// An independent reader of an already open file. It starts at the open file's current position, but tracks its own

@@ -27,7 +27,6 @@ use flowstone_client::{
 };
 use flowstone_notation::record_json::{self, Parsed};
 use flowstone_registry::Part;
-use futures::FutureExt;
 use schemas::{Encoders, SchemaArgs};
 use sent::{End, Pending, Sent};
 use std::path::PathBuf;
@@ -36,11 +35,6 @@ use std::time::{Duration, Instant};
 /// Interval at which acknowledgements are polled while the input is idle. The command polls because awaiting an
 /// acknowledgement would make the producer send its batch before the batch is full.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
-/// How long a batch waits for more records of JSON or CSV. They are slower to parse than lines, and so need longer for
-/// batches of the same size. Each batch costs the broker a flush, but each later read by key or by time parses a whole one.
-const PARSED_LINGER: Duration = Duration::from_millis(15);
-/// Time from a pause of the input until all batches are sent.
-const LINGER_AFTER_PAUSE: Duration = Duration::from_millis(5);
 /// Maximum wait, after a transaction has committed, for its markers to reach all partitions. Only a leaderless
 /// partition makes this slow, and a timeout does not undo the commit.
 const MARKERS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -325,8 +319,6 @@ async fn set_up(args: &ProduceArgs, common: &Common, idempotent: bool) -> Outcom
         .idempotent(idempotent)
         .compression(args.compression)
         .delivery_timeout(common.timeout);
-    let producer =
-        if args.input == InputForm::Lines { producer } else { producer.linger(PARSED_LINGER.min(common.timeout / 10)) };
     let producer = with_size_limits(producer, message_bytes_max.unwrap_or(0));
     let producer = match &args.transactional_id {
         None => AnyProducer::Plain(producer.build().await?),
@@ -435,17 +427,10 @@ async fn produce(
     let progress = if lines.is_typed { Progress::hidden() } else { Progress::new() };
     let mut patience = std::pin::pin!(tokio::time::sleep(PATIENCE));
     let mut is_waiting = true;
-    let mut send_at = None;
     let end = loop {
         let chunk = tokio::select! {
             biased;
             () = signals.next() => break End::Interrupted,
-            () = tokio::time::sleep_until(send_at.unwrap_or_else(tokio::time::Instant::now)), if send_at.is_some() => {
-                // Beginning a flush sends the batches. Their acknowledgements report any error.
-                let _ = sink.flush().now_or_never();
-                send_at = None;
-                continue;
-            }
             chunk = lines.chunks.recv() => chunk,
             () = &mut patience, if is_waiting => {
                 remark(format_args!("waiting for lines from {}", lines.from));
@@ -476,9 +461,6 @@ async fn produce(
                     break End::Unreadable(error);
                 }
             }
-        }
-        if send_at.is_none() && lines.has_run_dry() {
-            send_at = Some(tokio::time::Instant::now() + LINGER_AFTER_PAUSE);
         }
         sent.look();
         progress.show(|| format!("{} records acknowledged", sent.acknowledged));
