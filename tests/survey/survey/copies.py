@@ -213,7 +213,8 @@ def many_topics(count: int) -> None:
     mirror_rows(b, floor, lambda copy: copy.metric('partition_high_watermark{topic="topic-.*}') >= 3 * count)
 
 
-@row(100_000)
+# With fewer records, the load can be over before the brokers find that parcels pay.
+@row(300_000)
 def parcels(count: int) -> None:
     (SITE.folder / "parcels").mkdir()
     seeds = ",".join(f"127.0.0.1:{PORT + 10 * it + 1}" for it in range(3))
