@@ -56,7 +56,7 @@ for (const [look, options] of Object.entries({ wide: {}, 'narrow and dark': { na
     await article.getByRole('link', { name: 'The console', exact: true }).click();
     await title(page, 'Manual / The console');
 
-    const toOtherPage = article.getByRole('link', { name: 'changes, logins and denials' });
+    const toOtherPage = article.getByRole('link', { name: 'audit log' });
     await toOtherPage.evaluate((link) => link.scrollIntoView({ block: 'center' }));
     const before = await topOf(toOtherPage);
     await toOtherPage.click();
