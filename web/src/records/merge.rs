@@ -133,8 +133,10 @@ impl Merge {
             Span { partition, offsets }
         };
         let spans = Vec::from_iter(self.positions().zip(&self.lanes).map(rest));
-        let anew = Self::new(spans.clone(), self.is_backwards, 1, self.held_bytes_max);
-        *self = Self { limit: self.limit, taken: self.taken, ..anew };
+        // Narrow windows close soon, so the read gets on even if erasures keep coming.
+        let first_width = 1;
+        let fresh = Self::new(spans.clone(), self.is_backwards, first_width, self.held_bytes_max);
+        *self = Self { limit: self.limit, taken: self.taken, ..fresh };
         spans
     }
 

@@ -31,7 +31,7 @@ impl ErasureWatch {
         Instant::now() >= self.look_at
     }
 
-    /// Returns whether a partition has erased more since the last look. One without an answer is repeated later.
+    /// Returns whether a partition has erased more since the last look. Without an answer, the next look tells.
     pub(super) async fn look(&mut self, topic: &Topic) -> bool {
         let logs = timeout(VERSIONS_WAIT, topic.look_up(&self.partitions, OffsetSpec::End)).await;
         self.look_at = Instant::now() + CHECK_INTERVAL;

@@ -72,8 +72,8 @@ impl Slot {
             position.trail.from,
             lsn.0 - 1,
         );
-        let passed = position.trail.last.filter(|(commit, _)| *commit >= confirmed.0);
-        let passed = passed.map(|(commit, time_us)| format!("{commit:016x}{:016x}", time_us - EPOCH_US));
+        let passed = position.trail.last.filter(|last| last.lsn >= confirmed.0);
+        let passed = passed.map(|last| format!("{:016x}{:016x}", last.lsn, last.time_us - EPOCH_US));
         Ok(connection.query_one(&sql).await?.get(0) != passed.as_deref())
     }
 }

@@ -46,8 +46,15 @@ pub(super) struct Position {
 pub(super) struct Trail {
     /// The position at which the stream has first begun.
     pub(super) from: u64,
-    /// The position and the time of the last commit, in microseconds since 1970.
-    pub(super) last: Option<(u64, i64)>,
+    pub(super) last: Option<LastCommit>,
+}
+
+/// The commit of the last transaction that the stream has brought.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LastCommit {
+    pub(super) lsn: u64,
+    /// Time since 1970.
+    pub(super) time_us: i64,
 }
 
 /// The part of the pipe's file that cannot change without a reset.

@@ -22,7 +22,7 @@ use super::outbox::{COMMIT_BYTES, Outbox, SPILL_BYTES};
 use super::pgoutput::{self, Begin, Message, Operation, Rows};
 use super::rules::{Rules, enforce};
 use super::settings::Settings;
-use super::state::{self, Committer, Position, Tables};
+use super::state::{self, Committer, LastCommit, Position, Tables};
 use super::table::{Decoding, Table};
 use super::topics::Topic;
 use crate::error::{Error, Result};
@@ -271,7 +271,8 @@ impl<'a> Stream<'a> {
             }
             Message::Commit { end } => {
                 let begin = self.arriving.take().ok_or_else(damaged)?;
-                (self.lsn, self.position.trail.last) = (end, Some((begin.commit.0, begin.time_us)));
+                self.position.trail.last = Some(LastCommit { lsn: begin.commit.0, time_us: begin.time_us });
+                self.lsn = end;
                 self.outbox.mark();
             }
             Message::Origin { lsn, name } => self.envelopes.set_origin(&name, lsn),
