@@ -126,13 +126,18 @@ impl Merge {
         Self { limit, ..self }
     }
 
-    /// Drops the records that are not taken yet, so that they are read again. Returns the offsets that are left.
-    pub(super) fn begin_again(&mut self) -> Vec<Span> {
+    /// Returns the offsets whose records are not taken yet.
+    pub(super) fn rest(&self) -> Vec<Span> {
         let rest = |((partition, offset), lane): ((i32, i64), &Lane)| {
             let offsets = if self.is_backwards { lane.unread.start..offset } else { offset..lane.unread.end };
             Span { partition, offsets }
         };
-        let spans = Vec::from_iter(self.positions().zip(&self.lanes).map(rest));
+        self.positions().zip(&self.lanes).map(rest).collect()
+    }
+
+    /// Drops the records that are not taken yet, so that they are read again. Returns their offsets.
+    pub(super) fn begin_again(&mut self) -> Vec<Span> {
+        let spans = self.rest();
         // Narrow windows close soon, so the read gets on even if erasures keep coming.
         let first_width = 1;
         let fresh = Self::new(spans.clone(), self.is_backwards, first_width, self.held_bytes_max);

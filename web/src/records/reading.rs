@@ -181,7 +181,7 @@ impl Reading {
         // A merge holds the records of a partition until their time has come, which may be hours after their fetch.
         if let Source::Merge(merge) = &mut self.source
             && self.erasures.is_due()
-            && Box::pin(self.erasures.look(&self.feed.topic)).await
+            && Box::pin(self.erasures.look(&self.feed.topic, &merge.rest())).await
         {
             self.feed.fetch_anew(&merge.begin_again());
         }

@@ -1,5 +1,6 @@
 //! Looks up whether partitions may have changed the records that a former page has left, or that a long read holds.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use flowstone_client::OffsetSpec;
@@ -16,28 +17,33 @@ const VERSIONS_WAIT: Duration = Duration::from_secs(2);
 
 /// Notices erasures during a read.
 pub(super) struct ErasureWatch {
-    partitions: Vec<i32>,
-    versions: Option<Vec<u64>>,
+    /// The version of each partition's erasures, if the last look has told it.
+    versions: HashMap<i32, u64>,
     look_at: Instant,
 }
 
 impl ErasureWatch {
     pub(super) fn new(spans: &[Span], versions: Option<Vec<u64>>) -> Self {
-        let partitions = spans.iter().map(|span| span.partition).collect();
-        Self { partitions, versions, look_at: Instant::now() + CHECK_INTERVAL }
+        let versions = spans.iter().map(|span| span.partition).zip(versions.unwrap_or_default()).collect();
+        Self { versions, look_at: Instant::now() + CHECK_INTERVAL }
     }
 
     pub(super) fn is_due(&self) -> bool {
         Instant::now() >= self.look_at
     }
 
-    /// Returns whether a partition has erased more since the last look. Without an answer, the next look tells.
-    pub(super) async fn look(&mut self, topic: &Topic) -> bool {
-        let logs = timeout(VERSIONS_WAIT, topic.look_up(&self.partitions, OffsetSpec::End)).await;
+    /// Returns whether records in `rest` may have been erased since the last look.
+    ///
+    /// That includes the first look without an answer: the silent partition may have erased some, and the read then
+    /// waits for it. A partition that has nothing left is not asked, so its silence holds nothing up.
+    pub(super) async fn look(&mut self, topic: &Topic, rest: &[Span]) -> bool {
+        let partitions = Vec::from_iter(rest.iter().filter(|span| !span.offsets.is_empty()).map(|span| span.partition));
+        let answer = timeout(VERSIONS_WAIT, topic.look_up(&partitions, OffsetSpec::End)).await;
         self.look_at = Instant::now() + CHECK_INTERVAL;
-        let Ok(Ok(logs)) = logs else { return false };
-        let versions = logs.iter().map(|log| log.erasures_version).collect();
-        std::mem::replace(&mut self.versions, versions) != self.versions
+        let logs = answer.into_iter().flatten().flatten();
+        let versions = logs.filter_map(|log| Some((log.partition, log.erasures_version?))).collect();
+        let earlier = std::mem::replace(&mut self.versions, versions);
+        partitions.iter().any(|partition| earlier.get(partition) != self.versions.get(partition))
     }
 }
 

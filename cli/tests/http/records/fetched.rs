@@ -1,10 +1,12 @@
 //! Tests that reads fetch each batch about once, and that the batches which they keep change no result.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_test_support::soon;
 use http_body_util::BodyExt;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{BASE_MS, cursor, name, numbers, read, topic, write_numbers};
@@ -108,27 +110,62 @@ async fn next_page_lacks_what_was_erased_and_has_what_was_written_since() {
     }
 }
 
-#[tokio::test]
-async fn export_under_way_lacks_what_was_erased_before_its_turn() {
-    const LARGE: usize = 20;
-    let cluster = Cluster::open();
-    let (api, topic) = (cluster.api(1), topic(&cluster.api(1), 2).await);
+/// Begins an export in which `ada` and `bob` wait in partition 1, erases `ada`, calls `meanwhile`, and reads on.
+/// Returns the keys, and whether the export was complete.
+async fn export_during_erasure(api: &Api, topic: &str, meanwhile: impl FnOnce()) -> (Vec<String>, bool) {
     let write = async |records: Value| api.post(&format!("{topic}/records"), json!({"records": records})).await.ok();
     // These come first, and are more than the connection holds.
-    for _ in 0..LARGE {
+    for _ in 0..20 {
         write(json!([{"partition": 0, "value": "x".repeat(900_000), "timestamp": BASE_MS}])).await;
     }
     let later = ["ada", "bob"].map(|key| json!({"partition": 1, "key": key, "value": key, "timestamp": BASE_MS + 1}));
     write(json!(later)).await;
 
     let mut body = api.begin("GET", &format!("{topic}/records?format=jsonl"), Bytes::new()).await.into_body();
-    let first = soon("the first record", body.frame()).await.expect("a frame").expect("no error");
-    api.post("erasures", json!({"topics": [name(&topic)], "keys": ["ada"]})).await.ok();
+    let mut frame = soon("the first record", body.frame()).await;
+    api.post("erasures", json!({"topics": [name(topic)], "keys": ["ada"]})).await.ok();
+    meanwhile();
     // The promise is about time: a read looks for erasures once a second.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let rest = soon("the rest", body.collect()).await.expect("a whole body").to_bytes();
-    let text = String::from_utf8([first.into_data().expect("data"), rest].concat()).expect("text");
-    let keys =
-        Vec::from_iter(text.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")["key"].take()));
-    assert_eq!(keys, [vec![Value::Null; LARGE], vec![json!("bob")]].concat());
+    let mut text = Vec::new();
+    while let Some(Ok(data)) = frame {
+        text.extend(data.into_data().expect("data"));
+        frame = soon("the next records", body.frame()).await;
+    }
+    let records = serde_json::Deserializer::from_slice(&text).into_iter::<Value>().map_while(Result::ok);
+    (records.filter_map(|record| record["key"].as_str().map(str::to_owned)).collect(), frame.is_none())
+}
+
+/// Starts three brokers that each have one partition of a topic. Returns the topic's path, and each partition's broker.
+async fn spread_topic() -> (Cluster, &'static str, [usize; 3]) {
+    let cluster = Cluster::start(&["-n", "3"]);
+    let topic = json!({"name": "spread", "partitions": 3, "replication_factor": 1, "configs": {"retention.ms": "-1"}});
+    cluster.api(1).post("topics", topic).await.ok();
+    let described = cluster.api(1).get("topics/spread").await.ok();
+    let broker = |partition: usize| described["partitions"][partition]["replicas"][0].as_u64();
+    let brokers = [0, 1, 2].map(|partition| broker(partition).expect("a broker") as usize);
+    assert_eq!(BTreeSet::from(brokers).len(), 3);
+    (cluster, "topics/spread", brokers)
+}
+
+#[tokio::test]
+async fn export_under_way_lacks_what_was_erased_before_its_turn() {
+    let cluster = Cluster::open();
+    let (api, topic) = (cluster.api(1), topic(&cluster.api(1), 2).await);
+    assert_eq!(export_during_erasure(&api, &topic, || ()).await, (vec!["bob".to_owned()], true));
+}
+
+#[tokio::test]
+async fn export_notices_an_erasure_while_a_partition_without_records_is_down() {
+    let (cluster, topic, [first, _, empty]) = spread_topic().await;
+    let exported = export_during_erasure(&cluster.api(first), topic, || cluster.signal(empty, Signal::KILL)).await;
+    assert_eq!(exported, (vec!["bob".to_owned()], true));
+}
+
+#[tokio::test]
+#[ignore = "long: waits for the 15 s after which fetching is given up"]
+async fn export_sends_nothing_that_it_holds_of_a_silent_partition() {
+    let (cluster, topic, [first, erasing, _]) = spread_topic().await;
+    let exported = export_during_erasure(&cluster.api(first), topic, || cluster.signal(erasing, Signal::KILL)).await;
+    assert_eq!(exported, (vec![], false));
 }
