@@ -1,4 +1,4 @@
-//! Measures memory and time of the metadata in a large cluster, for the figures in `docs/operate/scaling.md`.
+//! Measures memory and time of the metadata in a large cluster, for the figures in `docs/internals/scaling.md`.
 //!
 //! Run them with
 //! `cargo test --profile dist -p flowstone-coordination --lib scaling -- --ignored --nocapture --test-threads 1`.

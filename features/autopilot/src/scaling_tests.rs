@@ -1,4 +1,4 @@
-//! Measures the time of planning for a large cluster, for the figures in `docs/operate/scaling.md`.
+//! Measures the time of planning for a large cluster, for the figures in `docs/internals/scaling.md`.
 //!
 //! Run it with `cargo test --profile dist -p flowstone-autopilot scaling -- --ignored --nocapture`.
 

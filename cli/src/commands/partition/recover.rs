@@ -41,6 +41,8 @@ pub(crate) struct RecoverArgs {
           value_parser = clap::value_parser!(i64).range(0..))]
     min_offset: Option<i64>,
     /// Recover every partition without a leader or with damaged records, each from its best copy or from a backup
+    ///
+    /// If the cluster has no controller, recover partition 0 of __cluster_metadata first.
     #[arg(long, conflicts_with_all = ["topic", "partition", "from", "from_backup", "empty"])]
     all: bool,
     /// Change nothing, and show which records would be kept
