@@ -9,6 +9,8 @@ import mmap
 import os
 
 BLOCK_BYTES = 2 << 20
+# Linux's number. A Python that was built for an old glibc, such as conda-forge's, lacks the name.
+MADV_FREE = 8
 
 
 @contextlib.contextmanager
@@ -30,6 +32,6 @@ def ready_memory(megabytes):
         for block in blocks:
             rest = (block + mmap.PAGESIZE, BLOCK_BYTES - mmap.PAGESIZE)
             # The first call splits the huge page, which could otherwise be freed only as a whole.
-            memory.madvise(mmap.MADV_FREE, *rest)
+            memory.madvise(MADV_FREE, *rest)
             memory.madvise(mmap.MADV_DONTNEED, *rest)
         yield
