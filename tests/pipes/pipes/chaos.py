@@ -94,7 +94,7 @@ class Chaos:
             "the runner from PostgreSQL": (self._inward, lambda: self._kill_runner(self._inward)),
             "the runner to PostgreSQL": (self._outward, lambda: self._kill_runner(self._outward)),
             "a leading broker": (self._inward, lambda: self._kill_brokers([self._leader()])),
-            "all brokers": (self._inward, lambda: self._kill_brokers(self.cluster.brokers)),
+            "all brokers": (self._inward, self._kill_all_brokers),
             "the source": (self._inward, lambda: self._kill_server(self._source.server)),
             "the target": (self._outward, lambda: self._kill_server(self._target.server)),
         }
@@ -158,6 +158,12 @@ class Chaos:
         victim.process.kill()
         self._pause()
         victim.start()
+
+    def _kill_all_brokers(self) -> None:
+        # A runner that finds no broker at its start ends, since its address may be wrong.
+        for it in [*self._inward, *self._outward]:
+            it.wait_until_connected()
+        self._kill_brokers(self.cluster.brokers)
 
     def _kill_brokers(self, brokers: list[Broker]) -> None:
         for broker in brokers:

@@ -50,6 +50,9 @@ class Runner:
     def start(self) -> None:
         self.process: Process = self._context.start(self._command, name=self._name)
 
+    def wait_until_connected(self) -> None:
+        self.process.wait_for_text(" goes from ")
+
     def stop(self) -> None:
         expect(self.process.stop() == 0, f"{self.process.name} has not stopped well: {self.process.errors()[-1000:]}")
 
