@@ -29,7 +29,7 @@
 //! uses transaction protocol version 1 continue.
 //!
 //! The machine also keeps who may append ([`WritersState`]). A mirror's batches are copies, and open no transaction.
-//! It remembers the batches of [`Requests`], which have no producer.
+//! It remembers the batches of `Requests`, which have no producer.
 //! It also holds what queues have delivered of the partition ([`QueueStates`]), because they share its checkpoint.
 //!
 //! Only the list of aborted transactions may differ between replicas. Each replica compacts its log by itself, and then
