@@ -67,8 +67,16 @@ def own():
     def reporter(change):
         return lambda _, partitions: report(change, time.time_ns() // 1000, *(it.partition for it in partitions))
 
+    def take(consumer, partitions):
+        # librdkafka 2.17 never ends a rebalance after its OffsetFetch has failed with the coordinator. Given offsets
+        # spare it that request.
+        reporter("took")(consumer, partitions)
+        is_eager = GIVEN.get("partition.assignment.strategy") == "range"
+        assign = consumer.assign if is_eager else consumer.incremental_assign
+        assign([TopicPartition(it.topic, it.partition, OFFSET_BEGINNING) for it in partitions])
+
     consumer = new_consumer({})
-    consumer.subscribe([options.topic], reporter("took"), reporter("gave"), reporter("lost"))
+    consumer.subscribe([options.topic], take, reporter("gave"), reporter("lost"))
     while not stopped.is_set():
         if (record := consumer.poll(0.1)) is not None and record.error() and record.error().fatal():
             raise KafkaException(record.error())
