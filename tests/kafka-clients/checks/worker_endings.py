@@ -18,8 +18,6 @@ POISON = "poison"
 # Status of a worker that has crashed on purpose.
 CRASHED = 3
 LIVES_MAX = 60
-# The default of both Flowstone and Kafka.
-ATTEMPTS = 5
 # Kafka is taken to have given up the remaining jobs when it has delivered none for longer than its lock time.
 KAFKA_SILENCE_SECONDS = 40
 KAFKA_SETTINGS = {
@@ -57,10 +55,7 @@ ENDINGS = [
 def endings(context: Context, driver: Driver) -> None:
     cluster = context.cluster(1)
     for ending in ENDINGS:
-        # franz-go fetches in the background. Without a back-off, it can get the job that it has just released once
-        # more before it closes, and so uses up an attempt that the program never sees.
-        unseen = 1 if driver.client.name == "franz-go" and ending.by == "release" else 0
-        on_flowstone(cluster, driver, ending, ATTEMPTS + unseen)
+        on_flowstone(cluster, driver, ending)
 
 
 @check("systems/worker-endings", default=False)
@@ -75,15 +70,14 @@ def beside_kafka(context: Context) -> str:
     expect(all(counts), f"a worker has got nothing from Kafka: {report}")
     cluster = context.cluster(1)
     for case in cases:
-        on_flowstone(cluster, *case, ATTEMPTS)
+        on_flowstone(cluster, *case)
     return f"Flowstone runs all {len(HEALTHY)} jobs, and Kafka: {report}"
 
 
-def on_flowstone(cluster: Cluster, driver: Driver, ending: Ending, attempts: int) -> None:
+def on_flowstone(cluster: Cluster, driver: Driver, ending: Ending) -> None:
     name = name_of(driver, ending)
     cluster.create_topic(name)
-    rules = ["--attempts", str(attempts), "--backoff", "0s", "--dead-letters", f"{name}.dead"]
-    cluster.cli("queue", "create", name, "--topic", name, *rules)
+    cluster.cli("queue", "create", name, "--topic", name, "--backoff", "0s", "--dead-letters", f"{name}.dead")
     cluster.cli("produce", name, input="\n".join(ending.jobs()))
 
     def is_over(_ran: set[str], silence: float) -> bool:
